@@ -12,8 +12,7 @@ To understand it, read the modules in this order:
    reply with :mod:`~hraftd.client.answers`.
 2. :mod:`~hraftd.client.attempts`: what happens to a request while nodes fail and
    leaders change. It decides what is retried, and when a write ends as *unknown*.
-3. :mod:`~hraftd.client.connections`: one HTTP request to one node, made with
-   Twisted's ``Agent``.
+3. :mod:`~hraftd.client.connections`: one HTTP request to one node, made with treq.
 4. :mod:`~hraftd.client.watching`: follows changes from node to node, and
    :mod:`~hraftd.client.mirrors` keeps a copy of the keys by that.
 5. :mod:`~hraftd.client.locks`, :mod:`~hraftd.client.elections` and

@@ -10,10 +10,6 @@ Connections are kept and used again, except for requests that cannot be repeated
 may close an idle connection at the very moment when a request is sent on it, and then
 nobody knows whether the request was received.
 
-Twisted's ``Agent`` makes the requests. treq, which uses that too, would add a tenth of
-a millisecond to each, for cookies, redirects and URLs that hraftd does not need: a busy
-program would make a third fewer requests.
-
 Programs use it through :class:`hraftd.client.Client`, a new node through
 :mod:`hraftd.node.join_attempts`.
 """
@@ -25,6 +21,8 @@ from ssl import SSLError
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from attrs import frozen
+from hyperlink import URL
+from treq.client import HTTPClient
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.defer import TimeoutError as HandshakeTimeout
 from twisted.internet.error import (
@@ -58,6 +56,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
     from twisted.web.client import URI
+    from twisted.web.http_headers import Headers
     from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 
     from hraftd.client.asking import Ask
@@ -125,7 +124,7 @@ class Connections:
             by itself whom it trusts.
         """
         self._access = access
-        self._reactor = reactor
+        self._reactor: Any = reactor
         self._max_answer_bytes = max_answer_bytes
         self._pool: HTTPConnectionPool | None = None
         #: How often to go on to the next one of the nodes that share an address.
@@ -256,17 +255,39 @@ class Connections:
         if access is not None and access.authorization is not None:
             headers.addRawHeader(b"Authorization", access.authorization)
         scheme = "http" if access is None else "https"
-        url = _in_ascii(f"{scheme}://{address}{ask.target}")
-        return await agent.request(ask.method.encode("ascii"), url, headers, body)
+        node: Any = _Node(agent, f"{scheme}://{address}")
+        return await HTTPClient(node).request(
+            ask.method,
+            ask.target,
+            headers=headers,
+            data=body,
+            allow_redirects=False,
+            unbuffered=True,
+            reactor=self._reactor,
+        )
 
 
-def _in_ascii(url: str) -> bytes:
-    """Return a URL as it is sent. Only the name of its host may have other letters."""
-    if not url.isascii():
-        from hyperlink import URL
+@frozen
+class _Node:
+    """
+    The agent through which treq asks one node.
 
-        url = URL.from_text(url).to_uri().to_text()
-    return url.encode("ascii")
+    It adds the node's address to a path, as treq refuses IPv6 addresses and names with
+    an underscore. And it asks for no compression: a proxy that compresses an answer
+    weakens its ``ETag``, which is the version of a key.
+    """
+
+    agent: IAgent
+    origin: str
+
+    def request(
+        self, method: bytes, path: bytes, headers: Headers, body: IBodyProducer | None
+    ) -> Deferred[IResponse]:
+        headers.removeHeader(b"Accept-Encoding")
+        origin = self.origin
+        if not origin.isascii():
+            origin = URL.from_text(origin).to_uri().to_text()
+        return self.agent.request(method, origin.encode() + path, headers, body)
 
 
 def _raise_meaning(error: Exception, body: RequestBody | None) -> NoReturn:

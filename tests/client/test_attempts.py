@@ -313,10 +313,11 @@ def test_the_length_of_an_answer() -> None:
         world.result_of(connections.ask(A, STATUS, 5.0))
 
 
-def test_an_ipv6_address_can_be_asked() -> None:
-    """In brackets. A host in another script, and any key, are encoded."""
+def test_any_address_can_be_asked() -> None:
+    """A host in another script, and any key, are encoded; no answer is compressed."""
     for address, host in (
         ("[::1]:11000", "::1"),
+        ("my_node:11000", "my_node"),
         ("b\u00fccher.example:11000", "xn--bcher-kva.example"),
     ):
         world = World(A)
@@ -325,6 +326,7 @@ def test_an_ipv6_address_can_be_asked() -> None:
         client = world.new_client((address,))
         assert world.result_of(client.set("a/ \N{SNOWMAN}", "v"), 0.1) == 1
         assert world.asked[0].target == "/key/a%2F%20%E2%98%83"
+        assert "accept-encoding" not in world.asked[0].headers
 
 
 def test_where_reads_go() -> None:
