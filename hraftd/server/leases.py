@@ -92,7 +92,7 @@ class Lease:
 
     def holds(self) -> bool:
         """
-        Whether no other server can lead at this moment.
+        Whether no server can lead a later term at this moment.
 
         If so, everything that is committed is known here: see ``commit_index``.
         """

@@ -222,11 +222,16 @@ class Schedule:
         )
         self.monitor.on_elected = self._check_leases
 
-    def _check_leases(self, leader_id: str) -> None:
-        """Make sure that nobody else still answers reads by lease."""
+    def _check_leases(self, leader_id: str, term: int) -> None:
+        """
+        Make sure that no leader of an earlier term still answers reads by lease.
+
+        One of a later term may: a paused candidate can count old votes, and win a term
+        in which it will never commit anything.
+        """
         for machine in self.cluster.running:
             require(
-                machine.server_id == leader_id or not machine.server.is_fresh(),
+                not machine.server.is_fresh() or machine.server.status().term >= term,
                 f"{leader_id} leads, and {machine.server_id} still has its lease",
             )
 

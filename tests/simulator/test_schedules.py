@@ -7,6 +7,7 @@ that replays it.
 
 from __future__ import annotations
 
+import re
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any
 
@@ -39,6 +40,13 @@ def test_nothing_goes_wrong_whatever_does(number: int) -> None:
     Schedule(FRESH + number, check=must_be_linearizable).run()
 
 
+def test_a_paused_candidate_wins_an_old_term() -> None:
+    """That does not end the lease of the leader of a later one."""
+    schedule = Schedule(781607115, is_traced=True)
+    schedule.run()
+    assert re.search(r"leads term 5.* leads term 4", str(schedule.transcript.lines))
+
+
 #: By action: what it is counted as when it was done.
 SUCCESS = {
     "add": "add: done",
@@ -53,6 +61,7 @@ SUCCESS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("only", "what"),
     [
@@ -163,6 +172,7 @@ def test_an_answer_that_the_injected_check_dislikes() -> None:
     _run_until_one_fails("not like this", [1], seconds=1.0, check=dislike)
 
 
+@pytest.mark.slow
 def test_clocks_that_differ_by_more_than_leaders_assume() -> None:
     """Then a read by lease is stale in the end, and otherwise none is."""
     only = ("isolate leader", "transfer")

@@ -108,13 +108,13 @@ class Monitor:
     Checks all servers of one world.
 
     :ivar violation: the first error; ``None`` if there was none.
-    :ivar on_elected: called with the id of each server that begins to lead.
+    :ivar on_elected: called with the id and term of each server that begins to lead.
     """
 
     def __init__(self, transcript: Transcript) -> None:
         self.observer = Observer()
         self.violation: BaseException | None = None
-        self.on_elected: Callable[[str], object] = lambda _: None
+        self.on_elected: Callable[[str, int], object] = lambda *_: None
         self._transcript = transcript
         self._watched: dict[str, _MonitoredServer] = {}
         #: By index of a command: the content of the store after it.
@@ -225,7 +225,7 @@ class Monitor:
                     "elected", server_id, f"leads term {core.led_term}"
                 )
                 self._show(self.observer.elected, core)
-                self._show(self.on_elected, server_id)
+                self._show(self.on_elected, server_id, core.led_term)
             self._show(self.compare_all)
 
     def compare_all(self) -> None:
