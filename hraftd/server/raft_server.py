@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, assert_never
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, fail, maybeDeferred, succeed
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from hraftd.errors import NotReached, Overloaded, Stopped, WrongCluster
 from hraftd.interfaces import (
@@ -74,7 +75,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from twisted.internet.interfaces import IReactorTime
-    from twisted.python.failure import Failure
 
     from hraftd.interfaces import IPeers, IStateMachine, IStorage, LeaderRequest
     from hraftd.raft.configuration import Server
@@ -253,7 +253,8 @@ class RaftServer(Turns):
         if self._core.led_term is None or voters == [self.server_id]:
             return succeed(None)
         handed_over = self.transfer_leadership(None)
-        handed_over.addTimeout(seconds, self._clock)
+        late = TimeoutError(f"no other server has taken it within {seconds:g} s")
+        handed_over.addTimeout(seconds, self._clock, lambda *_: Failure(late))
 
         def failed(failure: Failure) -> None:
             self._log.info(

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import globalLogPublisher
+from twisted.logger import capturedLogs, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import NotReached, Overloaded, Stopped, UnreachableServer
@@ -259,8 +259,10 @@ class HandingOverTests(ChangesTestCase):
         handed_over = self.a.hand_over(0.2)
         self.group.ticks(7)
         self.assertNoResult(handed_over)
-        self.group.ticks(2)
+        with capturedLogs() as logged:
+            self.group.ticks(2)
         assert self.successResultOf(handed_over) is None
+        assert formatEvent(logged[-1]).endswith("has taken it within 0.2 s")
         # What comes of it later is answered to nobody, and hurts nobody.
         self.group.ticks(30)
         self.write(self.a)
