@@ -24,25 +24,15 @@ from hmac import compare_digest
 from inspect import signature
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from treq import content
-from treq.client import HTTPClient
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IPushProducer
-from twisted.web.http_headers import Headers
 from twisted.web.resource import Resource
 from zope.interface import implementer
 
-from hraftd.client.bodies import RequestBody
-from hraftd.client.connections import new_agent, why
+from hraftd.client.asking import Ask, RequestKind
+from hraftd.client.connections import AnswerLost, Connections, NotSent
 from hraftd.commands.dev.laboratory import NotPossible
-from hraftd.web.answers import (
-    Refusal,
-    answer,
-    begin_events,
-    json_answer,
-    raw_answer,
-    refuse,
-)
+from hraftd.web.answers import Refusal, answer, begin_events, raw_answer, refuse
 from hraftd.web.app import new_app
 from hraftd.web.page_files import DIRECTORY, KINDS, as_one_file
 from hraftd.web.routes.page import POLICY
@@ -50,6 +40,7 @@ from hraftd.web.routes.page import POLICY
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.client.answers import Reply
     from hraftd.commands.dev.laboratory import Laboratory
     from hraftd.commands.dev.moments import Moment
     from hraftd.commands.dev.plan import Place
@@ -159,12 +150,8 @@ class Routes:
         :param access: of the administrator, if the cluster is secure.
         """
         self._laboratory = laboratory
-        self._reactor: Any = reactor
-        self._access = access
-        # treq's own bodies need the global reactor, which this thread does not run.
-        self._http = HTTPClient(
-            new_agent(reactor, None, access), data_to_body_producer=RequestBody
-        )
+        self._reactor = reactor
+        self._connections = Connections(reactor, access=access)
         self._streams: dict[_Stream, None] = {}
         #: Whether the cluster has been ready once. Before that there is nothing to see.
         self.is_ready = False
@@ -271,8 +258,8 @@ class Routes:
             place = self._laboratory.place(name)
         except NotPossible as error:
             raise Refusal(404, str(error)) from error
-        status, body = await self._ask(request, place)
-        return answer(request, 200, {"status": status, "answer": json.loads(body)})
+        reply = await self._ask(request, place)
+        return answer(request, 200, {"status": reply.status, "answer": reply.content})
 
     @app.route("/txn", methods=["POST"])
     async def write(self, request: Request) -> bytes:
@@ -280,32 +267,17 @@ class Routes:
             place = self._laboratory.anybody()
         except NotPossible as error:
             raise Refusal(503, str(error)) from error
-        status, body = await self._ask(request, place)
-        return json_answer(request, status, body)
+        reply = await self._ask(request, place)
+        return answer(request, reply.status, reply.content)
 
-    async def _ask(self, request: Request, place: Place) -> tuple[int, bytes]:
-        """Pass a write on to a node; return the status and the body of its answer."""
-        headers = Headers({b"Content-Type": [b"application/json"]})
-        access = None if self._access is None else self._access()
-        if access is not None and access.authorization is not None:
-            headers.setRawHeaders(b"Authorization", [access.authorization])
-        query = request.uri.partition(b"?")[2].decode("ascii", "replace")
+    async def _ask(self, request: Request, place: Place) -> Reply:
+        """Pass a write on to a node, and return its answer."""
+        query = {"forward": "true"} if request.uri.endswith(b"?forward") else {}
+        ask = Ask(RequestKind.CHANGE, "POST", "/txn", query, body=_body(request))
         try:
-            response = await self._http.request(
-                "POST",
-                f"http://{place.http}/txn?{query}",
-                headers=headers,
-                data=_body(request),
-                timeout=_TIMEOUT,
-                reactor=self._reactor,
-            )
-            return response.code, await content(response)
-        except Exception as error:
-            if request.channel is None:
-                # The browser has gone. Any other error would be logged as a fault.
-                raise CancelledError from error
-            reason = "no answer" if isinstance(error, CancelledError) else why(error)
-            raise Refusal(502, f"{place.id}: {reason}") from error
+            return await self._connections.ask(place.http, ask, _TIMEOUT)
+        except (NotSent, AnswerLost) as error:
+            raise Refusal(502, f"{place.id}: {error}") from error
 
 
 def _body(request: Request) -> bytes:
