@@ -170,6 +170,14 @@ class ForwardTests(Scripted):
             assert self.successResultOf(pending) == Applied(42, None)
             assert_quiet(self.clock)
 
+    def test_never_sent_twice(self) -> None:
+        """A leader that has received a write and is silent may have carried it out."""
+        self.server.leaders_outcome = ConnectionError("the link broke")
+        pending = self.requests.write(SET)
+        self.clock.pump([0.05] * 41)
+        assert self.refusal(pending).is_unknown
+        assert len(self.server.asked) == 1
+
     def test_does_not_insist_for_ever(self) -> None:
         """After two seconds without a leader the client hears that nothing was done."""
         self.server.leaders_outcome = NotReached("no link")

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.found import Found, read_found, write_found
-from tests.mutants.planting import check_goes_well, check_up_to_date, hunt
+from tests.mutants.planting import check_goes_well, check_up_to_date, failing_test, hunt
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -51,6 +51,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--some", type=int, metavar="N", help="only so many, chosen by --first-seed"
     )
+    parser.add_argument("--tests", action="store_true", help="run quick tests instead")
     options = parser.parse_args(arguments)
     mutants = [
         mutant
@@ -62,6 +63,12 @@ def main(arguments: Sequence[str]) -> int:
         mutants = chosen.sample(mutants, min(options.some, len(mutants)))
     for mutant in mutants:
         check_up_to_date(mutant)
+    if options.tests:
+        with ThreadPoolExecutor(options.jobs) as threads:
+            tests = list(threads.map(failing_test, mutants))
+        for mutant, test in zip(mutants, tests, strict=True):
+            sys.stdout.write(f"{mutant.name}: {test or 'SURVIVES'}\n")
+        return 0 if all(tests) else 1
     found = {one.name: one for one in read_found()}
     survivors = 0
 

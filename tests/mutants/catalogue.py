@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from attrs import frozen
 
-__all__ = ["MUTANTS", "Mutant"]
-
 
 @frozen
 class Mutant:

@@ -11,8 +11,6 @@ from pathlib import Path
 
 from attrs import frozen
 
-__all__ = ["Found", "read_found", "write_found"]
-
 _FILE = Path(__file__).with_name("found.txt")
 
 

@@ -1,5 +1,5 @@
 """
-Plants a bug, and runs schedules of the simulator until one fails.
+Plants a bug, and runs schedules of the simulator, or quick tests, until one fails.
 
 Each bug is planted in a process of its own. That process imports the module through
 :class:`_Planter`, which changes the text before it is compiled. The files are never
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import gc
 import json
+import re
 import subprocess
 import sys
 from importlib.abc import MetaPathFinder
@@ -27,7 +28,8 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import CodeType, ModuleType
 
-__all__ = ["Verdict", "check_goes_well", "check_up_to_date", "hunt"]
+#: The quick tests that should notice a bug. Those of the simulator depend on luck.
+_FOLDERS = ("tests/raft", "tests/scenarios", "tests/server", "tests/gateway")
 
 #: Seconds that a schedule may take. It takes up to six on a quiet machine.
 PATIENCE = 120
@@ -98,7 +100,7 @@ def hunt(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
 
     :raises RuntimeError: if that process fails itself.
     """
-    return _run(mutant, first_seed, schedules, "planted")
+    return Verdict(**json.loads(_run(mutant, "planted", first_seed, schedules)))
 
 
 def check_goes_well(mutant: Mutant, seed: int) -> None:
@@ -107,19 +109,21 @@ def check_goes_well(mutant: Mutant, seed: int) -> None:
 
     :raises RuntimeError: if it fails.
     """
-    verdict = _run(mutant, seed, 1, "right")
+    verdict = Verdict(**json.loads(_run(mutant, "right", seed)))
     if verdict.seed is not None:
         raise RuntimeError(f"seed {seed} fails without it: {verdict.sentence}")
 
 
-def _run(mutant: Mutant, first_seed: int, schedules: int, how: str) -> Verdict:
+def failing_test(mutant: Mutant) -> str | None:
+    """Return the first quick test that fails with the bug, if one does."""
+    failed = re.search(r"^FAILED (\S+)", _run(mutant, "tested"), re.M)
+    return failed and failed[1]
+
+
+def _run(mutant: Mutant, how: str, first_seed: int = 0, schedules: int = 1) -> str:
+    words = map(str, (MUTANTS.index(mutant), how, first_seed, schedules))
     process = subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "tests.mutants.planting",
-            *map(str, (MUTANTS.index(mutant), first_seed, schedules, how)),
-        ],
+        [sys.executable, "-m", "tests.mutants.planting", *words],
         capture_output=True,
         text=True,
         timeout=PATIENCE * (schedules + 1),
@@ -127,18 +131,11 @@ def _run(mutant: Mutant, first_seed: int, schedules: int, how: str) -> Verdict:
     )
     if process.returncode:
         raise RuntimeError(f"the hunt itself failed\n{process.stderr[-3000:]}")
-    return Verdict(**json.loads(process.stdout))
+    return process.stdout
 
 
-def _run_here(mutant: Mutant, first_seed: int, schedules: int, how: str) -> Verdict:
-    """
-    Run schedules in this process until one fails.
-
-    :param how: ``planted`` to plant the bug first.
-    """
-    if how == "planted":
-        assert mutant.module not in sys.modules, "it is too late to plant anything"
-        sys.meta_path.insert(0, _Planter(mutant))
+def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
+    """Run schedules in this process until one fails."""
     from hraftd.simulator.runs import collect_rarely, silence
     from hraftd.simulator.schedule import Schedule, ScheduleFailed
 
@@ -155,9 +152,19 @@ def _run_here(mutant: Mutant, first_seed: int, schedules: int, how: str) -> Verd
     return Verdict(schedules, None, "")
 
 
-def _main(number: str, first_seed: str, schedules: str, how: str) -> None:
-    verdict = _run_here(MUTANTS[int(number)], int(first_seed), int(schedules), how)
-    sys.stdout.write(json.dumps(asdict(verdict)))
+def _main(number: str, how: str, *numbers: str) -> None:
+    mutant = MUTANTS[int(number)]
+    if how != "right":
+        assert mutant.module not in sys.modules, "it is too late to plant anything"
+        sys.meta_path.insert(0, _Planter(mutant))
+    if how == "tested":
+        import pytest
+
+        own = f"tests/{mutant.module.split('.')[1]}"
+        folders = dict.fromkeys([own, *_FOLDERS])
+        pytest.main(["-x", "-rf", "--tb=no", "-m", "not slow", *folders])
+    else:
+        sys.stdout.write(json.dumps(asdict(_run_here(mutant, *map(int, numbers)))))
 
 
 if __name__ == "__main__":
