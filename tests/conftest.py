@@ -12,6 +12,8 @@ import gc
 import os
 import signal
 import time
+from functools import cache
+from importlib import metadata
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -24,10 +26,14 @@ if TYPE_CHECKING:
 # would take seconds: now, and whenever a test wants to know what it has left behind.
 gc.disable()
 
+# pytest reads Twisted's version from the disk for each method of a test case.
+metadata.version = cache(metadata.version)
+
 #: Folders and files whose tests start many processes, or try many cases of one kind.
 _SLOW = {
     *("crashes", "faults", "fuzz", "integration", "mutants", "page"),
-    *("client/test_processes.py", "commands/test_dev.py"),
+    *("client/test_processes.py", "client/test_lock_programs.py"),
+    "commands/test_dev.py",
     *("project/test_docs_as_html.py", "project/test_packaging.py"),
     # The judge of histories is seldom changed, and has to be tried a lot.
     "project/test_linearizability.py",
@@ -49,9 +55,8 @@ _LONGEST = (
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On
-#: a busy machine, one that computes for two seconds can need five.
-_MOST_SECONDS = 6.0
-
+#: a slow and busy machine, one that computes for two seconds can need nine.
+_MOST_SECONDS = 12.0
 
 #: More processes than this would mostly import the same modules.
 _MOST_PROCESSES = 4

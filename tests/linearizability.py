@@ -47,22 +47,6 @@ from attrs import evolve, field, frozen
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable, Iterator, Sequence
 
-__all__ = [
-    "Action",
-    "CompareAndSet",
-    "Delete",
-    "Failed",
-    "Ok",
-    "Operation",
-    "Outcome",
-    "Read",
-    "Undecided",
-    "Unknown",
-    "Violation",
-    "Write",
-    "check",
-]
-
 #: Configurations that a search may explore unless told otherwise: some seconds.
 BUDGET: Final = 200_000
 

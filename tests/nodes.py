@@ -19,19 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-__all__ = [
-    "TERMINATED",
-    "Answer",
-    "Connection",
-    "Node",
-    "Processes",
-    "ask_leader",
-    "ended_with_one_line",
-    "leader_among",
-    "until_level",
-    "write",
-]
-
 #: How a node ends that was told to: by the signal, once it has put everything in
 #: order. ``twistd`` raises it again at its end, so that a shell and a supervisor see
 #: what has ended the process. Windows has only Ctrl-C.

@@ -9,8 +9,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-__all__ = ["OWN_CONSOLE", "ctrl_c", "is_running", "kill"]
-
 #: How a process is started that can be told to stop. On Windows it needs a console.
 OWN_CONSOLE: dict[str, Any] = (
     {"creationflags": getattr(subprocess, "CREATE_NEW_CONSOLE", 0)}

@@ -8,8 +8,6 @@ import socket
 import sys
 from contextlib import closing
 
-__all__ = ["free_port", "own_share"]
-
 #: The workers of pytest-xdist take one share each, and all other processes the last.
 _SHARES = 5
 

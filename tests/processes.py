@@ -24,16 +24,6 @@ from tests.other_processes import OWN_CONSOLE
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-__all__ = [
-    "DEADLINE",
-    "PAUSE",
-    "ROOT",
-    "Program",
-    "command",
-    "environment",
-    "until",
-]
-
 ROOT = Path(__file__).parents[1]
 
 #: Seconds after which a condition that does not come true fails its test. Much more

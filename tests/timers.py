@@ -9,8 +9,6 @@ from hraftd.clock import Deadline
 if TYPE_CHECKING:
     from twisted.internet.task import Clock
 
-__all__ = ["assert_quiet"]
-
 
 def assert_quiet(clock: Clock) -> None:
     """

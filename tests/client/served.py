@@ -16,8 +16,6 @@ from tests.web import OneNode
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["ServedNode"]
-
 
 class Counted(TlsFactory):
     count = 0

@@ -81,6 +81,7 @@ async def test_a_mirror_with_twisted(address: str) -> None:
         await follow(client, lambda: deferLater(reactor, 0.001))
 
 
+@pytest.mark.slow
 def test_no_update_is_lost(address: str) -> None:
     """Threads count together, each with a function that is called in that thread."""
     with blocking.Client(address) as client:

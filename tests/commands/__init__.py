@@ -30,8 +30,6 @@ from tests.web import Network
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Ran", "Running", "Shell", "Terminal"]
-
 
 class Terminal(io.StringIO):
     def isatty(self) -> bool:

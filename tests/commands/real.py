@@ -19,17 +19,6 @@ from tests.processes import DEADLINE, ROOT, Program, environment, until
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = [
-    "DEADLINE",
-    "ROOT",
-    "Process",
-    "command",
-    "free_base",
-    "run",
-    "run_line",
-    "until",
-]
-
 
 def command(*arguments: str) -> list[str]:
     return [sys.executable, "-m", "hraftd", *arguments]

@@ -26,9 +26,6 @@ if TYPE_CHECKING:
 #: Those that need to know what a node is.
 OF_NODES = {"completion", "manual", "recover"}
 
-#: All others.
-ASKING = sorted(set(COMMANDS) - OF_NODES)
-
 
 def options_of(line: str) -> Namespace:
     """Return what a command line means."""

@@ -94,6 +94,7 @@ def test_the_page_has_everything(tmp_path: Path) -> None:
     assert run("mandoc", "-Tlint", str(tmp_path / "hraftd.1")) == ""
 
 
+@pytest.mark.slow
 def test_the_commands() -> None:
     """Both write to the standard output; an unknown shell is an error."""
     assert real.run("manual").stdout.startswith(".TH HRAFTD 1 ")

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from hraftd.interfaces import Stored
     from tests.crashes.recording import Call
 
-__all__ = ["Moment", "Opener", "by_directory", "check", "moments", "record"]
-
 
 @frozen
 class Moment:

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
     from tests.crashes.recording import Call
 
-__all__ = ["Disk", "Image", "write_image"]
-
 #: What is in a directory: names with a file's content, or ``None`` for a directory.
 Image: TypeAlias = "dict[str, bytes | None]"
 

@@ -23,15 +23,6 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-__all__ = [
-    "Call",
-    "Shim",
-    "build_shim",
-    "environment",
-    "plain_environment",
-    "read_recording",
-]
-
 ROOT = Path(__file__).parent.parent.parent
 
 _HEADER = Struct("=B3xIQQ")

@@ -48,20 +48,6 @@ if TYPE_CHECKING:
     from hraftd.interfaces import Stored
     from hraftd.raft.messages import Piece
 
-__all__ = [
-    "LIVES",
-    "WHOLE",
-    "Fault",
-    "Life",
-    "Meeting",
-    "Step",
-    "fork",
-    "life_again",
-    "live",
-    "states",
-    "states_again",
-]
-
 #: Something that is asked of a storage.
 Step: TypeAlias = "Callable[[Any], Deferred[Any]]"
 

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from tests.linearizability import Action, Outcome
     from tests.nodes import Answer, Node
 
-__all__ = ["LEVELS", "ONE_ELECTION", "Clients"]
-
 #: Seconds that clients wait for an answer. A node takes ten before it gives up on a
 #: write: some clients hear that, some have gone long before.
 _PATIENCE = (1.0, 3.0, 12.0)

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from .wires import Direction
 
-__all__ = ["Cluster"]
-
 #: Small enough for several snapshots in a run, and for nodes that need one.
 _SNAPSHOTS = ("--snapshot-threshold", "400", "--snapshot-trailing", "100")
 

@@ -20,8 +20,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["SmallDisk", "why_no_small_disk"]
-
 #: Mounts what ``$1`` says, of the size in ``$2``, and waits for the end of its input.
 _KEEPER = 'mount -t tmpfs -o "size=$2,mode=700" tmpfs "$1" && echo ready && exec cat'
 

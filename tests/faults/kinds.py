@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     Kind: TypeAlias = Callable[[Cluster, Random], AbstractContextManager[None]]
 
-__all__ = ["KINDS", "Kind", "why_not"]
-
 
 @contextmanager
 def killed(cluster: Cluster, rng: Random) -> Iterator[None]:

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-__all__ = ["Plan", "Report", "carry_out", "judge", "verdict"]
-
 #: Steps of the search for an order of what happened on one key: half a minute or so.
 _BUDGET = 2_000_000
 

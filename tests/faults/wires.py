@@ -40,18 +40,6 @@ if TYPE_CHECKING:
     from asyncio import StreamReader, StreamWriter
     from collections.abc import Iterable
 
-__all__ = [
-    "Clear",
-    "Condition",
-    "Direction",
-    "Lost",
-    "Refused",
-    "Slow",
-    "Stalled",
-    "Torn",
-    "Wires",
-]
-
 _PIECE = 64 << 10
 
 #: Behind the last pair of a box; no name or number in a Hello contains it.

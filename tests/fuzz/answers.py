@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from random import Random
 
-__all__ = ["Answers"]
-
 _CALLS = (vote(), append(), append(b"x"), install(), TimeoutNow(3, "n1"))
 _SMALL = [request for request in REQUESTS if len(repr(request)) < 1000]
 

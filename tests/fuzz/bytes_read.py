@@ -44,8 +44,6 @@ from .watching import attempt
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-__all__ = ["READERS", "Reader", "read_at_random"]
-
 
 @frozen
 class Reader:

@@ -21,8 +21,6 @@ from hraftd.node.tap import Options
 from .mutation import mutated
 from .watching import attempt
 
-__all__ = ["parse_at_random"]
-
 _NAMES = [name for name, *_ in (*Options.optParameters, *Options.optFlags)]
 
 _WORDS = [

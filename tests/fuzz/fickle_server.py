@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
     from hraftd.server.proposals import Proposer
 
-__all__ = ["FickleServer"]
-
 _ERRORS = [error for error, _, _ in REFUSED]
 #: Those that a read, or a write of keys, may fail with.
 _OF_KEYS = _ERRORS[:7]

@@ -39,8 +39,6 @@ from .watching import Attempts, attempt
 if TYPE_CHECKING:
     from hraftd.interfaces import LeaderRequest
 
-__all__ = ["Frames", "frame_of"]
-
 _HELLO = Greeting(1, 1, CLUSTER, "n1", "n2")
 
 #: Parts of frames that no peer sends, but somebody who knows AMP.

@@ -8,8 +8,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from random import Random
 
-__all__ = ["mutated", "nonsense", "pieces"]
-
 #: What breaks parsers: ends and signs of numbers, separators, text that is none.
 _INTERESTING = (
     *(b"\0", b"\0\0", b"\xff", b"\xff\xff", b"\x7f\xff\xff\xff", b"\x80\0\0\0"),

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from random import Random
 
-__all__ = ["random_request"]
-
 METHODS = [
     *(b"GET", b"GET", b"HEAD", b"POST", b"POST", b"PUT", b"PUT", b"DELETE", b"PATCH"),
     *(b"OPTIONS", b"TRACE", b"CONNECT", b"PRI", b"get", b"#", b"\xff"),

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from random import Random
 
-__all__ = ["Requests", "routes"]
-
 #: The statuses that are documented.
 CODES = {200, 304, 307, 400, 403, 404, 405, 409, 412, 413, 415, 421, 422, 503, 504}
 

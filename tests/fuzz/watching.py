@@ -14,8 +14,6 @@ from twisted.logger import LogLevel, eventAsText, globalLogPublisher
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Attempts", "Growth", "attempt", "quiet"]
-
 
 @contextmanager
 def quiet(*silent: str) -> Iterator[None]:

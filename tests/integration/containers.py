@@ -20,8 +20,6 @@ from tests.processes import DEADLINE, command, environment, until
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["Container", "Machine"]
-
 #: Keeps the network until its standard input is closed.
 _MACHINE = """
 mount -t tmpfs tmpfs /run && mkdir /run/netns

@@ -15,8 +15,6 @@ import pytest
 if TYPE_CHECKING:
     from tests.nodes import Node
 
-__all__ = ["children_of", "log_to", "own_processes", "start_with"]
-
 
 def start_with(node: Node, fault: str) -> None:
     """Let a node run some Python before its own; nothing is started yet."""

@@ -24,15 +24,6 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-__all__ = [
-    "ATTENTIVE",
-    "run",
-    "secure_directory",
-    "shown",
-    "speaking_tls",
-    "status_of",
-]
-
 #: Runs the command after it as a node that looks at its directory all the time, and not
 #: every few seconds, and that warns as often, and not once a day.
 ATTENTIVE = (

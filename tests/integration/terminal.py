@@ -18,8 +18,6 @@ from tests.processes import DEADLINE, Program, environment, until
 if TYPE_CHECKING:
     from tests.project.pages import Command
 
-__all__ = ["Terminal"]
-
 #: Programs in the place of some that may be missing, or would need another machine.
 _TOOLS = {
     "scp": """#!/bin/sh

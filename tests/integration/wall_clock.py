@@ -18,8 +18,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["WHY_NO_WALL_CLOCK", "WallClock"]
-
 _LIBRARY: Final = next(
     iter(
         glob.glob("/usr/lib/*/faketime/libfaketime.so.1")

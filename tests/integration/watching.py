@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-__all__ = ["Crowd"]
-
 
 #: Connections that are opened at once; a listener keeps 50 waiting, and more would have
 #: to try again.

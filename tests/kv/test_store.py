@@ -413,7 +413,7 @@ class SmallLeaves(StoreMachine):
     leaf_bytes = 40
 
 
-TestStore = StoreMachine.TestCase
+TestStore = pytest.mark.slow(StoreMachine.TestCase)
 TestStoreInOneLeaf = OneLeaf.TestCase
 TestStoreInSmallLeaves = SmallLeaves.TestCase
 TestStore.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)

@@ -19,17 +19,6 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = [
-    "PAGES",
-    "ROOT",
-    "Command",
-    "blocks",
-    "commands",
-    "literals",
-    "sections",
-    "text_of",
-]
-
 ROOT = Path(__file__).parents[2]
 
 #: All pages, by their paths from the root on.

@@ -22,8 +22,6 @@ from zope.interface.interface import InterfaceClass, Method
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["describe", "documented_names", "look_up", "options"]
-
 _DIRECTIVE = re.compile(r"^\.\. (?:auto\w+|interface):: (hraftd[\w.]*)", re.MULTILINE)
 _IMPORT = re.compile(r"^ +from (hraftd[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 _INLINE = re.compile(r"``(hraftd\.[\w.]+\.[A-Z]\w+)``")

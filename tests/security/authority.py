@@ -20,8 +20,6 @@ from hraftd.security.contexts import NODE_NAME
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["BOTH", "CLIENT", "SERVER", "Authority", "pem_of"]
-
 SERVER = (ExtendedKeyUsageOID.SERVER_AUTH,)
 CLIENT = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 BOTH = (*SERVER, *CLIENT)

@@ -199,6 +199,7 @@ def test_damaged_files(directory: Path) -> None:
         (directory / name).write_bytes(whole)
 
 
+@pytest.mark.slow
 def test_a_damaged_certificate(directory: Path) -> None:
     """Whichever byte is wrong, the error names the file."""
     path = directory / "ca.pem"

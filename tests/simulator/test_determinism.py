@@ -36,6 +36,7 @@ def transcript(seed: int, path: Path, hash_seed: str) -> str:
     return path.read_text()
 
 
+@pytest.mark.slow
 def test_hash_seeds_do_not_matter(tmp_path: Path) -> None:
     """No order in which anything is done comes from a set or from an address."""
     one = transcript(12, tmp_path / "one", "1")

@@ -90,6 +90,7 @@ def test_what_is_typed_again_fails_again(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Wine loses what Python's processes send")
+@pytest.mark.slow
 def test_how_many_processes_there_are_does_not_matter(tmp_path: Path) -> None:
     """The same trace, the same picture, the same sums."""
     command = [sys.executable, "-m", "hraftd.simulator"]

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.checks.monitor import Monitor
 
-__all__ = ["Trace", "ended", "explain", "record"]
-
 
 @frozen
 class Trace:

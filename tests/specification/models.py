@@ -20,8 +20,6 @@ from tests.specification.tlc import SPEC, Failed, end_with, run_tlc
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["MODELS", "Model", "search"]
-
 
 @frozen
 class Model:

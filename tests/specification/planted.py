@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from tests.mutants.catalogue import Mutant
     from tests.specification.checking import Trace
 
-__all__ = ["Refused", "hunt", "read_refused"]
-
 #: Has a line for each mutant that is refused: its name, the step and the seed.
 _FILE = Path(__file__).with_name("refused.txt")
 

@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-__all__ = ["SPEC", "Failed", "Unavailable", "end_with", "java_command", "run_tlc"]
-
 #: The folder with the specification.
 SPEC = Path(__file__).parents[2] / "spec"
 

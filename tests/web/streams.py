@@ -13,8 +13,6 @@ from twisted.python.failure import Failure
 if TYPE_CHECKING:
     from hraftd.web.site import HttpSite
 
-__all__ = ["Event", "Stream", "parse"]
-
 
 @frozen
 class Event:

@@ -128,8 +128,8 @@ def test_others_do_not(request_: bytes) -> None:
 @pytest.mark.parametrize("request_", [GET, SET])
 def test_requests_in_pieces_do_not(request_: bytes) -> None:
     """They go to twisted.web; the next request does not."""
-    clock = Clock()
     for end in range(1, len(request_)):
+        clock = Clock()
         visitor = Visitor(OneNode(clock).site)
         for data in (request_[:end], request_[end:], request_):
             visitor.ask(data)

@@ -360,6 +360,7 @@ def test_each_request_alone() -> None:
     ],
     ids=["leader", "leader linearizable", "follower", "forwarding", "redirecting"],
 )
+@pytest.mark.slow
 def test_real_nodes(asked: str, options: dict[str, object]) -> None:
     """Leader and follower answer the same, whatever they were told at their start."""
 
@@ -376,6 +377,7 @@ def test_real_nodes(asked: str, options: dict[str, object]) -> None:
 RIGHTS = {"app": "write:foo read:a write:%", "anyone": "read:foo"}
 
 
+@pytest.mark.slow
 def test_each_request_of_a_user() -> None:
     """On a secure cluster too, each request is answered the same."""
     header = b"\r\nAuthorization: Bearer app_password\r\n"

@@ -26,9 +26,6 @@ ROOT = Path(__file__).parents[2]
 #: What Prometheus adds to each figure.
 ADDED = {"job", "instance"}
 
-#: The parts of a histogram.
-PARTS = ("_bucket", "_sum", "_count")
-
 
 @cache
 def families() -> dict[str, Any]:

@@ -29,7 +29,6 @@ class OperationsAPI:
     def __init__(self, readiness: Readiness, metrics: Metrics) -> None:
         self._readiness = readiness
         self._metrics = metrics
-        self._description = description_as_json()
 
     @app.route("/healthz", methods=["GET"])
     def healthz(self, request: Request) -> bytes:
@@ -57,4 +56,4 @@ class OperationsAPI:
     @app.route("/openapi.json", methods=["GET"])
     def openapi(self, request: Request) -> bytes:
         query(request)
-        return raw_answer(request, 200, b"application/json", self._description)
+        return raw_answer(request, 200, b"application/json", description_as_json())

@@ -8,6 +8,7 @@ script within the HTML, so that :data:`POLICY` can forbid both.
 from __future__ import annotations
 
 import hashlib
+from functools import cache
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -44,6 +45,7 @@ class _File:
     tag: bytes
 
 
+@cache
 def _read_files() -> dict[str, _File]:
     """Return the files of the page by their names."""
     files = {}

@@ -28,8 +28,6 @@ from tests.web.etcd import b64, kv
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["EVERYTHING", "REQUESTS", "WAIT", "comparable", "recorded"]
-
 A, B, C, N, Z, ZERO = map(b64, ("a", "b", "c", "n", "z", "\0"))
 LEASE = "4242"
 PUT_X = {"request_put": kv("a", "x")}
