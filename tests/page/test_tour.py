@@ -205,6 +205,28 @@ def test_a_question_comes_again(
     page.complaints.clear()
 
 
+def test_skipped_questions(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
+) -> None:
+    """A leader can be replaced, though the question that mends wires was skipped."""
+    address, _ = start()
+    page = new_page(address, viewport={"width": 1280, "height": 720})
+    text, buttons = page.locator("#caption p"), page.locator("#caption button")
+    number = 0
+    while number < 8:
+        text.filter(has_text=re.compile(rf"^(?!{number} )\d+ of 11")).wait_for()
+        number = int(text.inner_text().split()[0])
+        if number not in (6, 8):
+            buttons.last.click()
+            continue
+        while " of 11. " in text.inner_text():
+            buttons.first.click()
+        text.filter(has_text=re.compile("^Right: |^You said: ")).wait_for()
+        buttons.first.click()
+    assert number == 8
+    page.close()
+
+
 def stroke(page: Any, start: float, end: float, height: float) -> None:
     """Draw a line with the mouse, from left to right."""
     page.mouse.move(start, height)

@@ -17,6 +17,10 @@ const askAgain = (tour) => (tour.roles("leader").length ? tour.next(tour.step) :
 const isEven = ({ leader, term, members }) => leader && members.every((one) =>
   one.state === "up" && one.term === term && one.last === members[0].last && one.commit === one.last);
 
+/** Let all run and reach each other, whatever a question that was skipped has left behind. */
+const mend = ({ act }, status) => Promise.all(status.members.flatMap(({ id, state }) =>
+  [act.wires(id, others(status, id), "whole"), state !== "up" && act.process(id, "up")]));
+
 /** Who has won an election, and what decided it. */
 function elected(tour, { members }) {
   const won = tour.since("role").find((one) => one.role === "leader" && one.node !== tour.victim);
@@ -94,10 +98,7 @@ const questions = [
     ask: (tour) => `Let all run and reach each other, but cut ${tour.victim}, the leader, off. Write x=lost there.
       Will that be committed?`,
     async act(tour, status) {
-      for (const { id, state } of status.members) {
-        if (state !== "up") await tour.act.process(id, "up");
-        await tour.act.wires(id, others(status, id), id === tour.victim ? "cut" : "whole");
-      }
+      await mend(tour, status);
       await tour.act.wires(tour.victim, others(status, tour.victim), "cut");
       tour.act.write("lost", tour.victim);
     },
@@ -125,12 +126,9 @@ const questions = [
     who: (status) => status.pauses && leaderOfMany(status),
     ask: (tour) => `Pause ${tour.victim}, the leader, until there is another one. Who leads when it resumes?`,
     choices: ({ leader }) => [leader, "another one", "both, in the same term"],
-    act: (tour) => tour.act.process(tour.victim, "still"),
+    act: (tour, status) => mend(tour, status).then(() => tour.act.process(tour.victim, "still")),
     judge(tour, { leader, term, ...status }) {
-      if (!tour.isWoken && leader && find(status, tour.victim).state === "still") {
-        tour.isWoken = true;
-        tour.act.process(tour.victim, "up");
-      }
+      if (leader && find(status, tour.victim).state === "still") tour.isWoken ||= tour.act.process(tour.victim, "up");
       return tour.isWoken && isEven({ leader, term, ...status }) && [leader === tour.victim ? leader : "another one",
         `Nobody could tell the pause from a crash. ${tour.victim} has learnt that ${leader} leads term ${term}.`];
     },
@@ -193,7 +191,7 @@ export class Tour {
     // Until somebody has guessed, the question is about the cluster as it is now.
     const about = `${this.step} ${status.leader} ${status.members.map((one) => one.state)}`;
     if (!this.said && this.shown !== about) {
-      this.shown = about;
+      Object.assign(this, { shown: about, leader: status.leader });
       if (!status.leader) return this.say("Nobody leads: the next question comes when somebody does.", []);
       this.victim = (question.who ?? leaderOfMany)(status, this);
       if (!this.victim) return this.next();
@@ -209,6 +207,8 @@ export class Tour {
 
   guess(choice) {
     const status = this.history.status(Infinity);
+    // The page is a little behind: it is about to ask the same of the next leader.
+    if (status.leader !== this.leader) return;
     Object.assign(this, { said: choice, begun: status.at, isWoken: false });
     this.say(`You say ${choice}. Watch the nodes …`, [["Skip", () => this.next()]]);
     questions[this.step].act(this, status);
