@@ -80,7 +80,7 @@ export class Film {
   /** Begin an empty picture, and return its width. */
   clear(height) {
     const { canvas, paint } = this;
-    const [width, scale] = [canvas.parentElement.clientWidth, devicePixelRatio];
+    const [width, scale] = [canvas.parentElement.clientWidth, devicePixelRatio * (canvas.currentCSSZoom ?? 1)];
     Object.assign(canvas, { width: width * scale, height: height * scale });
     Object.assign(paint, { font: FONT, textBaseline: "middle" });
     paint.scale(scale, scale);
