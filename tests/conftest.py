@@ -32,8 +32,7 @@ metadata.version = cache(metadata.version)
 #: Folders and files whose tests start many processes, or try many cases of one kind.
 _SLOW = {
     *("crashes", "faults", "fuzz", "integration", "mutants", "page"),
-    *("client/test_processes.py", "client/test_lock_programs.py"),
-    "commands/test_dev.py",
+    *("client/test_processes.py", "commands/test_dev.py"),
     *("project/test_docs_as_html.py", "project/test_packaging.py"),
     # The judge of histories is seldom changed, and has to be tried a lot.
     "project/test_linearizability.py",
@@ -107,7 +106,8 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
     if _names_tests(config) or given.markexpr not in ("", "slow"):
         return
     given.markexpr = given.markexpr or "not slow"
-    if not config.pluginmanager.hasplugin("xdist"):
+    # pytest-cov has decided by now that there is one process.
+    if not config.pluginmanager.hasplugin("xdist") or vars(given).get("cov_source"):
         return
     # Each of several processes comes here too, and must not start others.
     if "PYTEST_XDIST_WORKER" not in os.environ and given.numprocesses is None:

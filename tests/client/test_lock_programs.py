@@ -99,6 +99,7 @@ def test_a_release_that_is_interrupted(node: Node) -> None:
 
 
 @no_signals
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "waits",
     [

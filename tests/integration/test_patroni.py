@@ -7,6 +7,7 @@ Never may two PostgreSQL servers be primaries, whatever becomes of the nodes.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -26,6 +27,7 @@ from attrs import define, field
 from tests.nodes import Connection, leader_among
 from tests.ports import free_port
 from tests.processes import ROOT, Program, command, until
+from tests.project.pages import text_of
 
 from .secure import run
 
@@ -218,6 +220,12 @@ def test_primaries(nodes: list[Node], members: list[Member]) -> None:
         measured("bootstrap", lambda: first.role() == "primary")
         second.launch()
         measured("replica", second.streams)
+        # What the page for teachers says to watch.
+        [line] = re.findall(r'watch "(.*)"', text_of("docs/teaching.rst"))
+        for port, member in zip(("8000", "8001"), members, strict=True):
+            line = line.replace(f":{port}/", f":{member.api_port}/")
+        roles = 'role": "primary"\nrole": "replica"'
+        until(lambda: subprocess.getoutput(line) == roles, line)
 
         order = {"leader": "pg0", "candidate": "pg1"}
         answer = Connection(first.api_port, 60).ask("POST", "/switchover", order)
