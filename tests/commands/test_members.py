@@ -173,6 +173,15 @@ def test_status_without_the_leaders_port() -> None:
     assert "according to" not in ran.out
 
 
+def test_a_node_that_has_not_joined() -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][0]["status"]
+    status |= {"cluster": None, "leader": None, "role": "learner", "members": []}
+    shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
+    site.timeOut = None
+    assert shell.run("status").out.startswith("No cluster yet\nnobody leads")
+
+
 def test_two_who_think_that_they_lead() -> None:
     """Of these the one of the later term does."""
     shell = Shell()
