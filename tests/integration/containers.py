@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -94,10 +95,16 @@ class Container:
         assert self._process is not None
         unshare = self._process.pid
 
-        def child() -> str:
+        def child() -> int | None:
             assert self._process is not None
             assert self._process.poll() is None, f"{self.name} has ended: {self.log}"
-            return Path(f"/proc/{unshare}/task/{unshare}/children").read_text()
+            found = Path(f"/proc/{unshare}/task/{unshare}/children").read_text()
+            # At first the children are those that set the container up.
+            with suppress(OSError, ValueError):
+                line = Path(f"/proc/{int(found)}/cmdline").read_bytes()
+                if b"--id" in line and b"ip link" not in line:
+                    return int(found)
+            return None
 
         return int(until(child, f"{self.name} has a process"))
 

@@ -2,6 +2,7 @@
 The commands of ``conf/README.rst`` for containers, with a new address at each start.
 
 Neither Docker nor Kubernetes is needed: :class:`Runtime` does what their commands mean.
+Like them it tries nothing twice, so the page has to say when to wait.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -53,7 +55,6 @@ class Runtime:
         return self._machine.containers
 
     def type(self, line: str) -> None:
-        """Do what a line says, as soon as the nodes let it."""
         match shlex.split(line):
             case ["docker", "compose", "--file", file, "up", *options]:
                 services = yaml.safe_load((ROOT / file).read_text())["services"]
@@ -64,6 +65,8 @@ class Runtime:
                 self._run(name, words)
             case ["curl", *options, url]:
                 port, path = re.fullmatch(r"localhost:(\d+)(/.*)", url).groups()
+                # Docker accepts a connection before the node does, and closes it.
+                assert "--retry-all-errors" in options
                 words = ["curl", *options, f"localhost:11000{path}"]
                 self._run(self._ports[port].name, words)
             case ["kubectl", "apply", "--filename", file]:
@@ -71,6 +74,9 @@ class Runtime:
                 [nodes] = (one for one in manifests if one["kind"] == "StatefulSet")
                 self._nodes = nodes["spec"]
                 self._scale(self._nodes["replicas"])
+            case ["kubectl", "rollout", "status", "statefulset/hraftd"]:
+                for pod in self._pods:
+                    until(partial(is_ready, pod), f"{pod.name} is ready", LONG)
             case ["kubectl", "exec", name, "--", *words]:
                 self._run(name, words)
             case ["kubectl", "scale", "statefulset/hraftd", "--replicas", count]:
@@ -96,8 +102,8 @@ class Runtime:
         return found
 
     def _run(self, name: str, words: Sequence[str]) -> None:
-        container = self._find(name)
-        until(lambda: container.run(*words).returncode == 0, str(words), LONG)
+        done = self._find(name).run(*words)
+        assert done.returncode == 0, done.stdout + done.stderr
 
     def _recreate(self, name: str, service: dict[str, Any]) -> None:
         assert service["hostname"] == name
@@ -138,6 +144,12 @@ def runtime(tmp_path: Path) -> Iterator[Runtime]:
         yield runtime
     finally:
         runtime.end()
+
+
+def is_ready(container: Container) -> bool:
+    scheme = "https" if "HRAFTD_SECURE" in container.environment else "http"
+    url = f"{scheme}://localhost:11000/readyz"
+    return container.run("curl", "--fail", "--insecure", url).returncode == 0
 
 
 def status(container: Container) -> dict[str, Any]:
@@ -215,7 +227,7 @@ def test_kubernetes(runtime: Runtime) -> None:
 
 def test_secret(runtime: Runtime) -> None:
     runtime.type(f"{command('hraftd')} secure secure")
-    for line in [*typed()["secret"], *typed()["kubernetes"][:2]]:
+    for line in [*typed()["secret"], *typed()["kubernetes"][:3]]:
         runtime.type(line)
     for pod in runtime.containers:
         assert pod.run("python3", str(ROOT / "conf/healthy.py")).returncode == 0

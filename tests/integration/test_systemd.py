@@ -44,7 +44,7 @@ _PATH = "/opt/hraftd/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 _ADD_NODE2 = """
     systemctl enable --now hraftd@node2
-    curl --fail --retry 60 --retry-delay 1 --retry-connrefused 10.0.0.12:11000/readyz"""
+    curl --fail --retry 60 --retry-delay 1 --retry-all-errors 10.0.0.12:11000/readyz"""
 
 #: What the page tells in words, by the beginning of the command that comes next.
 _MEANWHILE = {
