@@ -1,4 +1,4 @@
-"""One browser for all tests, and pages that may not complain."""
+"""A browser, and pages that may not complain."""
 
 from __future__ import annotations
 
@@ -86,8 +86,9 @@ def look_at(page: Any, name: str) -> None:
                     pytest.fail(f"{where}: {fault['id']} {fault['nodes'][0]['html']}")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def browser() -> Iterator[Any]:
+    """Only for one file: while Playwright's event loop runs, no other one can."""
     try:
         import axe_playwright_python  # noqa: F401
         from playwright.sync_api import sync_playwright
