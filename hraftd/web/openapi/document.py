@@ -12,6 +12,7 @@ responses.
 from __future__ import annotations
 
 import json
+from functools import cache
 
 from hraftd.values import READ_LEVELS
 from hraftd.web.openapi.schemas import SCHEMAS, Json, ref
@@ -403,6 +404,7 @@ DESCRIPTION: Json = {
 }
 
 
+@cache
 def description_as_json() -> bytes:
     """Return the document as ``GET /openapi.json`` serves it."""
     return json.dumps(DESCRIPTION, ensure_ascii=False).encode("utf-8") + b"\n"
