@@ -6,7 +6,7 @@ from setuptools import find_packages, setup
 
 setup(
     name="hraftd",
-    version="0.3.0.dev0",
+    version="0.4.0.dev0",
     description="A replicated key-value store: Raft on Twisted, with an HTTP API",
     long_description=Path(__file__).with_name("README.rst").read_text("utf-8"),
     long_description_content_type="text/x-rst",

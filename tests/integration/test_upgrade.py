@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from tests.nodes import Node, Processes
 
 #: The commits of released versions.
-RELEASED = {"0.1.0": "0a32680", "0.2.0": "f303423"}
+RELEASED = {"0.1.0": "0a32680", "0.2.0": "f303423", "0.3.0": "46a1b17"}
 
 #: So many keys in one write are applied in steps by this version, and at once by 0.1.0.
 MANY = 5000

@@ -21,6 +21,7 @@ from zope.interface.interface import InterfaceClass, Method
 
 if TYPE_CHECKING:
     from pathlib import Path
+    from types import ModuleType
 
 _DIRECTIVE = re.compile(r"^\.\. (?:auto\w+|interface):: (hraftd[\w.]*)", re.MULTILINE)
 _IMPORT = re.compile(r"^ +from (hraftd[\w.]*) import ([\w, ]+)$", re.MULTILINE)
@@ -45,7 +46,7 @@ def documented_names(docs: Path) -> set[str]:
             except ImportError:
                 names.add(name)
             else:
-                names.update(f"{name}.{public}" for public in module.__all__)
+                names.update(f"{name}.{public}" for public in _public_names(module))
         for module_name, imported in _IMPORT.findall(text):
             names.update(
                 f"{module_name}.{each.strip()}" for each in imported.split(",")
@@ -53,6 +54,18 @@ def documented_names(docs: Path) -> set[str]:
         if page.name != "simulator.rst":
             names.update(_INLINE.findall(text))
     return names
+
+
+def _public_names(module: ModuleType) -> list[str]:
+    """Return the names that Sphinx shows for a module."""
+    if hasattr(module, "__all__"):
+        return module.__all__
+    return [
+        name
+        for name, value in vars(module).items()
+        if not name.startswith("_")
+        and getattr(value, "__module__", None) == module.__name__
+    ]
 
 
 def look_up(name: str) -> Any:

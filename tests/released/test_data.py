@@ -104,7 +104,9 @@ def test_members(data: Path) -> None:
     """Members of every kind are read, from the log and from a snapshot."""
     stored = reload(data / "killed")
     assert stored.snapshot is not None
-    assert stored.hard_state == HardState(3, "node0", votes_from=1)
+    assert evolve(stored.hard_state, votes_from=0) == HardState(3, "node0")
+    # Version 0.3.0 also records its commit index there.
+    assert stored.hard_state.votes_from in (1, 41)
     all_kinds = {*Suffrage}
     in_snapshot = stored.snapshot.configuration
     assert {server.suffrage for server in in_snapshot.servers} == all_kinds
@@ -194,9 +196,10 @@ def test_backup(node: Node, data: Path) -> None:
 
 
 @pytest.mark.slow
-def test_program(tmp_path: Path) -> None:
-    """A program for 0.2.0 can do all that it did, with a secure cluster of then."""
-    released = Path(__file__).with_name("0.2.0")
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
+def test_program(version: str, tmp_path: Path) -> None:
+    """A program for a release still works, on that release's secure directories."""
+    released = Path(__file__).with_name(version)
     shutil.unpack_archive(released / "data.zip", tmp_path)
     user = json.loads((tmp_path / "expected.json").read_text("utf-8"))["user"]
     for file in (secure := tmp_path / "secure").iterdir():

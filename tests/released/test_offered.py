@@ -39,6 +39,9 @@ MADE_BY_CLIENTS = {
     *("hraftd.client.Lock", "hraftd.client.Election"),
     *("hraftd.client.aio.Lock", "hraftd.client.aio.Election"),
     *("hraftd.client.blocking.Lock", "hraftd.client.blocking.Election"),
+    *("hraftd.client.Presence", "hraftd.client.aio.Presence"),
+    *("hraftd.client.blocking.Presence", "hraftd.client.blocking.Mirror"),
+    "hraftd.client.aio.Mirror",
 }
 
 #: The fields of the file of members once stood behind the option ``--yes``.
