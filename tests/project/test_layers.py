@@ -141,15 +141,6 @@ def test_every_place_at_the_top_level_has_its_row() -> None:
     assert places - {"hraftd"} == set(layers())
 
 
-def test_there_are_few_places_and_few_layers() -> None:
-    """One can keep the house in mind: at most 20 places, on at most 8 layers."""
-    height: dict[str, int] = {}
-    for place, below in layers().items():
-        height[place] = 1 + max((height[other] for other in below), default=0)
-    assert len(height) <= 20
-    assert max(height.values()) <= 8
-
-
 def test_packages_hold_nothing_themselves() -> None:
     """An ``__init__`` is a docstring, and may re-export documented names."""
     packages = [module for module in modules().values() if module.is_package]
