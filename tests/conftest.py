@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import gc
 import os
+import random
 import signal
 import time
 from functools import cache
@@ -18,6 +19,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from hypothesis import settings
+
+from tests.seeds import SEED, VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -28,6 +32,12 @@ gc.disable()
 
 # pytest reads Twisted's version from the disk for each method of a test case.
 metadata.version = cache(metadata.version)
+
+# The same examples in every run, however busy the machine is (see tests/seeds.py).
+settings.register_profile(
+    "hraftd", derandomize=VARIABLE not in os.environ, database=None, deadline=None
+)
+settings.load_profile("hraftd")
 
 #: Folders and files whose tests start many processes, or try many cases of one kind.
 _SLOW = {
@@ -91,6 +101,12 @@ def pytest_configure() -> None:
         number = getattr(signal, name, None)
         if number is not None and signal.getsignal(number) is signal.SIG_IGN:
             signal.signal(number, usual)
+
+
+@pytest.fixture(autouse=True)
+def _seeded_jitter() -> None:
+    """Give the client's backoff the same random pauses in every run."""
+    random.seed(SEED)
 
 
 def _names_tests(config: pytest.Config) -> bool:

@@ -34,7 +34,7 @@ _taken: set[int] = set()
 def free_port() -> int:
     """Return a port of the loopback interface on which nobody listens."""
     while True:
-        port = random.choice(_PORTS)
+        port = random.SystemRandom().choice(_PORTS)
         if port in _taken:
             continue
         with closing(socket.socket()) as probe:

@@ -22,12 +22,6 @@ def all_of_it() -> bool:
     return os.environ.get("HRAFTD_CRASHES") == "all"
 
 
-@pytest.fixture
-def seed() -> int:
-    """Return what decides which share is tried."""
-    return int(os.environ.get("HRAFTD_CRASHES_SEED", "1"))
-
-
 @pytest.fixture(scope="session")
 def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_shim(tmp_path_factory.mktemp("shim"))

@@ -8,7 +8,7 @@ acknowledged, because what was damaged is not needed, or refuse the directory by
 That is more than a torn tail allows: this one *was* acknowledged, and it is the mark
 beside it that says so (:mod:`hraftd.storage.wal_mark`).
 
-The ordinary run changes a share of the bytes, one bit of each; ``HRAFTD_CRASHES_SEED``
+The ordinary run changes a share of the bytes, one bit of each; :mod:`tests.seeds`
 chooses others. ``HRAFTD_CRASHES=all`` takes all bits of all bytes and all lengths.
 """
 
@@ -39,6 +39,7 @@ from tests.disks import (
     reload,
     take,
 )
+from tests.seeds import SEED
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -119,9 +120,9 @@ def places(data: bytes, random: Random, all_of_it: bool) -> list[int]:
     ]
 
 
-def test_every_byte(victim: Victim, all_of_it: bool, seed: int) -> None:
+def test_every_byte(victim: Victim, all_of_it: bool) -> None:
     """Changed in any bit, all is there, or it is refused: unistore 567, redisraft."""
-    random = Random(seed)
+    random = Random(SEED)
     refused = tried = 0
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
@@ -137,9 +138,9 @@ def test_every_byte(victim: Victim, all_of_it: bool, seed: int) -> None:
     print(f"{tried} changes of one bit, {refused} refused")
 
 
-def test_every_length(victim: Victim, all_of_it: bool, seed: int) -> None:
+def test_every_length(victim: Victim, all_of_it: bool) -> None:
     """Cut off anywhere, or gone, all of it is there, or it is refused."""
-    random = Random(seed)
+    random = Random(SEED)
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
         count = len(data) if all_of_it else min(len(data), SHARE // 4)

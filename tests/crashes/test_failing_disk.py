@@ -4,7 +4,7 @@ A disk that fails: nothing is acknowledged any more, and nothing is lost that wa
 Each test lives through all of :mod:`tests.crashes.workload` in a real process whose
 calls to the file system are made to fail, one after the other: the first one in the
 first run, the second one in the second. The ordinary run takes some of them,
-``HRAFTD_CRASHES_SEED`` chooses others, and ``HRAFTD_CRASHES=all`` takes all.
+:mod:`tests.seeds` chooses others, and ``HRAFTD_CRASHES=all`` takes all.
 
 Directories that cannot be written are mounted so, in a namespace that each of these
 tests makes for itself, since root may write to anything else.
@@ -30,6 +30,7 @@ from tests.crashes.power_cuts import Disk
 from tests.crashes.recording import ROOT, plain_environment
 from tests.crashes.workload import Fault
 from tests.disks import FILE, NODE, WAL, crash_image, filled, reload
+from tests.seeds import SEED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -118,9 +119,7 @@ def counted(shim: Path, memory: Path, operation: str, path: str) -> int:
 
 
 @pytest.mark.parametrize("times", [1, -1], ids=["once", "for ever"])
-def test_failing_sync(
-    shim: Path, memory: Path, all_of_it: bool, seed: int, times: int
-) -> None:
+def test_failing_sync(shim: Path, memory: Path, all_of_it: bool, times: int) -> None:
     """
     The first sync that fails is the end, of a vote's too: rostam 94, RaftKeeper 287.
 
@@ -128,7 +127,7 @@ def test_failing_sync(
     has dropped what it could not write or not ("fsyncgate"), a new process finds all
     that had been acknowledged.
     """
-    random = Random(seed)
+    random = Random(SEED)
     count = counted(shim, memory, "sync", "")
     faults = [
         Fault("sync", "", after, times, errno.EIO, is_closed=after % 2 == 0)
@@ -175,7 +174,6 @@ def test_other_failures(
     shim: Path,
     memory: Path,
     all_of_it: bool,
-    seed: int,
     operation: str,
     path: str,
     error: int,
@@ -185,7 +183,7 @@ def test_other_failures(
 
     RaftKeeper 287, and arcadedb 5345: with room again, a new process goes on.
     """
-    random = Random(seed)
+    random = Random(SEED)
     faults = [
         Fault(operation, path, after, times, error, is_closed=after % 2 == 0)
         for after in range(counted(shim, memory, operation, path))

@@ -11,7 +11,7 @@ begun: a state between two steps, a gap in the log, a term that goes backwards a
 a snapshot are none of these. None of them may be taken for damage.
 
 The ordinary run takes each moment with some of its power cuts, in well under a minute;
-``HRAFTD_CRASHES_SEED`` chooses others. ``HRAFTD_CRASHES=all`` takes many more, and
+:mod:`tests.seeds` chooses others. ``HRAFTD_CRASHES=all`` takes many more, and
 second power cuts after each of many first ones; how many states that are is printed
 (``pytest -s``).
 """
@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 from tests.crashes import workload
 from tests.crashes.moments import Opener, by_directory, check, moments, record
 from tests.crashes.power_cuts import Disk, write_image
+from tests.seeds import SEED
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -45,7 +46,7 @@ def test_the_model_is_that_of_the_file_system(shim: Path, memory: Path) -> None:
     assert real == set(image)
 
 
-def test_every_moment(shim: Path, memory: Path, all_of_it: bool, seed: int) -> None:
+def test_every_moment(shim: Path, memory: Path, all_of_it: bool) -> None:
     """
     After every call, whatever was not synced: etcd 14370, 6368, 6378 and 5230, amelie
     17, NATS 2.12.1, PySyncObj 84.
@@ -55,7 +56,7 @@ def test_every_moment(shim: Path, memory: Path, all_of_it: bool, seed: int) -> N
     opener = Opener(memory / "copy")
     count = 0
     last = None
-    for moment in moments(calls, Random(seed), 300 if all_of_it else 2):
+    for moment in moments(calls, Random(SEED), 300 if all_of_it else 2):
         check(moment, opener.open(moment.image), states)
         count += 1
         last = moment
@@ -65,16 +66,14 @@ def test_every_moment(shim: Path, memory: Path, all_of_it: bool, seed: int) -> N
     print(f"{len(calls)} calls, {count} power cuts, {opener.opened} directories opened")
 
 
-def test_second_power_cuts(
-    shim: Path, memory: Path, all_of_it: bool, seed: int
-) -> None:
+def test_second_power_cuts(shim: Path, memory: Path, all_of_it: bool) -> None:
     """
     What a start after a power cut does, and what is saved then, can be cut off too.
 
     Nothing is ever taken for a later transaction that a torn tail had left there:
     amelie 17.
     """
-    random = Random(seed)
+    random = Random(SEED)
     (memory / "first").mkdir()
     firsts = [*moments(record(shim, memory / "first"), random, 2)]
     opener = Opener(memory / "copy")

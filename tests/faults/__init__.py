@@ -13,9 +13,8 @@ A seed decides which faults come, which nodes they meet, and what clients ask. I
 not decide how the system schedules processes, so a run can be repeated but not
 replayed; what can be replayed is :mod:`hraftd.simulator`.
 
-``pytest tests/faults`` takes about two minutes. Its seeds are new each time, and
-printed; ``HRAFTD_FAULTS_SEED`` gives the first of them, and ``HRAFTD_FAULTS_SECONDS``
-lets each of its runs be faulty for that time. To go on for longer::
+``pytest tests/faults`` takes about two minutes. Its seeds come from :mod:`tests.seeds`,
+and ``HRAFTD_FAULTS_SECONDS`` sets how long each run has faults. To go on for longer::
 
     python -m tests.faults --seconds 3600 --seed 7
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from random import SystemRandom
 from typing import TYPE_CHECKING
 
 import pytest
+
+from tests.seeds import SEED
 
 from .kinds import KINDS, why_not
 from .run import Plan, carry_out
@@ -15,9 +16,6 @@ from .run import Plan, carry_out
 if TYPE_CHECKING:
     from pathlib import Path
 
-FIRST_SEED = int(
-    os.environ.get("HRAFTD_FAULTS_SEED") or SystemRandom().randrange(10**9)
-)
 SECONDS = float(os.environ.get("HRAFTD_FAULTS_SECONDS") or 4)
 
 #: Kinds of faults that one run has, and how many nodes.
@@ -49,7 +47,7 @@ def test_run(name: str, tmp_path: Path) -> None:
     can = [kind for kind in kinds if kind not in missing]
     if not can:
         pytest.skip(f"{name} {next(iter(missing.values()))}")
-    plan = Plan(FIRST_SEED + list(RUNS).index(name), can, nodes, SECONDS)
+    plan = Plan(SEED + list(RUNS).index(name), can, nodes, SECONDS)
     # Shown if it fails.
     print(f"what the nodes log is in {tmp_path}; to try again: {plan}")
     report = carry_out(plan, tmp_path)

@@ -15,9 +15,9 @@ Nothing may hang, grow, log a failure, or send a traceback to a client; whatever
 refused is refused in the documented way; and after all of it the same server still
 serves a right request.
 
-``pytest tests/fuzz`` does a share of half a minute, with new seeds each time unless
-``HRAFTD_FUZZ_SEED`` gives one. The long run tells how fast it went and how much memory
-it took, too::
+``pytest tests/fuzz`` does a share of half a minute, with the seed of
+:mod:`tests.seeds`. The long run draws a fresh seed, and also reports its speed and
+memory use::
 
     python -m tests.fuzz --frames 1000000 --requests 100000
 

@@ -1,13 +1,8 @@
-"""
-A share of all fuzzing, for every change: a few seconds.
-
-Seeds are new each time; an error says which one it was.
-"""
+"""A share of all fuzzing, for every change. A failure names its seed."""
 
 from __future__ import annotations
 
-import os
-from random import Random, SystemRandom
+from random import Random
 
 import pytest
 from twisted.internet.task import Clock
@@ -18,6 +13,7 @@ from hraftd.node.tap import Options
 from hraftd.peers.arguments import Count
 from hraftd.peers.inbound import InboundPeer, PeerFactory
 from hraftd.web.channel import Channel
+from tests.seeds import SEED
 from tests.web import OneNode
 
 from .answers import Answers
@@ -27,9 +23,6 @@ from .frames import Frames
 from .mutation import pieces
 from .requests import Requests, routes
 from .watching import quiet
-
-_SEED = os.environ.get("HRAFTD_FUZZ_SEED")
-SEED = int(_SEED) if _SEED else SystemRandom().randrange(10**9)
 
 
 def test_frames() -> None:

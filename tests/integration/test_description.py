@@ -27,6 +27,7 @@ from hraftd.web.openapi.document import DESCRIPTION  # noqa: E402
 from tests.nodes import Processes  # noqa: E402
 from tests.ports import free_port  # noqa: E402
 from tests.processes import until  # noqa: E402
+from tests.seeds import SEED  # noqa: E402
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -111,7 +112,7 @@ def test_answers_are_as_described(
     nobody = f"127.0.0.1:{free_port()}"
     codes: set[int] = set()
 
-    @seed(2026)
+    @seed(SEED)
     @settings(
         max_examples=request.config.getoption("--api-examples") or enough(began),
         database=None,

@@ -39,12 +39,13 @@ ELSEWHERE = {
     'watch "curl .*patroni': "tests/integration/test_patroni.py, with PostgreSQL",
 }
 
-#: What is added to commands that would take minutes or hours, by how they end.
+#: What is added to commands that would take minutes or draw a seed, by how they end.
 SHORTER = {
     "benchmarks( --quick)?": "writes-1 --systems hraftd --seconds 1 --rounds 1",
     "benchmarks .* --(systems|beside|pairs) .*": "--seconds 1 --rounds 1 --pairs 1",
-    "--minutes 60 --jobs 4": "--minutes 0.02 --jobs 2",
-    r"tests\.specification( --seed .*)?": "--schedules 1",
+    "--minutes 60 --jobs 4": "--minutes 0.02 --jobs 2 --seed 1",
+    r"hraftd\.simulator": "--seed 1",
+    r"tests\.specification( --seed .*)?": "--schedules 1 --seed 1",
     r"specification\.models": "small",
     r"specification\.planted": "'are not saved' --schedules 1",
 }

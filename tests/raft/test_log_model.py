@@ -17,7 +17,7 @@ rows = st.lists(st.integers(1, 7), max_size=20).map(lambda row: [1, *sorted(row)
 
 
 @given(rows, st.data())
-@settings(max_examples=150, deadline=None, derandomize=True, database=None)
+@settings(max_examples=150, deadline=None)
 def test_the_log_is_a_list(row: list[int], data: st.DataObject) -> None:
     """It finds what a search through a plain list of its terms finds."""
     log = Log([Entry(index, term, b"x") for index, term in enumerate(row, start=1)])
@@ -81,7 +81,7 @@ def diverging(draw: st.DrawFn) -> tuple[list[int], list[int]]:
 
 
 @given(diverging())
-@settings(max_examples=150, deadline=None, derandomize=True, database=None)
+@settings(max_examples=150, deadline=None)
 def test_logs_converge_in_one_rejection_a_term(
     pair: tuple[list[int], list[int]],
 ) -> None:

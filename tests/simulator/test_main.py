@@ -10,6 +10,7 @@ import shlex
 import subprocess
 import sys
 from itertools import count
+from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
@@ -165,8 +166,12 @@ def test_an_interrupted_run_says_how_far_it_came(
     assert capsys.readouterr().out.startswith("seeds 1 to 1: nothing wrong")
 
 
-def test_without_a_seed_each_run_is_another(capsys: pytest.CaptureFixture[str]) -> None:
+def test_without_a_seed_each_run_is_another(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """And says which one it was."""
+    entropy = Random(1)
+    monkeypatch.setattr(command, "SystemRandom", lambda: entropy)
     said = set()
     for _ in range(3):
         assert command.main(["--schedules", "1", "--seconds", "1"]) == 0

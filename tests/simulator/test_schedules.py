@@ -1,14 +1,12 @@
 """
-Schedules nobody has seen before, and what they have to show.
+Random schedules, and what they have to show.
 
-Each run of these tests has other seeds. One that fails names its seed and the command
-that replays it.
+A schedule that fails names its seed and the command that replays it.
 """
 
 from __future__ import annotations
 
 import re
-from random import SystemRandom
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -23,12 +21,11 @@ from hraftd.simulator.events.faults import KINDS
 from hraftd.simulator.events.operators import ACTIONS, LET_DIE
 from hraftd.simulator.schedule import Schedule, ScheduleFailed
 from hraftd.simulator.world.machines import SimulatedCluster
+from tests.seeds import SEED
 from tests.simulator.linearizable import must_be_linearizable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
-
-FRESH = SystemRandom().randrange(10**9)
 
 #: So many seeds may pass until something has happened that is looked for.
 TRIES = 12
@@ -37,7 +34,7 @@ TRIES = 12
 @pytest.mark.parametrize("number", range(16))
 def test_nothing_goes_wrong_whatever_does(number: int) -> None:
     """No invariant breaks, clients see a single copy, and the cluster recovers."""
-    Schedule(FRESH + number, check=must_be_linearizable).run()
+    Schedule(SEED + number, check=must_be_linearizable).run()
 
 
 def test_a_paused_candidate_wins_an_old_term() -> None:
@@ -91,7 +88,7 @@ def test_each_kind_of_trouble_happens_and_has_consequences(
 
 def test_all_move_at_once() -> None:
     """Servers that have all moved find each other, and their cluster moves them."""
-    schedule = Schedule(FRESH, servers=3, only=[])
+    schedule = Schedule(SEED, servers=3, only=[])
     schedule.run()
     schedule.operators.is_over = False
     schedule.operators.move_all()

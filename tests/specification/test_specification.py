@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from random import SystemRandom
 
 import pytest
 from attrs import evolve
@@ -12,6 +11,7 @@ from hraftd.simulator.schedule import Schedule
 from hraftd.simulator.specification.steps import Steps, run_as_tla
 from hraftd.simulator.specification.tla import literal
 from tests.mutants.catalogue import MUTANTS
+from tests.seeds import SEED
 from tests.specification.checking import ended, explain, record
 from tests.specification.models import MODELS, search
 from tests.specification.planted import hunt, read_refused
@@ -67,10 +67,9 @@ PLANTED = (
 
 @needs_tlc
 @pytest.mark.slow
-def test_fresh_schedules_are_allowed() -> None:
-    """Whatever the servers of twenty new schedules do, the specification allows it."""
-    first = SystemRandom().randrange(10**9)
-    traces = [record(seed) for seed in range(first, first + 20)]
+def test_random_schedules_are_allowed() -> None:
+    """Whatever the servers of twenty schedules do, the specification allows it."""
+    traces = [record(seed) for seed in range(SEED, SEED + 20)]
     for trace, refused in zip(traces, ended(traces), strict=True):
         assert refused is None, explain(trace, refused)
 

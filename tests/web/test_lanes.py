@@ -317,7 +317,7 @@ def compare_for_any_bytes(pair: Callable[[], tuple[Node, Node]], examples: int) 
     @example(IN_DISGUISE)
     @example(HALF_A_LINE)
     @example([*BLANK_LINES, *ONE_BY_ONE])
-    @settings(max_examples=examples, deadline=None, derandomize=True)
+    @settings(max_examples=examples, deadline=None)
     def converse(steps: list[Step]) -> None:
         compare(*pair(), steps)
 

@@ -1,0 +1,41 @@
+"""Randomized tests use a fixed seed, unless a developer asks for another one."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from hypothesis import settings
+
+from tests import seeds
+
+TESTS = Path(seeds.__file__).parent
+
+
+def test_no_test_draws_its_own_seed():
+    unseeded = re.compile(r"\b(System)?Random\(\)")
+    files = TESTS.rglob("test_*.py")
+    assert [file for file in files if unseeded.search(file.read_text("utf-8"))] == []
+
+
+def test_hypothesis_is_seeded(request):
+    assert settings().derandomize or request.config.getoption("hypothesis_seed")
+    assert settings().database is None
+
+
+@pytest.mark.slow
+def test_each_exploration_has_a_fresh_seed_and_can_be_repeated(tmp_path):
+    probe = tmp_path / "test_probe.py"
+    probe.write_text("from tests.seeds import SEED\ndef test(): print(f'<{SEED}>')\n")
+
+    def explore(*seed):
+        command = [sys.executable, "-m", "tests.seeds", *seed, "-s", probe]
+        output = subprocess.check_output(command, cwd=TESTS.parent, text=True)
+        [used] = re.findall(r"<(\d+)>", output)
+        assert f"python -m tests.seeds {used} -s" in output
+        return used
+
+    first = explore()
+    assert explore() != first
+    assert explore(first) == first
