@@ -47,6 +47,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ALIVE_SECONDS",
     "COMPACTED",
+    "CUT_OFF_SECONDS",
     "MAX_WATCHERS",
     "MISSED",
     "STALLED",
@@ -60,6 +61,9 @@ MAX_WATCHERS = 20_000
 
 #: Seconds between two messages to a watcher without news.
 ALIVE_SECONDS = 15.0
+
+#: Seconds without a leader after which a node counts as cut off. Elections take less.
+CUT_OFF_SECONDS = 15.0
 
 #: A watcher ends if the client did not read at so many of these moments in a row.
 STALLED_TIMES = 4
@@ -100,7 +104,7 @@ class Watchers:
         self._queue: deque[Watcher] = deque()
         self._turn: IDelayedCall | None = None
         self._timer: IDelayedCall | None = None
-        self._times_without_leader = 0
+        self._leaderless_since: float | None = None
         self._epoch = history.epoch
         #: A copy of :attr:`applied` for one turn, if a watcher has needed it.
         self._caught_up_to: int | None = None
@@ -112,6 +116,8 @@ class Watchers:
         # For its effect: after a restored snapshot, the history learns its index.
         self.complete_after()
         history.prefixes.wake = self._schedule_turn
+        self._poll_leader()
+        server.on_change(self._poll_leader)
 
     def __len__(self) -> int:
         return len(self._all)
@@ -138,6 +144,30 @@ class Watchers:
             raise unavailable("this node is stopping")
         if len(self) >= self.most:
             raise unavailable("too many clients watch this node; ask another one")
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node has long had no leader, although others may have one."""
+        since = self._leaderless_since
+        return since is not None and self._clock.seconds() - since >= CUT_OFF_SECONDS
+
+    def check_not_cut_off(self) -> None:
+        """
+        Check that this node's index is recent enough for a watch to start from.
+
+        :raises Refusal: if the node is cut off.
+        """
+        if self.is_cut_off:
+            raise unavailable(
+                "this node has had no leader for a while and may be missing changes; "
+                "ask another one"
+            )
+
+    def _poll_leader(self) -> None:
+        if self._server.status().leader is not None:
+            self._leaderless_since = None
+        elif self._leaderless_since is None:
+            self._leaderless_since = self._clock.seconds()
 
     def add(self, watcher: Watcher) -> None:
         """Serve a watcher from now on."""
@@ -200,12 +230,20 @@ class Watchers:
         while self._queue:
             watcher = self._queue.popleft()
             watcher.is_queued = False
-            if watcher in self._all and watcher.send_next():
-                self.enqueue(watcher)
+            if watcher in self._all:
+                self._serve(watcher)
             if self._clock.seconds() >= end:
                 break
         if self._queue:
             self._schedule_turn()
+
+    def _serve(self, watcher: Watcher) -> None:
+        if watcher.send_next():
+            self.enqueue(watcher)
+        elif self.is_cut_off and watcher.watches_keys and watcher in self._all:
+            # An open stream would suggest that nothing changes. Ending it sends the
+            # client to another node, and unlike a 503 lets an EventSource reconnect.
+            watcher.end()
 
     def _find_changes(self) -> None:
         if self._epoch != self.history.epoch:
@@ -225,15 +263,12 @@ class Watchers:
         Send all watchers their index, and end those whose client does not read.
 
         If this node is not a member any more, all end, as it receives no more changes.
-        They also end once if it has no leader for a while: other nodes may have one.
+        If it is cut off, each ends when it is served.
         """
         self._timer = self._clock.callLater(ALIVE_SECONDS, self._check_all)
-        has_leader = self._server.status().leader is not None
-        self._times_without_leader = 0 if has_leader else self._times_without_leader + 1
-        is_cut_off = self._times_without_leader == 2
         is_member = self._server.is_member
         for watcher in list(self._all):
-            if not is_member or (is_cut_off and watcher.watches_keys):
+            if not is_member:
                 watcher.end()
             elif watcher.is_stalled():
                 self.dropped[STALLED] += 1

@@ -75,6 +75,7 @@ class ScriptedServer:
     counts: Counts = field(factory=Counts)
     snapshots_taken: int = 0
     leaderless: Leaderless | None = None
+    listeners: list[Callable[[], object]] = field(factory=list)
 
     @property
     def leads_on(self) -> bool:
@@ -85,7 +86,13 @@ class ScriptedServer:
         return Backlog(0, 0, 0, 0, 0, 0.0)
 
     def on_change(self, tell: Callable[[], object]) -> None:
-        pass
+        self.listeners.append(tell)
+
+    def follow(self, leader: Server | None) -> None:
+        """Change the leader, and tell the listeners."""
+        self.leader = leader
+        for listener in self.listeners:
+            listener()
 
     @staticmethod
     def _decide(outcome: object) -> Deferred:

@@ -16,7 +16,7 @@ from hraftd.kv.command_bytes import encode_command
 from hraftd.kv.commands import Set, Stamped
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite
-from hraftd.web.watchers import ALIVE_SECONDS, STALLED_TIMES
+from hraftd.web.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS, STALLED_TIMES
 from tests.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream
@@ -557,22 +557,48 @@ class NoMemberTests(SynchronousTestCase):
         clock.advance(ALIVE_SECONDS)
         assert stream.is_over
 
-    def test_no_leader(self) -> None:
-        """Clients are sent to other nodes, once, and not because of an election."""
-        clock = Clock()
-        server = ScriptedServer()
-        site = HttpSite(OneNode(clock).requests, server, clock)
-        stream = Stream(site)
-        for leader in (None, LEADER, None):
-            server.leader = leader
-            clock.advance(ALIVE_SECONDS)
-            assert not stream.is_over
-        clock.advance(ALIVE_SECONDS)
+
+class CutOffTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.clock = Clock()
+        self.server = ScriptedServer()
+        self.site = HttpSite(OneNode(self.clock).requests, self.server, self.clock)
+
+    def lose_leader(self, seconds: float) -> None:
+        self.server.follow(None)
+        self.clock.advance(seconds)
+
+    def test_elections_do_not_end_a_stream(self) -> None:
+        stream = Stream(self.site)
+        for _ in range(5):
+            self.lose_leader(CUT_OFF_SECONDS - 1)
+            self.server.follow(LEADER)
+        assert not stream.is_over
+        self.lose_leader(CUT_OFF_SECONDS + ALIVE_SECONDS)
         assert stream.is_over
-        again = Stream(site)
-        clock.advance(ALIVE_SECONDS)
-        clock.advance(ALIVE_SECONDS)
-        assert not again.is_over
+
+    def test_no_stream_stays_open_during_the_outage(self) -> None:
+        """That holds even if nobody was watching when the outage began."""
+        self.lose_leader(CUT_OFF_SECONDS)
+        for _ in range(3):
+            assert Stream(self.site).code == 503
+            resumed = Stream(self.site, "/watch?after=6")
+            self.clock.advance(0)
+            assert (resumed.code, resumed.is_over) == (200, True)
+            self.clock.advance(ALIVE_SECONDS)
+        self.server.follow(LEADER)
+        stream = Stream(self.site)
+        self.clock.advance(2 * ALIVE_SECONDS)
+        assert (stream.code, stream.is_over) == (200, False)
+
+    def test_etcd_watch_is_refused(self) -> None:
+        cluster = Cluster()
+        cluster.group.cut("c")
+        cluster.group.clock.advance(CUT_OFF_SECONDS + 2)
+        body = b'{"create_request": {"key": "YQ=="}}'
+        answer = cluster.ask("c", "POST", "/v3/watch", body)
+        assert answer.code == 503
+        assert b"has had no leader" in answer.body
 
 
 class ClusterTests(SynchronousTestCase):

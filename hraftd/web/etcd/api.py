@@ -174,6 +174,7 @@ class EtcdAPI:
             raise Refusal(501, "a watch takes one create_request here, without prev_kv")
         self._check(request, create)
         self._parts.watchers.check_room()
+        self._parts.watchers.check_not_cut_off()
         complete_after = self._parts.watchers.complete_after()
         if 0 < create.start_revision <= complete_after >= self._state.applied:
             # Patroni watches from the revision that it has read, and reads again at

@@ -76,6 +76,7 @@ class WatchAPI:
         if after is None:
             # Otherwise changes of long ago, which it is still to apply, would be news.
             check_caught_up(self._server)
+            self.watchers.check_not_cut_off()
             after = self.watchers.applied
         elif after > self.watchers.applied:
             # This node is behind, or the index is of another cluster.
