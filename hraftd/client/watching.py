@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from attrs import frozen
@@ -42,6 +41,9 @@ OPEN_SECONDS = 5.0
 #: changes sends something every 15 seconds.
 SILENT_SECONDS = 40.0
 
+#: How many keys a resync asks for in one request.
+PAGE_KEYS = 1000
+
 #: The header that names the cluster: in the answers of nodes, except for those of
 #: earlier versions, and in the requests of a watch that continues.
 _CLUSTER = "Hraftd-Cluster"
@@ -53,6 +55,25 @@ class _Place:
 
     index: int | None
     cluster: str | None
+
+
+@frozen
+class _Listing:
+    """
+    The index at which each range of keys was listed.
+
+    Each page is read at its own index, and covers the keys up to its last one. The
+    final page covers all remaining keys, even if it is empty.
+    """
+
+    #: The last key of each page except the final one.
+    boundaries: list[str]
+    #: The index of each page.
+    indexes: list[int]
+
+    def includes(self, event: Event) -> bool:
+        """Return whether the page that covers the event's key already reflects it."""
+        return event.index <= self.indexes[bisect_left(self.boundaries, event.key)]
 
 
 class Watch:
@@ -108,9 +129,8 @@ class Watch:
         self._address = ""
         #: Whether to begin with a list of all keys.
         self.lists_first = False
-        #: The last key of each page of it, and the index that the page is of, until the
-        #: changes have got that far.
-        self._pages: list[tuple[str, int]] = []
+        #: The latest such list, until the stream has passed its last page's index.
+        self._listing: _Listing | None = None
         #: How many rounds in a row were without success, and since when.
         self._rounds = 0
         self._trouble_since: float | None = None
@@ -256,18 +276,14 @@ class Watch:
         for events, index in arrived:
             if events or index != self._reached.index:
                 self._no_trouble()
-            if self._pages:
+                self._requests.endpoints.has_answered(self._address)
+            if (listing := self._listing) is not None:
                 # The list has some of these changes already, and nothing goes back.
-                events = tuple(event for event in events if self._is_news(event))
-                first, last = self._pages[0][1], self._pages[-1][1]
-                if index >= last:
-                    self._pages.clear()
-                index = max(index, first)
+                events = tuple(event for event in events if not listing.includes(event))
+                if index >= listing.indexes[-1]:
+                    self._listing = None
+                index = max(index, listing.indexes[0])
             self._hand_over(events, index)
-
-    def _is_news(self, event: Event) -> bool:
-        page = bisect_left(self._pages, event.key, key=itemgetter(0))
-        return event.index > self._pages[min(page, len(self._pages) - 1)][1]
 
     def _hand_over(self, events: Sequence[Event], index: int) -> None:
         """Let the program take changes, which are all there are up to an index."""
@@ -290,15 +306,18 @@ class Watch:
         keys could be of another cluster.
         """
         await self._begin(_Place(None, None))
-        events: list[Event] = []
-        self._pages = []
-        async for page in pages(self._page):
-            for item in page.items:
-                events.append(Event("set", item.key, item.value, item.index))
-            last = page.items[-1].key if page.items else ""
-            self._pages.append((last, page.index))
+        listed = [page async for page in pages(self._page)]
+        self._listing = _Listing(
+            boundaries=[page.items[-1].key for page in listed[:-1]],
+            indexes=[page.index for page in listed],
+        )
+        events = [
+            Event("set", item.key, item.value, item.index)
+            for page in listed
+            for item in page.items
+        ]
         self.lists_first = False
-        index = self._pages[0][1]
+        index = listed[0].index
         self._hand_over([Event("resync", "", None, index), *events], index)
 
     async def _page(self, after: str | None) -> Page:
@@ -307,7 +326,7 @@ class Watch:
             try:
                 # Linearizable: not older than the changes that the program has taken.
                 page = await self._list_keys(
-                    self._prefix, after=after, limit=1000, level="linearizable"
+                    self._prefix, after=after, limit=PAGE_KEYS, level="linearizable"
                 )
             except Unavailable as error:
                 await self._wait(str(error))
@@ -336,7 +355,6 @@ class Watch:
                     reasons[address] = str(error)
                 else:
                     self._address = address
-                    self._requests.endpoints.has_answered(address)
                     # This counts as a success only when the node has sent something.
                     self._rounds += 1
                     self._patience = self._later_patience

@@ -1,0 +1,162 @@
+"""Whatever happens between pages, reconnects and resyncs, a mirror equals the store."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.web.client import Agent
+
+from hraftd.client import Client, watching
+from hraftd.client.connections import new_pool
+from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.commands import Delete, Set
+from hraftd.web.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS
+from tests.client import HEAD, A, Said, World, chunk
+from tests.client.test_watching import event
+from tests.seeds import SEED
+from tests.servers import member
+from tests.web.test_anywhere import Cluster
+
+KEYS = [f"p/{letter}" for letter in "abcdefg"]
+
+
+class MirroredCluster:
+    """Three nodes in memory, and a client whose mirrors are compared with them."""
+
+    def __init__(self, endpoints: str = "abc") -> None:
+        self.cluster = Cluster()
+        self.group, self.network = self.cluster.group, self.cluster.network
+        clock = self.group.clock
+        agent = Agent.usingEndpointFactory(clock, self.network, new_pool(clock))
+        addresses = [member(name).http for name in endpoints]
+        self.client = Client(addresses, reactor=clock, agent=agent, timeout=60)
+
+    def pass_time(self, seconds: float) -> None:
+        self.network.settle(*[0.05] * round(seconds / 0.05))
+
+    def write(self, command: Set | Delete) -> None:
+        """Propose a command if there is a leader; it may or may not be committed."""
+        if self.group.has_leader():
+            proposal = self.group.leader().propose(encode_command(command))
+            proposal.addErrback(lambda _: None)
+
+    def open_mirror(self):
+        mirror = self.client.mirror("p/")
+        return mirror, Deferred.fromCoroutine(mirror.__aenter__())
+
+    def stored(self) -> dict[str, str]:
+        store = self.group.stores[self.group.leader().server_id]
+        return {key: held.value for key, held in store.page("p/", None, 99).items}
+
+    def assert_converges(self, mirror, opening: Deferred, seconds: float = 10) -> None:
+        for _ in range(round(seconds / 0.5)):
+            self.pass_time(0.5)
+            if opening.called and self.group.has_leader() and mirror == self.stored():
+                return
+        assert dict(mirror) == self.stored()
+
+
+class Chaos:
+    """Changes keys, and breaks whatever a mirror depends on."""
+
+    def __init__(self, world: MirroredCluster, rng: Random) -> None:
+        self.world, self.rng = world, rng
+
+    def step(self) -> None:
+        actions = {
+            self.set_keys: 6,
+            self.delete_keys: 6,
+            self.end_streams: 1,
+            self.lose_history: 1,
+            self.cut_off_node: 0.2,
+            self.take_snapshot: 0.2,
+        }
+        [action] = self.rng.choices(list(actions), list(actions.values()))
+        action()
+
+    def set_keys(self) -> None:
+        keys = self.rng.sample(KEYS, self.rng.randint(1, 4))
+        self.world.write(Set(tuple((key, str(self.rng.random())) for key in keys)))
+
+    def delete_keys(self) -> None:
+        for key in self.rng.sample(KEYS, self.rng.randint(1, 4)):
+            self.world.write(Delete(key))
+
+    def _watchers(self) -> list:
+        sites = self.world.network.sites.values()
+        return [watcher for site in sites for watcher in site._watchers._all]
+
+    def end_streams(self) -> None:
+        for watcher in self._watchers():
+            watcher.end()
+
+    def lose_history(self) -> None:
+        for watcher in self._watchers():
+            watcher.miss()
+
+    def cut_off_node(self) -> None:
+        self.world.group.heal()
+        self.world.group.cut(self.rng.choice("abc"))
+
+    def take_snapshot(self) -> None:
+        """Discard the log of a node, so that one that lags gets a snapshot."""
+        server = self.world.group.servers[self.rng.choice("abc")]
+        server.take_snapshot().addErrback(lambda _: None)
+
+
+@pytest.mark.parametrize("number", range(4))
+def test_a_mirror_ends_up_equal_to_the_store(number: int, monkeypatch) -> None:
+    rng = Random(f"{SEED} {number}")
+    monkeypatch.setattr(watching, "PAGE_KEYS", number % 2 + 1)
+    world = MirroredCluster()
+    chaos = Chaos(world, rng)
+    list_keys = world.client.list
+
+    def list_after_a_change(*arguments, **options):
+        if rng.random() < 0.7:
+            chaos.step()
+            world.group.turn()
+        return list_keys(*arguments, **options)
+
+    monkeypatch.setattr(world.client, "list", list_after_a_change)
+    for _ in range(50):
+        mirror, opening = world.open_mirror()
+        for _ in range(rng.randrange(6)):
+            chaos.step()
+            world.pass_time(rng.choice([0, 0.05, 0.2]))
+        while not opening.called:
+            world.pass_time(0.05)
+        world.group.heal()
+        world.assert_converges(mirror, opening, 40)
+        mirror.close()
+
+
+def test_changes_before_an_empty_last_page_are_not_lost() -> None:
+    world = World(A)
+    keys = [{"key": key, "value": "old", "index": 5} for key in ("p/a", "p/b")]
+    first = Said(200, {"index": 5, "keys": keys, "more": True})
+    world[A].script.extend(
+        [HEAD, first, Said(200, {"index": 8, "keys": [], "more": False})]
+    )
+    mirror = world.result_of(world.client.mirror("p/").__aenter__())
+    changes = event("set", "p/a", "new", 6) + event("delete", "p/b", None, 7)
+    world[A].open[0].say(chunk((changes + event("delete", "p/c", None, 8)).encode()))
+    world.pass_time()
+    assert mirror == {"p/a": "new"}
+
+
+@pytest.mark.parametrize("cut_off_for", [0, CUT_OFF_SECONDS + ALIVE_SECONDS])
+def test_a_mirror_leaves_a_node_that_is_cut_off(cut_off_for: float) -> None:
+    world = MirroredCluster("cab")
+    # Somebody else's stream, which the node ends.
+    world.network.start(member("c").http, "GET", "/watch").addErrback(lambda _: None)
+    world.group.cut("c")
+    world.pass_time(cut_off_for + 1)
+    mirror, opening = world.open_mirror()
+    world.assert_converges(mirror, opening)
+    world.write(Set((("p/a", "new"),)))
+    seconds = 1 if cut_off_for else CUT_OFF_SECONDS + ALIVE_SECONDS
+    world.assert_converges(mirror, opening, seconds)
+    assert mirror == {"p/a": "new"}
