@@ -20,6 +20,7 @@ from hraftd.client.client import Client as TwistedClient
 from hraftd.client.errors import LockLost
 from hraftd.client.exclusive import ExclusiveCoroutines
 from hraftd.client.methods import CoroutineMethods
+from hraftd.client.mirrors import CALLBACK_FAILED, MIRROR_FAILED
 from hraftd.client.without_reactor import (
     BaseKept,
     BaseLock,
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from hraftd.client.elections import Elected
     from hraftd.client.elections import Election as TwistedElection
     from hraftd.client.methods import Method
+    from hraftd.client.mirrors import OnChange
 
 __all__ = ["Client", "Election", "Lock", "Mirror", "Presence", "Watch"]
 
@@ -133,16 +135,37 @@ class Watch(BaseWatch):
 
 
 class Mirror(BaseMirror):
-    """A local copy of keys; made by ``Client.mirror`` for ``async with``."""
+    """
+    A local copy of keys; made by ``Client.mirror`` for ``async with``.
+
+    Exceptions of ``on_change`` go to the event loop's exception handler.
+    """
 
     async def __aenter__(self) -> Mirror:
         await _wait(self._background, self._mirror.fill)
-        following = _wait(self._background, self._follow, asks=True)
-        self._following = asyncio.create_task(following)
+        self._following = asyncio.create_task(self._follow_and_report())
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
         await _leave(self._background, kind, self._mirror.close)
+
+    async def _follow_and_report(self) -> None:
+        try:
+            await _wait(self._background, self._follow, asks=True)
+        except Exception as error:
+            _report(MIRROR_FAILED, error)
+
+    async def _notify(self, on_change: OnChange) -> None:
+        try:
+            if isawaitable(result := on_change(self)):
+                await result
+        except Exception as error:
+            _report(CALLBACK_FAILED, error)
+
+
+def _report(message: str, error: Exception) -> None:
+    context = {"message": message, "exception": error}
+    asyncio.get_running_loop().call_exception_handler(context)
 
 
 class Presence(BaseKept):

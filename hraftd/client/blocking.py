@@ -7,8 +7,9 @@ a thread of its own (:mod:`hraftd.client.background`). Threads may share a clien
 
 from __future__ import annotations
 
+import sys
+import threading
 from functools import partial
-from threading import Thread
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from hraftd.client.client import Client as TwistedClient
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from hraftd.client.elections import Election as TwistedElection
     from hraftd.client.errors import LockLost
     from hraftd.client.methods import Method
+    from hraftd.client.mirrors import OnChange
 
 __all__ = ["Client", "Election", "Lock", "Mirror", "Presence", "Watch"]
 
@@ -76,18 +78,27 @@ class Mirror(BaseMirror):
     """
     A local copy of keys; made by ``Client.mirror`` for ``with``.
 
-    A thread of its own calls ``on_change``.
+    A thread of its own calls ``on_change``, and passes its exceptions to
+    ``threading.excepthook``.
     """
 
     def __enter__(self) -> Mirror:
         self._background.wait(self._mirror.fill)
         following = partial(self._background.wait, self._follow, asks=True)
-        Thread(target=following, name="hraftd.client mirror", daemon=True).start()
+        name = "hraftd.client mirror"
+        threading.Thread(target=following, name=name, daemon=True).start()
         return self
 
     def __exit__(self, *_: object) -> None:
         if self._background.is_usable:
             self._background.wait(self._mirror.close)
+
+    def _notify(self, on_change: OnChange) -> None:
+        try:
+            on_change(self)
+        except Exception:
+            unhandled = (*sys.exc_info(), threading.current_thread())
+            threading.excepthook(threading.ExceptHookArgs(unhandled))
 
 
 class Presence(BaseKept):

@@ -5,20 +5,26 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from inspect import isawaitable
-from logging import getLogger
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
 
-from hraftd.client.errors import Closed, HraftdError
+from hraftd.client.errors import Closed
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
     from hraftd.client.watching import Watch
 
 #: Called with a mirror that has changed. May return something to await.
 OnChange: TypeAlias = Callable[[Any], object]
 
-_log = getLogger("hraftd.client")
+#: How errors are reported that have no caller to go to.
+CALLBACK_FAILED = "Unhandled error in a mirror's on_change"
+MIRROR_FAILED = "A mirror has stopped following changes"
+
+_log = Logger()
 
 
 class Mirrored(Mapping[str, str]):
@@ -76,7 +82,8 @@ class Mirror(Mirrored):
 
     async def __aenter__(self) -> Mirror:
         await self.fill()
-        Deferred.fromCoroutine(self.follow(self.on_change))
+        following = Deferred.fromCoroutine(self.follow(self._notify))
+        following.addErrback(lambda failure: _log.failure(MIRROR_FAILED, failure))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -88,18 +95,25 @@ class Mirror(Mirrored):
         self._update()
         self._error = None
 
-    async def follow(self, on_change: OnChange | None) -> None:
-        """Follow the changes until the end, and tell of them."""
+    async def follow(self, notify: Callable[[OnChange], Awaitable[object]]) -> None:
+        """
+        Apply changes until the mirror is closed.
+
+        :param notify: calls ``on_change`` where the program expects it.
+        :raises Exception: whatever else ends it. Reading a key then raises the same
+            error, so that the program never takes old values for current ones.
+        """
         try:
             while True:
                 await self._watch.arrived()
-                if self._update() and on_change is not None:
-                    await self._tell(on_change)
-        except StopAsyncIteration:
+                if self._update() and self.on_change is not None:
+                    await notify(self.on_change)
+        except (StopAsyncIteration, CancelledError, Closed):
             self.close()
-        except HraftdError as error:
+        except Exception as error:
+            self.close()
             self._error = error
-            _log.error("a mirror has ended: %s", error)
+            raise
 
     def close(self) -> Deferred[None]:
         """Follow the changes no more."""
@@ -107,7 +121,7 @@ class Mirror(Mirrored):
         return self._watch.close()
 
     def _update(self) -> bool:
-        """Take all changes that have arrived, and return whether a value is another."""
+        """Take all changes that have arrived, and return whether any value changed."""
         values = self._values.copy()
         while (event := self._watch.take()) is not None:
             if event.kind == "resync":
@@ -119,10 +133,10 @@ class Mirror(Mirrored):
         before, self._values = self._values, values
         return values != before
 
-    async def _tell(self, on_change: OnChange) -> None:
+    async def _notify(self, on_change: OnChange) -> None:
+        """Call ``on_change``, and report its error as Twisted reports any other."""
         try:
-            result = on_change(self)
-            if isawaitable(result):
+            if isawaitable(result := on_change(self)):
                 await result
         except Exception:
-            _log.exception("on_change of a mirror has failed")
+            _log.failure(CALLBACK_FAILED)

@@ -8,6 +8,7 @@ They are :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`. Each has a
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from functools import partial, update_wrapper
 from inspect import signature
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from hraftd.client.changes import Event
     from hraftd.client.locks import Lock
     from hraftd.client.methods import Method
-    from hraftd.client.mirrors import Mirror
+    from hraftd.client.mirrors import Mirror, OnChange
     from hraftd.client.transactions import HasValue
     from hraftd.client.watching import Watch
     from hraftd.security.access import Latest
@@ -228,13 +229,13 @@ class BaseMirror(Mirrored):
     def __repr__(self) -> str:
         return repr(self._mirror)
 
+    @abstractmethod
+    def _notify(self, on_change: OnChange) -> object:
+        """Call ``on_change``, and report its error in the way of this client."""
+
     def _follow(self, tell: Tell) -> Awaitable[None]:
         """Follow the changes, and have ``on_change`` called in the caller's thread."""
-        on_change = self._mirror.on_change
-        if on_change is None:
-            return self._mirror.follow(None)
-        told = self._background.ask(lambda _: on_change(self), tell)
-        return self._mirror.follow(told)
+        return self._mirror.follow(self._background.ask(self._notify, tell))
 
 
 class BaseKept:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from io import BytesIO
 from queue import Queue
 from threading import Thread
@@ -12,9 +14,12 @@ import pytest
 import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.task import deferLater
+from twisted.logger import capturedLogs
 
-from hraftd.client import Client, Closed, aio, blocking
-from tests.client import A, B, World, done
+from hraftd.client import Client, Closed, Refused, aio, blocking
+from tests.client import HEAD, A, B, Said, World, done
+from tests.client.test_recipes import RECIPES
+from tests.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -51,7 +56,7 @@ async def follow(client: Any, pause: Callable[[], Awaitable[Any]]) -> None:
     async def tell(keys: Any) -> None:
         await pause()
         seen.append(keys.get("n/visits"))
-        raise ValueError("this is logged")
+        raise ValueError("this is reported")
 
     await client.delete("n/visits")
     async with client.mirror("n/", on_change=tell) as keys:
@@ -71,14 +76,117 @@ def test_a_mirror_with_asyncio(address: str, caplog: Any) -> None:
             await follow(client, lambda: asyncio.sleep(0.001))
 
     asyncio.run(main())
-    assert "this is logged" in caplog.text
+    assert [record.name for record in caplog.records] == ["asyncio"] * 2
 
 
 @pytest_twisted.ensureDeferred
 async def test_a_mirror_with_twisted(address: str) -> None:
     """A function that fails does not end it."""
-    async with Client(address) as client:
-        await follow(client, lambda: deferLater(reactor, 0.001))
+    with capturedLogs() as events:
+        async with Client(address) as client:
+            await follow(client, lambda: deferLater(reactor, 0.001))
+    failures = [event["log_failure"] for event in events if "log_failure" in event]
+    assert [failure.type for failure in failures] == [ValueError] * 2
+
+
+#: Programs that configure no logging, and whose ``on_change`` fails twice.
+FAILING_CALLBACKS = {
+    "blocking": """
+from queue import Queue
+from hraftd.client.blocking import Client
+calls = Queue()
+with Client(ADDRESS) as client:
+    with client.mirror(KEY, on_change=lambda _: calls.put(1) or fail()):
+        for value in "123":
+            client.set(KEY, value)
+            calls.get()
+""",
+    "asyncio": """
+import asyncio
+from hraftd.client.aio import Client
+calls = asyncio.Queue()
+asyncio.run(change_three_times(calls.put_nowait))
+""",
+    "twisted": """
+from twisted.internet import defer, task
+from hraftd.client import Client
+calls = defer.DeferredQueue()
+task.react(lambda _: defer.ensureDeferred(change_three_times(calls.put)))
+""",
+}
+
+PRELUDE = """
+import sys
+ADDRESS, KEY = sys.argv[1:]
+errors = [ValueError("a typo in the configuration")] * 2
+
+def fail():
+    if errors:
+        raise errors.pop()
+
+async def change_three_times(put):
+    async with Client(ADDRESS) as client:
+        async with client.mirror(KEY, on_change=lambda _: put(1) or fail()):
+            for value in "123":
+                await client.set(KEY, value)
+                await calls.get()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", FAILING_CALLBACKS)
+def test_errors_of_on_change_are_printed_by_default(address: str, kind: str) -> None:
+    program = [sys.executable, "-c", PRELUDE + FAILING_CALLBACKS[kind], address, kind]
+    ran = subprocess.run(program, capture_output=True, text=True, timeout=60)
+    assert ran.returncode == 0, ran.stderr
+    assert ran.stderr.count("ValueError: a typo in the configuration") == 2
+
+
+def test_a_mirror_that_cannot_continue_reports_it_and_raises() -> None:
+    world = World(A)
+    page = Said(200, {"index": 5, "keys": [], "more": False})
+    world[A].script.extend([HEAD, page])
+    world[A].otherwise = Said(403, {"error": "not allowed"})
+    mirror = world.result_of(world.client.mirror("p/").__aenter__())
+    with capturedLogs() as events:
+        world[A].open[0].say("lost")
+        world.pass_time(1)
+    [event] = (event for event in events if "log_failure" in event)
+    assert event["log_failure"].check(Refused)
+    with pytest.raises(Refused):
+        len(mirror)
+
+
+def test_a_mirror_whose_thread_has_ended_does_not_look_current(
+    address: str, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr("threading.excepthook", lambda _: None)
+    with (
+        blocking.Client(address) as client,
+        client.mirror("q", on_change=sys.exit) as keys,
+    ):
+        client.set("q", "1")
+        until(lambda: "closed" in repr(keys), "the mirror is closed")
+        with pytest.raises(Closed):
+            keys["q"]
+
+
+def test_the_configuration_recipe_starts_on_an_empty_store(address: str) -> None:
+    applied = asyncio.Queue()
+
+    async def main() -> None:
+        async with asyncio.timeout(30), aio.Client(address) as client:
+
+            async def run() -> None:
+                assert await applied.get() == {}
+                await RECIPES.change(client, lambda config: config | {"size": 1})
+                assert await applied.get() == {"size": 1}
+                await client.delete("config/app")
+                assert await applied.get() == {}
+
+            await RECIPES.configuration(client, run, applied.put_nowait)
+
+    asyncio.run(main())
 
 
 @pytest.mark.slow
