@@ -7,6 +7,7 @@ from time import gmtime, strftime, time
 from typing import TYPE_CHECKING
 
 from hraftd.node.listening import CannotStart
+from hraftd.node.log_files import Stream
 from hraftd.node.log_lines import FileOutput
 from hraftd.node.log_writer import LogLine, LogWriter
 from hraftd.web.audit import AuditLog
@@ -24,9 +25,16 @@ class AuditFile(FileOutput):
 
     max_bytes = 100_000_000
     missing = '{{"missing": {}}}'
+    name = "the audit log"
     #: One by one, they would keep the reactor waiting for Python's lock.
     at_once = 1_000
     gathers = 0.05
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        if isinstance(self._file, Stream):
+            # Up to 4 KiB reach a pipe in one piece, even if it has other writers.
+            self.at_once = 16
 
     def as_text(self, line: LogLine) -> str:
         seconds, milliseconds = divmod(int(line.time * 1000), 1000)

@@ -10,22 +10,18 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from threading import Event
 from typing import IO, TYPE_CHECKING, Any
 
 from twisted.logger import ILogObserver, LogLevel, eventAsText, formatTime
-from twisted.python.logfile import LogFile
 from zope.interface import implementer
 
+from hraftd.node.log_files import RotatingFile, Stream, open_log_file, write_all
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from twisted.logger import LogEvent
-
-#: Seconds between two attempts to write to a full pipe that does not block.
-_PAUSE = 0.05
 
 
 @implementer(ILogObserver)
@@ -97,38 +93,11 @@ class StreamOutput(LogOutput):
         if self._file is None:
             return
         text = "".join(map(_as_text, lines)).replace("\n", os.linesep)
-        rest = text.encode(self._encoding, "backslashreplace")
-        while rest:
-            written = self._file.write(rest)
-            if written is None:
-                # Another program that has this pipe open has set it to non-blocking.
-                Event().wait(_PAUSE)
-            else:
-                rest = rest[written:]
-
-
-class _WholeLines(LogFile):
-    """A log file that a full disk does not leave with half a line."""
-
-    def __init__(self, path: Path, max_bytes: int) -> None:
-        LogFile.__init__(self, path.name, str(path.parent), max_bytes)
-
-    def write(self, data: str) -> None:
-        if LogFile.shouldRotate(self):
-            LogFile.rotate(self)
-        text = data.encode()
-        try:
-            while text:
-                text = text[self._file.write(text) :]
-        except OSError:
-            self._file.seek(self.size)
-            self._file.truncate()
-            raise
-        self.size = self._file.tell()
+        write_all(self._file, text.encode(self._encoding, "backslashreplace"))
 
 
 class FileOutput(LogOutput):
-    """The log in a file, which is rotated at a megabyte, as ``twistd`` does it."""
+    """The log at a path. A regular file is rotated at a megabyte, as by ``twistd``."""
 
     max_bytes = 1_000_000
 
@@ -136,8 +105,8 @@ class FileOutput(LogOutput):
         self._path = path
         self._file = self._open()
 
-    def _open(self) -> LogFile:
-        return _WholeLines(self._path, self.max_bytes)
+    def _open(self) -> RotatingFile | Stream:
+        return open_log_file(self._path, self.max_bytes)
 
     def as_text(self, line: LogLine) -> str:
         return _as_text(line)
@@ -153,6 +122,9 @@ class FileOutput(LogOutput):
 
     def reopen(self) -> None:
         """Open the file again under its name, for programs that have moved it away."""
+        if isinstance(self._file, Stream) and self._file.is_at_path():
+            # The reader of a pipe would take a close for the end.
+            return
         # The old one stays open if this fails.
         file = self._open()
         self._file.close()

@@ -2,9 +2,10 @@
 A thread that writes the log, so that the reactor never waits for a terminal or a disk.
 
 A write blocks while somebody has paused the terminal with Ctrl-S, while the reader of a
-pipe is stuck, and while a disk hangs. Meanwhile lines wait in a bounded buffer. When it
-is full, the oldest ones are dropped, since the last lines before an end are worth more.
-The log then says how many are missing, in their place.
+pipe is stuck, and while a disk hangs. It fails while a disk is full or a pipe has no
+reader, and is then retried. Meanwhile lines wait in a bounded buffer. When it is full,
+the oldest ones are dropped, since the last lines before an end are worth more. The log
+then says how many are missing, in their place.
 
 Lines come from any thread, and from signal handlers, which may interrupt this module at
 any point. So there is no lock here: such a handler could wait for it for ever.
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from threading import Event, Thread, current_thread
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -37,6 +38,9 @@ MAX_LENGTH = 8_192
 #: once while it ends.
 PATIENCE = 0.2
 
+#: Seconds after which a failed write is retried, unless a new line comes first.
+RETRY_SECONDS = 1.0
+
 
 @frozen
 class LogLine:
@@ -51,6 +55,9 @@ class LogLine:
 
 class LogOutput:
     """Where the log is written, by the writer's thread; may raise :exc:`OSError`."""
+
+    #: What messages call it.
+    name = "the log"
 
     #: What stands where lines are missing, with their number.
     missing = "the log could not be written; lines missing here: {}"
@@ -93,6 +100,8 @@ class LogWriter:
         self._thread: Thread | None = None
         self._is_patient = True
         self._patience = PATIENCE
+        #: Whether the latest write has failed.
+        self._is_failing = False
 
     def add(self, line: LogLine) -> None:
         """Add a line. If too many are waiting, drop the oldest one."""
@@ -101,12 +110,15 @@ class LogWriter:
             half = MAX_LENGTH // 2
             line = evolve(line, text=f"{line.text[:half]} [...] {line.text[-half:]}")
         self._lines.append(line)
-        if len(self._lines) > self._max_lines:
-            # The thread may be taking the last one at this moment.
-            with suppress(IndexError):
+        self._drop_excess()
+        self._wake()
+
+    def _drop_excess(self) -> None:
+        # The thread may be taking the last one at this moment.
+        with suppress(IndexError):
+            while len(self._lines) > self._max_lines:
                 self._lines.popleft()
                 self.missing += 1
-        self._wake()
 
     def reopen(self) -> None:
         self._requests.append(self._output.reopen)
@@ -144,7 +156,7 @@ class LogWriter:
             began = monotonic()
             self._thread.join(self._patience)
             self._patience -= monotonic() - began
-            if not self._lines and not self._requests:
+            if self._is_failing or (not self._lines and not self._requests):
                 return
 
     def _run(self) -> None:
@@ -153,9 +165,12 @@ class LogWriter:
                 while True:
                     self._answer_requests()
                     self._write(self._next())
+                    if self._is_failing:
+                        break
             if self._is_patient:
                 return
-            self._wakeups.get()
+            with suppress(Empty):
+                self._wakeups.get(timeout=RETRY_SECONDS if self._is_failing else None)
             self._ends.wait(self._output.gathers)
 
     def _answer_requests(self) -> None:
@@ -180,6 +195,20 @@ class LogWriter:
                 self._output.write(evolve(lines[0], level="warn", text=missing))
                 self._told += dropped
             self._output.write(*lines)
-        except (OSError, ValueError):
-            # The disk is full, for example, or nobody reads the pipe any more.
+        except OSError as error:
+            self._lines.extendleft(reversed(lines))
+            self._drop_excess()
+            if not self._is_failing:
+                _log.warn(
+                    "cannot write {name} ({error}); up to {count} lines wait in memory",
+                    name=self._output.name,
+                    error=error,
+                    count=self._max_lines,
+                )
+            self._is_failing = True
+            return
+        except ValueError:
             self.missing += len(lines)
+        if self._is_failing:
+            self._is_failing = False
+            _log.info("{name} can be written again", name=self._output.name)

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import json
+import os
+import sys
 from contextlib import closing
 from typing import TYPE_CHECKING
 
 import pytest
+from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.node.audit_file import AuditFile, open_audit_log
 from hraftd.node.listening import CannotStart
 from hraftd.node.log_writer import LogLine, LogWriter
 from tests.faults.disks import SmallDisk, why_no_small_disk
+from tests.nodes import Node
+from tests.processes import until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -52,6 +57,67 @@ def test_full_disk(tmp_path: Path) -> None:
         output.write(line)
         lines = (disk.path / "audit").read_text().splitlines()
     assert [json.loads(line)["text"] for line in lines] == ["x" * 1000] * 2
+
+
+def numbered(number: int) -> LogLine:
+    return LogLine(0, "info", json.dumps({"index": number, "text": "x" * 100}))
+
+
+def test_lines_wait_for_a_full_disk(tmp_path: Path) -> None:
+    """They are written when there is room, even if no further request comes."""
+    if (missing := why_no_small_disk()) is not None:
+        pytest.skip(missing)
+    with closing(SmallDisk(tmp_path / "small", "1m")) as disk, capturedLogs() as events:
+        file = disk.path / "audit"
+        _, writer = open_audit_log(file)
+        disk.fill()
+        for number in range(2000):
+            writer.add(numbered(number))
+        until(lambda: events, "the node's log reports the failure")
+        assert "cannot write the audit log" in formatEvent(events[0])
+        disk.free()
+        until(lambda: file.read_text().count("\n") >= 2000, "all lines are written")
+        writer.finish()
+        lines = file.read_text().splitlines()
+    assert [json.loads(line)["index"] for line in lines] == list(range(2000))
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs named pipes")
+def test_named_pipe(tmp_path: Path) -> None:
+    """Lines wait while it has no reader, and signals neither close nor rename it."""
+    pipe = tmp_path / "audit"
+    os.mkfifo(pipe)
+    _, writer = open_audit_log(pipe)
+    writer.add(numbered(1))
+    with pipe.open() as reader:
+        assert json.loads(reader.readline())["index"] == 1
+        writer.reopen()
+        writer.add(numbered(1))
+        assert json.loads(reader.readline())["index"] == 1
+    with capturedLogs() as events:
+        writer.rotate()
+        writer.add(numbered(2))
+        until(lambda: events, "the write has failed")
+    with pipe.open() as reader:
+        assert json.loads(reader.readline())["index"] == 2
+    writer.finish()
+    assert list(tmp_path.iterdir()) == [pipe]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="needs /dev/stdout")
+def test_standard_output_is_shared_with_the_log(tmp_path: Path) -> None:
+    node = Node(tmp_path, "node0", options=["--inmem", "--audit-log", "/dev/stdout"])
+    try:
+        until(node.start().leads, "it leads")
+        node.set(a="1")
+        until(lambda: '"keys": ["a"]' in node.log, "the write is audited")
+        node.stop()
+    finally:
+        node.kill()
+    assert "begins cluster" in node.log
+    [line] = (line for line in node.log.splitlines() if '"keys"' in line)
+    assert json.loads(line)["outcome"] == "done"
 
 
 def test_file_that_cannot_be_opened(tmp_path: Path) -> None:

@@ -92,17 +92,18 @@ def test_end_with_a_blocked_output() -> None:
     output.is_free.set()
 
 
-def test_output_that_fails() -> None:
-    """What cannot be written counts as missing, and is reported when writing works."""
-    output, writer = new()
+def test_lines_wait_while_the_output_fails() -> None:
+    """Only those that do not fit into the buffer are missing."""
+    output = Output()
+    writer = LogWriter(output, max_lines=3)
     output.is_full = True
-    for number in range(3):
+    for number in range(4):
         writer.add(line(number))
     output.is_full = False
     writer.add(line("room again"))
     assert output.written == [
-        "the log could not be written; lines missing here: 3",
-        "room again",
+        "the log could not be written; lines missing here: 2",
+        *("2", "3", "room again"),
     ]
 
 
