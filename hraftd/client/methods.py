@@ -9,6 +9,7 @@ all: the other two clients have it too, with its arguments and its description.
 from __future__ import annotations
 
 import os
+import warnings
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -19,6 +20,8 @@ from typing import (
     TypeVar,
     overload,
 )
+
+from hraftd.environment import CA, SECURE, USER, client_warnings, endpoints_variable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -56,14 +59,25 @@ class Methods:
         """
         Return a client of the cluster that the environment names, as for the commands.
 
-        ``HRAFTD_ENDPOINTS`` has the addresses. A secure cluster needs ``HRAFTD_CA`` and
-        ``HRAFTD_USER``, or ``HRAFTD_SECURE``.
+        ``HRAFTD_ENDPOINTS`` or ``HRAFTD_ENDPOINT`` has the addresses. A secure cluster
+        needs ``HRAFTD_CA`` and ``HRAFTD_USER``, or ``HRAFTD_SECURE``. A variable that
+        looks like a misspelling of these causes a ``UserWarning``.
 
-        :param options: all other arguments of the client.
+        :param options: arguments of the client, which take precedence over variables.
         """
-        names = ("endpoints", "ca", "user", "secure")
-        found = {name: os.environ.get(f"HRAFTD_{name.upper()}") for name in names}
-        return cls(**{name: text for name, text in found.items() if text}, **options)
+        has_endpoints = "endpoints" in options
+        for warning in client_warnings(os.environ, has_endpoints=has_endpoints):
+            warnings.warn(warning, stacklevel=2)
+        variables = {
+            "endpoints": endpoints_variable(os.environ),
+            "ca": CA,
+            "user": USER,
+            "secure": SECURE,
+        }
+        for argument, variable in variables.items():
+            if variable is not None and os.environ.get(variable):
+                options.setdefault(argument, os.environ[variable])
+        return cls(**options)
 
 
 class WaitingMethods(Methods):

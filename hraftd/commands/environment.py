@@ -1,8 +1,7 @@
 """
-The environment variables that say which cluster the commands ask, and as whom.
+Fills in a command's options from the variables of :mod:`hraftd.environment`.
 
-An option on the command line goes before its variable. An empty variable counts as not
-set.
+An option on the command line takes precedence over its variable.
 """
 
 from __future__ import annotations
@@ -10,23 +9,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.commands.endings import USAGE, Stop
+from hraftd.environment import CA, SECURE, USER, endpoints_variable
 
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Mapping
-
-_ENDPOINTS = "HRAFTD_ENDPOINTS"
-_SECURE = "HRAFTD_SECURE"
-_CA = "HRAFTD_CA"
-_USER = "HRAFTD_USER"
-
-#: What each variable is for.
-ENVIRONMENT = {
-    _ENDPOINTS: "HTTP addresses of members with commas, in place of --endpoint",
-    _SECURE: "the directory of a secure cluster, in place of --secure",
-    _CA: "the file ca.pem of a secure cluster, for those who do not have the directory",
-    _USER: "who asks a secure cluster, as NAME:PASSWORD",
-}
 
 #: Where a node listens that was started without options.
 _LOCAL = "localhost:11000"
@@ -36,11 +23,13 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
     # Imported here with all of Twisted, which the help of a command does not need.
     from hraftd.addresses import parse_addresses
 
+    variable = endpoints_variable(environment)
+    if variable is None:
+        return [_LOCAL]
     try:
-        addresses = environment.get(_ENDPOINTS) or _LOCAL
-        return list(parse_addresses(addresses, https=True))
+        return list(parse_addresses(environment[variable], https=True))
     except ValueError as error:
-        raise Stop(USAGE, f"{_ENDPOINTS} in the environment: {error}") from error
+        raise Stop(USAGE, f"{variable} in the environment: {error}") from error
 
 
 def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
@@ -49,15 +38,15 @@ def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
     if options.secure is not None:
         return
     options.secure, options.ca, options.user = (
-        environment.get(name) or None for name in (_SECURE, _CA, _USER)
+        environment.get(name) or None for name in (SECURE, CA, USER)
     )
     if options.secure is not None and (options.ca or options.user) is not None:
-        other = _USER if options.user else _CA
+        other = USER if options.user else CA
         raise Stop(
             USAGE,
-            f"{_SECURE} in the environment means the administrator, and {other} "
+            f"{SECURE} in the environment means the administrator, and {other} "
             "another user; unset one of them",
         )
     if options.user is not None and ":" not in options.user:
         # The text does not repeat it: it may be a password without its name.
-        raise Stop(USAGE, f"{_USER} in the environment is not NAME:PASSWORD")
+        raise Stop(USAGE, f"{USER} in the environment is not NAME:PASSWORD")

@@ -7,8 +7,8 @@ from textwrap import wrap
 from time import gmtime, strftime
 from typing import TYPE_CHECKING
 
-from hraftd.commands.environment import ENVIRONMENT
 from hraftd.commands.parsing import COMMON
+from hraftd.environment import CLIENT_VARIABLES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -78,7 +78,7 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
     for one in common.values():
         yield from _entry(one)
     yield ".SH ENVIRONMENT"
-    for name, what in ENVIRONMENT.items():
+    for name, what in CLIENT_VARIABLES.items():
         yield ".TP"
         yield f"\\fB{name}\\fR"
         yield from _paragraph(_sentence(what))

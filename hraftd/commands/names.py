@@ -40,7 +40,13 @@ CHANGES = frozenset(
 )
 
 #: Options that may also stand before a command, and whether a value follows.
-_BEFORE = {"--endpoint": True, "--timeout": True, "--secure": True, "--json": False}
+_BEFORE = {
+    "--endpoint": True,
+    "--endpoints": True,
+    "--timeout": True,
+    "--secure": True,
+    "--json": False,
+}
 
 #: What other programs call these commands.
 _ELSEWHERE = {

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from argparse import ArgumentParser, RawDescriptionHelpFormatter
+from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -16,6 +16,7 @@ from hraftd.commands.endings import USAGE, Stop
 from hraftd.commands.environment import add_access, given_endpoints
 from hraftd.commands.names import COMMANDS, meant_option, version_line
 from hraftd.commands.option_values import count, endpoints, index, path, seconds, text
+from hraftd.environment import client_warnings
 from hraftd.values import READ_LEVELS
 
 if TYPE_CHECKING:
@@ -85,10 +86,12 @@ def _flag(parser: Any, *names: str, about: str) -> None:
 def _asks(parser: ArgumentParser, json: str) -> None:
     about = (
         "HTTP address of a node, or several with commas. Any member of the cluster "
-        "will do; the first one that answers is used [HRAFTD_ENDPOINTS, or else "
-        "localhost:11000]"
+        "will do; the first one that answers is used. May be spelled --endpoints "
+        "[HRAFTD_ENDPOINTS, or else localhost:11000]"
     )
     _option(parser, "--endpoint", "HOST:PORT", endpoints, about, action="extend")
+    alias: dict[str, Any] = {"action": "extend", "dest": "endpoint"}
+    _option(parser, "--endpoints", "HOST:PORT", endpoints, SUPPRESS, **alias)
     about = "timeout of each request, such as 500ms, 10s or 1m [10s]"
     _option(parser, "--timeout", "TIME", seconds, about, default=10.0)
     about = (
@@ -303,13 +306,20 @@ def new_parser(name: str) -> ArgumentParser:
 
 
 def read_options(name: str, arguments: Sequence[str]) -> Namespace:
-    """Return the options of a command; :exc:`Stop` with what is wrong with them."""
+    """
+    Return the options of a command, with ``warnings`` about ignored variables.
+
+    :raises Stop: with what is wrong with them.
+    """
     parser = new_parser(name)
     _check_dashes(parser, arguments)
     # Options may stand between arguments, for which argparse forgets a --.
     parse = parser.parse_args if "--" in arguments else parser.parse_intermixed_args
     options = parse(arguments)
+    options.warnings = []
     if "endpoint" in options:
+        has_endpoints = bool(options.endpoint)
+        options.warnings += client_warnings(os.environ, has_endpoints=has_endpoints)
         options.endpoint = options.endpoint or given_endpoints(os.environ)
         add_access(options, os.environ)
     return options

@@ -38,6 +38,8 @@ def run_command(
     screen = Screen()
     try:
         options = read_options(name, arguments)
+        for warning in options.warnings:
+            screen.error(f"hraftd {name}: warning: {warning}")
         if action is not None:
             return action(options, screen)
         match name:

@@ -67,7 +67,9 @@ def commands() -> Iterator[Command]:
     for name, about in COMMANDS.items():
         parser: Any = new_parser(name)
         # There is no public way to ask a parser for its options.
-        found = [_parameter(action) for action in parser._actions]
+        found = [
+            _parameter(action) for action in parser._actions if action.help != SUPPRESS
+        ]
         arguments = [
             _ARGUMENTS[action.nargs].format(action.metavar)
             for action in parser._actions
@@ -86,7 +88,7 @@ def commands() -> Iterator[Command]:
 def _parameter(action: Any) -> Parameter:
     return Parameter(
         tuple(action.option_strings),
-        "" if action.help in (None, SUPPRESS) else action.help,
+        action.help or "",
         action.metavar or (None if action.nargs == 0 else action.dest.upper()),
         tuple(action.choices or ()),
     )

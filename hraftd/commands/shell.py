@@ -35,8 +35,9 @@ _MORE = "> "
 
 _HELP = """\
 Type a command without hraftd before it, such as: set greeting hello
-help COMMAND explains one. Quotes work as in other shells; a line that begins with # is
-skipped. Ctrl-C interrupts a command, exit or Ctrl-D ends the shell."""
+help COMMAND explains one. Quotes work as in a POSIX shell, so put JSON in single
+quotes. A line that begins with # is skipped. Ctrl-C interrupts a command; exit or
+Ctrl-D ends the shell."""
 
 
 @define
@@ -123,7 +124,9 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
     """
     lines = Lines()
     began = 0
-    for number, line in enumerate(file, 1):
+    # A binary file ends its lines only at LF.
+    raw_lines = (line for chunk in file for line in chunk.splitlines(keepends=True))
+    for number, line in enumerate(raw_lines, 1):
         began = began if lines else number
         try:
             text = line.decode("utf-8-sig" if number == 1 else "utf-8")

@@ -24,7 +24,6 @@ from hraftd.addresses import (
     parse_addresses,
     split_https,
 )
-from hraftd.commands.environment import ENVIRONMENT
 from hraftd.commands.names import (
     COMMANDS,
     about_unknown,
@@ -33,6 +32,7 @@ from hraftd.commands.names import (
     version_line,
 )
 from hraftd.commands.screen import shown
+from hraftd.environment import HADDR, OPTIONS, RADDR, SECURE, is_known
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
@@ -54,17 +54,9 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: The environment variables that the systemd unit in ``conf/`` reads.
-_SETTINGS = frozenset(("HRAFTD_HADDR", "HRAFTD_RADDR", "HRAFTD_OPTIONS"))
-
-#: A default for --secure, for nodes as for other commands. What else those read may be
-#: set in a shell in which somebody starts a node, too.
-_SECURE = "HRAFTD_SECURE"
-
-#: Variables that Kubernetes and Docker set for a service called hraftd, or hraftd-x.
-_SERVICE_LINK = (
-    r"HRAFTD_(\w+_)?(SERVICE_(HOST|PORT(_\w+)?)|PORT(_[0-9]+_(TCP|UDP)(_\w+)?)?|NAME"
-    r"|ENV_\w+)"
+_UNIT_ONLY = (
+    "{name} in the environment is ignored, because only the systemd unit reads it; "
+    "pass {instead} on the command line"
 )
 
 
@@ -121,6 +113,7 @@ class Options(usage.Options):
         self.settings: Settings | None = None
         #: The least severe level of log lines that are written.
         self.log_level = LogLevel.info
+        self._command_line: list[str] = []
         self._typed: list[str] = []
         self._origins: list[str] = []
         self._proxies: list[Network] = []
@@ -189,8 +182,9 @@ class Options(usage.Options):
 
     def parseOptions(self, options: list[str] | None = None) -> None:
         """Check the command line; :exc:`Exit` with one line that says what is wrong."""
+        self._command_line = sys.argv[1:] if options is None else options
         try:
-            self._typed = self.as_spelled(sys.argv[1:] if options is None else options)
+            self._typed = self.as_spelled(self._command_line)
             usage.Options.parseOptions(self, self._typed)
         except usage.UsageError as error:
             raise Exit(f"hraftd: {error} (see hraftd --help)") from error
@@ -229,6 +223,7 @@ class Options(usage.Options):
         # A program that embeds a node has an environment of its own.
         if self.parent is not None:
             _check_environment(os.environ)
+            self._warn_of_unit_variables(os.environ)
         log_levels = {level.name: level for level in LogLevel.iterconstants()}
         self.log_level = self._choice("log-level", log_levels)
         read_levels = {level.value: level for level in ReadLevel}
@@ -324,6 +319,17 @@ class Options(usage.Options):
             )
         return address
 
+    def _warn_of_unit_variables(self, environment: Mapping[str, str]) -> None:
+        """Warn about variables of the systemd unit that have not become options."""
+        for name, option in ((HADDR, "haddr"), (RADDR, "raddr")):
+            if environment.get(name, "").strip() not in ("", self[option].strip()):
+                _log.warn(_UNIT_ONLY, name=name, instead=f"--{option}")
+        # The unit splits this variable into words, and removes their quotes.
+        given = " ".join(self._command_line)
+        words = re.findall(r"""[^\s'"\\]+""", environment.get(OPTIONS, ""))
+        if not all(word in given for word in words):
+            _log.warn(_UNIT_ONLY, name=OPTIONS, instead="its options")
+
     def _secure(self) -> Path | None:
         directory = self["secure"]
         if self["insecure"]:
@@ -333,7 +339,7 @@ class Options(usage.Options):
                 )
             return None
         if directory is None and self.parent is not None:
-            directory = os.environ.get(_SECURE) or None
+            directory = os.environ.get(SECURE) or None
         if directory is None:
             if self["insecure-too"]:
                 raise usage.UsageError(
@@ -413,11 +419,7 @@ def _several(text: str) -> list[str]:
 def _check_environment(environment: Iterable[str]) -> None:
     """Check that no variable looks like a setting of ``conf/``, but is none."""
     for name in environment:
-        if (
-            name.startswith("HRAFTD_")
-            and name not in _SETTINGS | ENVIRONMENT.keys()
-            and not re.fullmatch(_SERVICE_LINK, name)
-        ):
+        if name.startswith("HRAFTD_") and not is_known(name):
             option = name.removeprefix("HRAFTD_").lower().replace("_", "-")
             known = {each for each, *_ in Options.optFlags + Options.optParameters}
             example = f"--{option} ..." if option in known else "..."

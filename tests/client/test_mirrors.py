@@ -225,6 +225,18 @@ def test_the_environment_names_the_cluster(address: str, monkeypatch: Any) -> No
             kind.from_env()
 
 
+def test_from_env_takes_the_singular_and_warns_of_near_misses(
+    address: str, monkeypatch: Any
+) -> None:
+    monkeypatch.setenv("HRAFTD_ENDPOINT", address)
+    monkeypatch.setenv("HRAFTD_USERNAME", "app")
+    with pytest.warns(UserWarning, match="HRAFTD_USERNAME .* mean HRAFTD_USER") as seen:
+        client = blocking.Client.from_env(wait_for_nodes=False)
+    with client:
+        assert client.leader().id == "node0"
+    assert seen[0].filename == __file__
+
+
 def test_durations() -> None:
     """They are numbers, or texts as for the commands."""
     world = World(A)

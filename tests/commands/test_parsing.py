@@ -104,6 +104,14 @@ def test_endpoints_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     assert stopped.value.status == USAGE
 
 
+def test_endpoint_may_be_singular_or_plural(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HRAFTD_ENDPOINT", "a:1")
+    assert options_of("get k").endpoint == ["a:1"]
+    typed = "get k --endpoints b:2,c:3 --endpoint d:4"
+    assert options_of(typed).endpoint == ["b:2", "c:3", "d:4"]
+    assert split_at_command(["--endpoints", "b:2", "status"])[1] == ["status"]
+
+
 @pytest.mark.parametrize(
     ("typed", "said"),
     [

@@ -13,9 +13,9 @@ import pytest
 
 from hraftd.commands import running, security
 from hraftd.commands.endings import DONE, FAILED, Stop
-from hraftd.commands.environment import ENVIRONMENT
 from hraftd.commands.parsing import read_options
 from hraftd.commands.screen import Screen
+from hraftd.environment import CLIENT_VARIABLES
 from hraftd.security.directory import read_directory
 from hraftd.security.users import ANYONE, Users, basic_authorization
 from tests.client.served import ServedNode
@@ -176,7 +176,7 @@ def ask(monkeypatch: pytest.MonkeyPatch, node: ServedNode) -> Ask:
     """Return a function that asks the node, with these variables."""
 
     def ask(*words: str, **variables: object) -> Ran:
-        for name in ENVIRONMENT:
+        for name in CLIENT_VARIABLES:
             monkeypatch.delenv(name, raising=False)
         monkeypatch.setenv("HRAFTD_ENDPOINTS", node.address)
         for name, value in variables.items():

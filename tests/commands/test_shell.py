@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import sys
 from typing import TYPE_CHECKING
 
@@ -59,6 +60,16 @@ def test_many_commands(run: Run) -> None:
     assert [line for line in out if "done" not in line] == ["x y", "1", "2"]
 
 
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"], ids=["LF", "CRLF", "CR"])
+def test_line_ends(run: Run, end: str) -> None:
+    """A comment ends with its line, and a CR inside quotes stays in the value."""
+    lines = ["# a comment", "set a 'x\ry'", "", "get a --json", "get nothing", ""]
+    status, out, [error] = run(end.join(lines))
+    assert status == NOT_MET
+    assert json.loads(out[1])["value"] == "x\ry"
+    assert "line 6: hraftd get" in error
+
+
 def test_the_first_failure_ends_it(run: Run) -> None:
     """With its line and its status, unless all is to be tried."""
     text = "set a 1\nget nothing\nset a 2\nstatsu\n"
@@ -101,6 +112,15 @@ def test_no_room_for_the_output(run: Run, monkeypatch: pytest.MonkeyPatch) -> No
         UNKNOWN,
         "hraftd shell: the output cannot be written: No",
     )
+
+
+def test_an_ignored_variable_causes_one_warning(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HRAFTD_URL", "a:1")
+    status, out, [warning] = run("set a 1\nget a\n")
+    assert (status, out[1]) == (DONE, "1")
+    assert warning.startswith("hraftd shell: warning: HRAFTD_URL in the environment")
 
 
 def test_another_cluster(run: Run) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from twisted.logger import LogLevel
+from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.scripts.twistd import ServerOptions
 
 from hraftd.gateway.forwarding import OnFollower
@@ -360,6 +360,7 @@ class TestEnvironment:
             *("HRAFTD_HADDR", "HRAFTD_RADDR", "HRAFTD_OPTIONS", "MY_HRAFTD_JOIN"),
             # Other commands read these.
             *("HRAFTD_SECURE", "HRAFTD_CA", "HRAFTD_USER", "HRAFTD_ENDPOINTS"),
+            "HRAFTD_ENDPOINT",
             # Kubernetes and Docker set these for a service called hraftd or hraftd-0.
             *("HRAFTD_SERVICE_HOST", "HRAFTD_SERVICE_PORT", "HRAFTD_SERVICE_PORT_HTTP"),
             *("HRAFTD_PORT", "HRAFTD_PORT_11000_TCP", "HRAFTD_PORT_11000_TCP_ADDR"),
@@ -370,3 +371,26 @@ class TestEnvironment:
         """The unit's own settings are fine, and so are those of others."""
         monkeypatch.setenv(name, "x")
         self.start()
+
+    @pytest.mark.parametrize(
+        ("name", "value", "arguments"),
+        [
+            ("HRAFTD_HADDR", "localhost:11005", ["--haddr", "localhost:11005"]),
+            ("HRAFTD_RADDR", "localhost:12005", ["--raddr", "localhost:12005"]),
+            (
+                "HRAFTD_OPTIONS",
+                "-join 'a:1' --nonvoter",
+                ["-join", "a:1", "--nonvoter"],
+            ),
+        ],
+    )
+    def test_unit_variable_warns_unless_it_became_an_option(
+        self, monkeypatch: pytest.MonkeyPatch, name, value, arguments
+    ) -> None:
+        monkeypatch.setenv(name, value)
+        with capturedLogs() as events:
+            self.start(*arguments)
+            assert events == []
+            self.start()
+        [event] = events
+        assert formatEvent(event).startswith(f"{name} in the environment is ignored")

@@ -1,0 +1,94 @@
+"""
+The ``HRAFTD_`` environment variables, as commands, clients and nodes all read them.
+
+An empty variable counts as not set. This module imports nothing of Twisted, so that a
+command can print its help quickly.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+ENDPOINTS = "HRAFTD_ENDPOINTS"
+ENDPOINT = "HRAFTD_ENDPOINT"
+SECURE = "HRAFTD_SECURE"
+CA = "HRAFTD_CA"
+USER = "HRAFTD_USER"
+
+#: What commands and ``Client.from_env`` read, and what each variable is for.
+CLIENT_VARIABLES = {
+    ENDPOINTS: "HTTP addresses of members with commas, in place of --endpoint",
+    ENDPOINT: f"the same, if {ENDPOINTS} is not set",
+    SECURE: "the directory of a secure cluster, in place of --secure",
+    CA: "the file ca.pem of a secure cluster, for those who do not have the directory",
+    USER: "who asks a secure cluster, as NAME:PASSWORD",
+}
+
+HADDR = "HRAFTD_HADDR"
+RADDR = "HRAFTD_RADDR"
+OPTIONS = "HRAFTD_OPTIONS"
+
+#: What the systemd unit in ``conf/`` turns into options. hraftd itself ignores them.
+UNIT_VARIABLES = (HADDR, RADDR, OPTIONS)
+
+#: Variables that Kubernetes and Docker set for a service called hraftd, or hraftd-x.
+_SERVICE_LINK = (
+    r"HRAFTD_(\w+_)?(SERVICE_(HOST|PORT(_\w+)?)|PORT(_[0-9]+_(TCP|UDP)(_\w+)?)?|NAME"
+    r"|ENV_\w+)"
+)
+
+#: Words in the name of an unknown variable, and the variable that is probably meant.
+_MEANT = {
+    "END|ADDR|HOST|URL|URI|PORT|SERVER|NODE|CLUSTER": ENDPOINTS,
+    "USER|PASS|AUTH": USER,
+    "SECUR": SECURE,
+    "_CA|CERT": CA,
+}
+
+
+def is_known(name: str) -> bool:
+    """Return whether hraftd, its systemd unit or a container platform uses a name."""
+    return (
+        name in CLIENT_VARIABLES
+        or name in UNIT_VARIABLES
+        or re.fullmatch(_SERVICE_LINK, name) is not None
+    )
+
+
+def endpoints_variable(environment: Mapping[str, str]) -> str | None:
+    """Return the name of the variable that has the cluster's addresses, if any does."""
+    return next((name for name in (ENDPOINTS, ENDPOINT) if environment.get(name)), None)
+
+
+def client_warnings(
+    environment: Mapping[str, str], *, has_endpoints: bool
+) -> Iterator[str]:
+    """
+    Yield a sentence for each variable that seems meant for a client but is ignored.
+
+    No sentence repeats a value, which may be a password.
+
+    :param has_endpoints: whether an option or an argument names the cluster.
+    """
+    variable = endpoints_variable(environment)
+    uses_default = variable is None and not has_endpoints
+    for name, value in sorted(environment.items()):
+        if not value or not name.upper().startswith("HRAFT"):
+            continue
+        # Container platforms set HRAFTD_PORT to a URL, and people to a number.
+        is_address = name == HADDR or (name == "HRAFTD_PORT" and value.isdecimal())
+        if not is_known(name) or (is_address and uses_default):
+            yield f"{name} in the environment is ignored{_suggestion(name)}"
+        elif name == ENDPOINT and value != environment[variable or name]:
+            yield f"{name} in the environment is ignored, because {ENDPOINTS} is set"
+
+
+def _suggestion(name: str) -> str:
+    for words, meant in _MEANT.items():
+        if re.search(words, name.upper()):
+            return f"; did you mean {meant}?"
+    return ""
