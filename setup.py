@@ -1,14 +1,17 @@
 """Package hraftd, and its plugin for twistd."""
 
 from pathlib import Path
+from runpy import run_path
 
 from setuptools import find_packages, setup
 
+HERE = Path(__file__).parent
+
 setup(
     name="hraftd",
-    version="0.4.0.dev0",
+    version=run_path(str(HERE / "hraftd" / "__init__.py"))["__version__"],
     description="A replicated key-value store: Raft on Twisted, with an HTTP API",
-    long_description=Path(__file__).with_name("README.rst").read_text("utf-8"),
+    long_description=(HERE / "README.rst").read_text("utf-8"),
     long_description_content_type="text/x-rst",
     license="MIT",
     classifiers=[
@@ -39,6 +42,8 @@ setup(
         "hyperlink>=21",
         "treq>=24.9",
         "twisted>=25.5",
+        "werkzeug>=2.2",
+        "zope.interface>=5",
     ],
     extras_require={
         # What benchmarks/ compares with, and what it draws with; wrk and etcd are

@@ -33,7 +33,6 @@ from twisted.internet.error import (
     TimeoutError,
 )
 from twisted.python.failure import Failure
-from twisted.web._newclient import ParseError  # It has no public name.
 from twisted.web.client import (
     Agent,
     HTTPConnectionPool,
@@ -50,6 +49,15 @@ from hraftd.client.asking import RequestKind
 from hraftd.client.bodies import AnswerBody, RequestBody
 from hraftd.client.trust import SecretHeaders, advice, has_hung_up
 from hraftd.clock import within
+
+try:
+    from twisted.web._newclient import ParseError
+except ImportError:
+    # Twisted has no public name for it. Without it, an answer that is not HTTP counts
+    # as a lost answer, which is safe but says less.
+    class ParseError(Exception):  # type: ignore[no-redef]
+        pass
+
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
@@ -274,7 +282,8 @@ class _Node:
 
     It adds the node's address to a path, as treq refuses IPv6 addresses and names with
     an underscore. And it asks for no compression: a proxy that compresses an answer
-    weakens its ``ETag``, which is the version of a key.
+    weakens its ``ETag``, which is the version of a key. It drops the cookies of load
+    balancers, since treq's cookie jar cannot handle a request without a host.
     """
 
     agent: IAgent
@@ -287,7 +296,14 @@ class _Node:
         origin = self.origin
         if not origin.isascii():
             origin = URL.from_text(origin).to_uri().to_text()
-        return self.agent.request(method, origin.encode() + path, headers, body)
+        response = self.agent.request(method, origin.encode() + path, headers, body)
+        return response.addCallback(_without_cookies)
+
+
+def _without_cookies(response: IResponse) -> IResponse:
+    for name in (b"Set-Cookie", b"Set-Cookie2"):
+        response.headers.removeHeader(name)
+    return response
 
 
 def _raise_meaning(error: Exception, body: RequestBody | None) -> NoReturn:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, cast
 
 from hraftd.commands.endings import DONE, FAILED, USAGE, Stop
 from hraftd.commands.screen import in_words, writing
+from hraftd.paths import exists, is_dir, is_file
 from hraftd.security.private_files import replacing
 
 if TYPE_CHECKING:
@@ -46,11 +47,15 @@ def check_backup(options: Namespace, screen: Screen) -> None:
             raise Stop(USAGE, "with --json name a file; - would mix JSON and backup")
         return
     path = Path(options.file)
-    # Renaming the temporary file would replace a device or a pipe by a file.
-    is_special = path.exists() and not path.is_file()
-    if is_special or not path.absolute().parent.is_dir():
+    try:
+        is_taken = exists(path)
+        # Renaming the temporary file would replace a device or a pipe by a file.
+        is_possible = is_file(path) if is_taken else is_dir(path.absolute().parent)
+    except OSError as error:
+        raise Stop(FAILED, f"{path} cannot be written: {error.strerror}") from error
+    if not is_possible:
         raise Stop(FAILED, f"{path} cannot be a file; name another one")
-    if path.exists() and not options.force:
+    if is_taken and not options.force:
         raise Stop(FAILED, f"{path} exists; name another file, or use --force")
 
 

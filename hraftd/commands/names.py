@@ -10,6 +10,8 @@ import re
 import sys
 from typing import TYPE_CHECKING
 
+from hraftd import __version__
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -135,10 +137,10 @@ def meant_option(argument: str) -> str | None:
 
 
 def version_line() -> str:
-    """Return the versions of hraftd and of Twisted, without importing either."""
+    """Return the versions of hraftd and of Twisted, without importing Twisted."""
     from importlib.metadata import version
 
-    return f"hraftd {version('hraftd')}, Twisted {version('twisted')}"
+    return f"hraftd {__version__}, Twisted {version('twisted')}"
 
 
 def quoted(*words: str) -> str:

@@ -6,10 +6,11 @@ import errno
 import os
 import stat
 from contextlib import suppress
+from itertools import pairwise
 from threading import Event
 from typing import IO, TYPE_CHECKING
 
-from twisted.python.logfile import LogFile
+from hraftd.paths import exists
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -32,22 +33,48 @@ def write_all(file: IO[bytes], data: bytes) -> None:
             data = data[written:]
 
 
-class RotatingFile(LogFile):
-    """A regular log file, which a full disk does not leave with half a line."""
+class RotatingFile:
+    """
+    A regular log file. Older ones are kept as ``NAME.1``, ``NAME.2`` and so on.
+
+    Unlike Twisted's ``LogFile``, a full disk does not leave it with half a line.
+    """
 
     def __init__(self, path: Path, max_bytes: int) -> None:
-        LogFile.__init__(self, path.name, str(path.parent), max_bytes)
+        self._path = path
+        self._max_bytes = max_bytes
+        self._file = path.open("ab", buffering=0)
 
     def write(self, data: str) -> None:
-        if LogFile.shouldRotate(self):
-            LogFile.rotate(self)
+        """Append all of the text or nothing; :exc:`ValueError` if it is closed."""
+        size = self._file.seek(0, os.SEEK_END)
+        if size >= self._max_bytes:
+            self.rotate()
+            size = self._file.seek(0, os.SEEK_END)
         try:
             write_all(self._file, data.encode())
         except OSError:
-            self._file.seek(self.size)
-            self._file.truncate()
+            self._file.truncate(size)
             raise
-        self.size = self._file.tell()
+
+    def rotate(self) -> None:
+        """Begin a new file with the same mode, if the directory can be written."""
+        if not os.access(self._path.parent, os.W_OK) or not exists(self._path):
+            return
+        mode = stat.S_IMODE(self._path.stat().st_mode)
+        names = [self._path]
+        while exists(names[-1]):
+            names.append(self._path.with_name(f"{self._path.name}.{len(names)}"))
+        # Windows cannot rename an open file.
+        self._file.close()
+        for old, new in reversed(list(pairwise(names))):
+            old.rename(new)
+        self._path.touch(mode)
+        self._path.chmod(mode)
+        self._file = self._path.open("ab", buffering=0)
+
+    def close(self) -> None:
+        self._file.close()
 
 
 class Stream:
@@ -72,7 +99,7 @@ class Stream:
 
     def is_at_path(self) -> bool:
         """Return whether it is open, and its path still leads to it."""
-        if self._file is None or not os.path.exists(self._path):
+        if self._file is None or not exists(self._path):
             return False
         return os.path.samestat(os.fstat(self._file.fileno()), self._path.stat())
 

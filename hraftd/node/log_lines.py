@@ -17,6 +17,7 @@ from zope.interface import implementer
 
 from hraftd.node.log_files import RotatingFile, Stream, open_log_file, write_all
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
+from hraftd.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -131,7 +132,7 @@ class FileOutput(LogOutput):
         self._file = file
 
     def rotate(self) -> None:
-        if self._path.exists():
+        if exists(self._path):
             self._file.rotate()
         else:
             self.reopen()

@@ -20,6 +20,7 @@ from hraftd.addresses import (
     parse_address,
 )
 from hraftd.node.listening import CannotStart
+from hraftd.paths import exists
 from hraftd.peers.log_limits import LogLimits
 from hraftd.storage.database_file import sync_directory
 
@@ -78,7 +79,7 @@ def remember_security(settings: Settings) -> None:
     mark = settings.data_dir / _MARK
     is_secure = settings.secure is not None and not settings.insecure_too
     try:
-        if mark.exists() == is_secure:
+        if exists(mark) == is_secure:
             return
         if is_secure:
             mark.touch(0o600)

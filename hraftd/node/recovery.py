@@ -25,9 +25,11 @@ from typing import TYPE_CHECKING, assert_never
 from attrs import evolve, field, frozen
 
 from hraftd.addresses import dialled_address
+from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
 from hraftd.interfaces import StorageError
 from hraftd.kv.staged_backup import MAY_BE_LOST
 from hraftd.kv.store import KeyValueStore
+from hraftd.paths import is_file
 from hraftd.raft.configuration import (
     Configuration,
     Server,
@@ -63,8 +65,12 @@ def read_members(file: Path) -> Configuration:
         possible.
     """
     try:
-        # From bytes, json also reads the UTF-16 of Windows, and skips byte order marks.
-        document = json.loads(file.read_bytes(), object_pairs_hook=_without_repetition)
+        # This also reads the UTF-16 of Windows, and skips byte order marks.
+        data = file.read_bytes()
+        text = data.decode(json.detect_encoding(data))
+        if is_nested_too_deeply(text):
+            raise ValueError(f"it is nested too deeply: more than {MAX_NESTING} levels")
+        document = json.loads(text, object_pairs_hook=_without_repetition)
         if not isinstance(document, list):
             raise ValueError("it is not a JSON list of members")
         members = [_read_member(member) for member in document]
@@ -75,8 +81,6 @@ def read_members(file: Path) -> Configuration:
         raise CannotRecover(f"{file} is not JSON: {error}") from error
     except UnicodeDecodeError as error:
         raise CannotRecover(f"{file} is not UTF-8; save it as that") from error
-    except RecursionError as error:
-        raise CannotRecover(f"{file} is nested too deeply") from error
     except ValueError as error:
         raise CannotRecover(f"{file} cannot be used: {error}") from error
     return Configuration(tuple(members))
@@ -211,7 +215,7 @@ def _find_node_id(data_dir: Path) -> str:
     """Return the id of the node; any text if the database cannot be opened anyway."""
     file = DatabaseFile(data_dir, "")
     try:
-        is_there = file.path.is_file()
+        is_there = is_file(file.path)
     except OSError as error:
         raise CannotRecover(f"{data_dir} cannot be read: {error.strerror}") from error
     if not is_there:

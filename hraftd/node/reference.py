@@ -8,9 +8,9 @@ commands are described by :mod:`hraftd.commands.reference`.
 from __future__ import annotations
 
 import re
-from importlib.metadata import version
 from typing import TYPE_CHECKING
 
+from hraftd import __version__
 from hraftd.commands.endings import DONE
 from hraftd.commands.reference import Command, Parameter, commands
 from hraftd.node.options import Options
@@ -58,6 +58,6 @@ def write_reference(options: Namespace, screen: Screen) -> int:
     else:
         from hraftd.commands.manual import page
 
-        lines = page(all_commands(), version("hraftd"))
+        lines = page(all_commands(), __version__)
     screen.exact("".join(f"{line}\n" for line in lines))
     return DONE

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from subprocess import DEVNULL, CalledProcessError, check_output
 
@@ -11,15 +11,13 @@ import hraftd
 
 
 def origin() -> str:
-    """Return which version and which commit run; empty if neither is known."""
-    found = []
-    with suppress(PackageNotFoundError):
-        found.append(f"hraftd {version('hraftd')}")
+    """Return which version runs, and which commit if that is known."""
+    found = [f"hraftd {hraftd.__version__}"]
     checkout = Path(hraftd.__file__).parent.parent
     # An installation may be in somebody else's checkout.
-    if (checkout / ".git").exists():
+    if os.path.exists(checkout / ".git"):
         command = ["git", "-C", str(checkout), "rev-parse", "HEAD"]
         with suppress(OSError, CalledProcessError):
             commit = check_output(command, text=True, stderr=DEVNULL).strip()
             found.append(f"commit {commit}, and whatever was changed since")
-    return ", ".join(found) and f"with {', '.join(found)}"
+    return f"with {', '.join(found)}"

@@ -33,6 +33,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from hraftd.interfaces import StorageError
+from hraftd.paths import exists, is_dir
 from hraftd.storage.tables import (
     FORMAT,
     Damage,
@@ -113,6 +114,10 @@ class DatabaseFile:
                 self._remove_mark()
             with suppress(sqlite3.Error):
                 connection.close()
+
+    def wal_size(self) -> int:
+        """Return the bytes that the write-ahead log takes on the disk."""
+        return self._wal_path.stat().st_size if exists(self._wal_path) else 0
 
     def check_usable(self) -> None:
         """
@@ -239,12 +244,12 @@ class DatabaseFile:
         self._mark.look_again()
 
     def _is_there(self) -> bool:
-        if self._directory.exists() and not self._directory.is_dir():
+        if exists(self._directory) and not is_dir(self._directory):
             raise StorageError(f"{self._directory} is no directory")
         try:
             size = self.path.stat().st_size
         except FileNotFoundError:
-            if self._wal_path.exists():
+            if exists(self._wal_path):
                 raise Damage(
                     f"it is missing, while {self._wal_path.name} is there"
                 ) from None
@@ -264,7 +269,7 @@ class DatabaseFile:
         with closing(connect(new_file)) as connection:
             # Checked with the lock held: if another process was faster, renaming would
             # replace its database by an empty one.
-            is_first = not self.path.exists()
+            is_first = not exists(self.path)
             if is_first:
                 run_transaction(connection, [*create_tables(Meta(self._node_id))])
                 # Closing does this too, but does not report a failure.
@@ -443,7 +448,7 @@ def error_code(error: Exception) -> int:
 def make_directory(directory: Path) -> None:
     """Create a directory, and missing ones above it, for the owner alone."""
     missing = []
-    while not directory.exists():
+    while not exists(directory):
         missing.append(directory)
         directory = directory.parent
     for path in reversed(missing):

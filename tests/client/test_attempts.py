@@ -423,3 +423,13 @@ def test_the_last_moment_hides_no_reason() -> None:
     with pytest.raises(Unavailable, match="there is no leader"):
         world.result_of(world.client.get("k", timeout=0.8))
     assert len(world.asked) == 2
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_load_balancers_cookie_is_ignored() -> None:
+    world = World(A)
+    headers = {"ETag": '"5"', "Set-Cookie": "SERVERID=node0; path=/"}
+    world[A].otherwise = Said(200, {"a": "1"}, headers)
+    for _ in range(2):
+        assert world.result_of(world.client.get("a")).value == "1"
+    assert "cookie" not in world.asked[1].headers

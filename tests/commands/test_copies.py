@@ -229,3 +229,9 @@ def test_who_can_read_a_backup(tmp_path: Path) -> None:
     (tmp_path / "all.part").touch(0o644)
     assert Shell().run(f"backup {tmp_path / 'all'}").status == 0
     assert (tmp_path / "all").stat().st_mode & 0o777 == 0o600
+
+
+def test_backup_to_a_path_that_cannot_be_checked(tmp_path: Path) -> None:
+    ran = Shell().run(f"backup '{tmp_path / ('x' * 300)}'")
+    assert ran.status == 1
+    assert "cannot be written" in ran.err

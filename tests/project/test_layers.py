@@ -22,6 +22,9 @@ IMPORTS = Path(__file__).with_name("imports.txt")
 #: How modules are written in the table: without the package that all are in.
 PACKAGE = "hraftd."
 
+#: What a module that only re-exports may assign.
+_DUNDERS = ("__all__", "__version__")
+
 #: Imports that could only be for the time of day.
 _WALL_CLOCK = ("time.time.", "time.time_ns.", "datetime.")
 
@@ -114,10 +117,10 @@ def imported_module(name: str) -> str | None:
 
 
 def only_re_exports(module: Module) -> bool:
-    """Whether a module holds only its docstring, imports and ``__all__``."""
+    """Whether a module holds only its docstring, imports and :data:`_DUNDERS`."""
     return ast.get_docstring(module.tree) is not None and all(
         isinstance(node, ast.ImportFrom)
-        or (isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__")
+        or (isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) in _DUNDERS)
         for node in module.tree.body[1:]
     )
 
@@ -283,6 +286,30 @@ def test_nothing_looks_at_the_wall_clock() -> None:
             match node:
                 case ast.Attribute(value=ast.Name(id="time"), attr="time" | "time_ns"):
                     raise AssertionError(f"{name}, line {node.lineno}, asks the time")
+
+
+def test_no_check_of_a_path_hides_errors() -> None:
+    """These methods hide errors from Python 3.14 on; ``hraftd.paths`` does not."""
+    for name in CODE:
+        for node in ast.walk(modules()[name].tree):
+            match node:
+                case ast.Call(ast.Attribute(attr="exists" | "is_file" | "is_dir"), []):
+                    raise AssertionError(f"{name}, line {node.lineno}")
+
+
+def test_no_private_import_can_fail_a_start() -> None:
+    """Any release of a library may rename such a name, so each needs a fallback."""
+    for module in modules().values():
+        guarded = {
+            one.line
+            for node in ast.walk(module.tree)
+            if isinstance(node, ast.Try)
+            for one in find_imports(ast.Module(node.body, []))
+        }
+        for one in module.imports:
+            top = one.name.partition(".")[0]
+            if top != "hraftd" and top not in sys.stdlib_module_names:
+                assert "._" not in one.name or one.line in guarded, one
 
 
 def test_nothing_prints() -> None:

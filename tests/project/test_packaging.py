@@ -9,11 +9,14 @@ import subprocess
 import sys
 import tarfile
 import zipfile
+from importlib import metadata
 from pathlib import Path
 
 import pytest
 
+import hraftd
 from tests.project.pages import blocks, text_of
+from tests.project.test_layers import section
 
 ROOT = Path(__file__).parents[2]
 
@@ -109,6 +112,19 @@ def test_entry_point(built: Path) -> None:
     with zipfile.ZipFile(file) as archive:
         [name] = [name for name in archive.namelist() if "entry_points" in name]
         assert "hraftd = hraftd.__main__:main" in archive.read(name).decode()
+
+
+def test_version_and_dependencies(built: Path) -> None:
+    """The wheel has ``hraftd.__version__``, and requires each library that is used."""
+    [file] = built.glob("*.whl")
+    [distribution] = metadata.distributions(path=[str(file)])
+    assert distribution.version == hraftd.__version__
+    required = {
+        re.split("[.>]", line)[0].replace("-", "_")
+        for line in distribution.requires
+        if "extra ==" not in line
+    }
+    assert required == {name for row in section("libraries").values() for name in row}
 
 
 def test_sdist(sdist: set[str]) -> None:

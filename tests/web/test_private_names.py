@@ -29,6 +29,7 @@ from twisted.web.server import Site
 import hraftd.web.request
 import hraftd.web.site
 from hraftd import tuning
+from hraftd.client import connections
 from hraftd.gateway.limits import Limits
 from hraftd.web import channel
 from tests.test_tuning import Line
@@ -158,6 +159,12 @@ def test_backpressure(client: Client) -> None:
     buffered = client.line.buffered
     client.channel.dataReceived(STATUS * 10)
     assert client.line.buffered == buffered
+
+
+def test_client_works_without_parse_error() -> None:
+    """Nodes import the client too, in order to join."""
+    copy = renamed(connections, "_newclient")
+    assert copy.why(ConnectionLost()).startswith("the connection was lost")
 
 
 def test_it_is_logged_once(monkeypatch: pytest.MonkeyPatch) -> None:

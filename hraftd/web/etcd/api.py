@@ -101,8 +101,12 @@ class EtcdAPI:
         try:
             body = request.content.read() or b"{}"
             fields = msgspec.json.decode(body, type=kind, strict=False)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise Refusal(400, str(error)) from None
+        except RecursionError:
+            raise Refusal(400, wire.NESTED_TOO_DEEPLY) from None
+        if isinstance(fields, wire.Txn):
+            fields.check_nesting()
         if not self._server.is_member:
             raise no_member(self._server)
         if kind is wire.Lease:

@@ -27,6 +27,11 @@ _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 _Name: TypeAlias = str | int
 
 
+#: Each transaction takes three levels of JSON, which stays within hraftd's usual limit.
+MAX_TXN_NESTING = 32
+NESTED_TOO_DEEPLY = f"transactions are nested more than {MAX_TXN_NESTING} levels deep"
+
+
 class Fields(msgspec.Struct, forbid_unknown_fields=True):
     """The fields of a request; alone, those of a request that has none."""
 
@@ -90,6 +95,19 @@ class Txn(Fields):
     compare: list[Compare] = []
     success: list[Operation] = []
     failure: list[Operation] = []
+
+    def check_nesting(self) -> None:
+        """Refuse more than :data:`MAX_TXN_NESTING` levels, this one included."""
+        level = [self]
+        for _ in range(MAX_TXN_NESTING):
+            level = [
+                operation.request_txn
+                for txn in level
+                for operation in (*txn.success, *txn.failure)
+                if operation.request_txn is not None
+            ]
+        if level:
+            raise Refusal(400, NESTED_TOO_DEEPLY)
 
 
 #: The names of requests in a transaction, and of the methods that carry them out.

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
+from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
 from hraftd.web.answers import Refusal
 from hraftd.web.parsing.target import shown, size_of
 
@@ -70,6 +71,10 @@ def small_document(body: bytes) -> Members:
     text = text_of(body)
     if not text.strip(" \t\r\n"):
         raise Refusal(400, "the body is empty; it should be a JSON object")
+    if is_nested_too_deeply(text):
+        raise Refusal(
+            400, f"the body is nested too deeply: more than {MAX_NESTING} levels"
+        )
     try:
         members = _DECODER.decode(text)
     except json.JSONDecodeError as error:
@@ -78,8 +83,6 @@ def small_document(body: bytes) -> Members:
             f"column {error.colno}"
         )
         raise _no_json(body, reason) from None
-    except RecursionError:
-        raise Refusal(400, "the body is nested too deeply") from None
     if not isinstance(members, dict):
         raise Refusal(400, "the body is JSON, but not an object")
     return members

@@ -130,6 +130,8 @@ def _condition(members: object, limits: Limits) -> Condition:
                 if not 1 <= index <= _LARGEST_INDEX:
                     raise Refusal(400, f"a key never has the index {index}")
                 return ChangedAt(key, (index,))
+            case {"value": _}:
+                raise _not_a_string(key)
             case _:
                 pass
     raise Refusal(
@@ -166,6 +168,8 @@ def _operations(
                 check_value(key, text, limits)
                 ttl = _lifetime(members["ttl"]) if len(members) == 3 else None
                 operation = Set(((key, text),), ttl)
+            case {"set": str(key), "value": value} if not isinstance(value, str):
+                raise _not_a_string(key)
             case {"delete": str(key)} if len(members) == 1:
                 operation = Delete(key)
             case {"get": str(key)} if len(members) == 1:
@@ -183,6 +187,12 @@ def _operations(
                 raise Refusal(400, f"{name!r} changes {shown(key)} twice")
             changed.add(key)
     return tuple(operations)
+
+
+def _not_a_string(key: str) -> Refusal:
+    return Refusal(
+        400, f"the value for {shown(key)} must be a string; put it in quotes"
+    )
 
 
 def _lifetime(value: object) -> int:

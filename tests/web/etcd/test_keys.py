@@ -25,6 +25,18 @@ class KeyTests(WithNode):
     def propose(self, command: Set | Delete) -> None:
         self.node.server.propose(encode_command(command))
 
+    def test_nesting_of_transactions_is_limited(self) -> None:
+        def nested(levels: int) -> bytes:
+            opening = b'{"success": [{"request_txn": ' * (levels - 1)
+            return opening + b"{}" + b"}]}" * (levels - 1)
+
+        for levels, code in ((32, 200), (33, 400), (1000, 400)):
+            pending = self.browser.start("POST", "/v3/kv/txn", nested(levels))
+            self.browser.network.settle(0.0, 0.025, 0.025)
+            answer = self.successResultOf(pending)
+            assert answer.code == code
+        assert "nested more than 32 levels" in answer.json["error"]
+
     def test_many_writes_of_one_key(self) -> None:
         """None of them waits for another, and each has its own revision."""
         before = self.node.server.last_applied

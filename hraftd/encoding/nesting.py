@@ -1,0 +1,24 @@
+"""
+The limit on how deeply JSON from users may be nested.
+
+Where Python's parser gives up depends on its version and on the size of the stack, so
+hraftd checks a limit of its own first.
+"""
+
+import re
+from itertools import accumulate
+
+#: Levels of lists and objects. No valid request or file comes close.
+MAX_NESTING = 100
+
+#: A string, even one that never ends, or a run of anything else but brackets.
+_NOT_BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[^"\[\]{}]++', re.DOTALL)
+
+
+def is_nested_too_deeply(text: str) -> bool:
+    """Return whether JSON, valid or not, has more than :data:`MAX_NESTING` levels."""
+    if text.count("[") + text.count("{") <= MAX_NESTING:
+        return False
+    brackets = _NOT_BRACKETS.sub("", text)
+    depths = accumulate(1 if bracket in "[{" else -1 for bracket in brackets)
+    return any(depth > MAX_NESTING for depth in depths)
