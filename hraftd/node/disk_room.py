@@ -37,6 +37,11 @@ DISK_FULL = (
     "keys and take a snapshot; while the node leads, keys can only be deleted"
 )
 
+_NO_RESERVE = (
+    "the node has no disk reserve, because {reason}; if the disk fills up, the node "
+    "cannot start until you free some space"
+)
+
 
 def disk_room(
     server: RaftServer, storage: SqliteStorage, clock: IReactorTime
@@ -44,6 +49,7 @@ def disk_room(
     """Return what has a server be careful while the disk has no room."""
     begun = next_hand_over = clock.seconds()
     was_full: bool | None = False
+    problem: str | None = None
     if storage.reserve == 0:
         # It was full when the node ended. Until the first look is over, nothing may
         # fill it again.
@@ -51,8 +57,11 @@ def disk_room(
     server.frees = sets_nothing
 
     def looked(room: int | None) -> None:
-        nonlocal was_full, next_hand_over
+        nonlocal was_full, next_hand_over, problem
         server.room = room
+        if storage.reserve_problem not in (None, problem):
+            _log.warn(_NO_RESERVE, reason=storage.reserve_problem)
+        problem = storage.reserve_problem
         if was_full != (room is not None):
             was_full = room is not None
             if was_full:

@@ -25,6 +25,7 @@ take one).
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING, TypeVar
 
 from attrs import define, evolve, field, frozen
@@ -237,6 +238,7 @@ class Snapshots:
         core, policy = self._core, self._policy
         room = self._room()
         if room is not None:
+            await self._check_fits(room)
             policy = evolve(policy, trailing_entries=0)
         index = self._last_applied
         term = core.log.term_at(index)
@@ -254,11 +256,6 @@ class Snapshots:
         pieces = self._state_machine.snapshot()
         try:
             for data in pieces:
-                if room is not None and size + len(data) > room:
-                    raise SnapshotImpossible(
-                        "the disk has no room for a snapshot; delete more keys, or "
-                        "enlarge it"
-                    )
                 writing.append(self._storage.write_piece(Piece(size, data)))
                 size += len(data)
                 begun += len(data)
@@ -296,6 +293,24 @@ class Snapshots:
             first=first_index,
         )
         return snapshot
+
+    async def _check_fits(self, room: int) -> None:
+        """
+        Measure a snapshot without writing it: a failed one would use up the last space.
+
+        :raises SnapshotImpossible: if it has more than ``room`` bytes.
+        """
+        size = 0
+        with closing(self._state_machine.snapshot()) as pieces:
+            for data in pieces:
+                size += len(data)
+                await deferLater(self._clock, 0)
+        self._check_not_overtaken(self._last_applied)
+        if size > room:
+            raise SnapshotImpossible(
+                f"the disk has no room for a snapshot of {size / 1e6:.1f} MB, only for "
+                f"{room / 1e6:.1f} MB; delete more keys, or enlarge it"
+            )
 
     async def _unless_overtaken(self, work: Deferred[_Done], index: int) -> _Done:
         """Wait for the storage. It drops this snapshot if it installs the leader's."""

@@ -21,7 +21,7 @@ from hraftd.raft.messages import HardState
 from hraftd.storage import log_table, snapshot_tables
 from hraftd.storage.database_file import DatabaseFile
 from hraftd.storage.generations import Generations
-from hraftd.storage.reserve import Reserve
+from hraftd.storage.reserve import DatabaseSpace, Reserve
 from hraftd.storage.tables import FORMAT, Damage, read_row, update_row
 
 if TYPE_CHECKING:
@@ -68,15 +68,21 @@ class Database:
         """
         Keep a reserve on the disk, or give it up if that is full.
 
-        :return: how many bytes there are, if the node has to be careful with them.
+        :return: see :meth:`hraftd.storage.reserve.Reserve.poll`.
         """
-        return self.reserve.look(self._reusable)
+        return self.reserve.poll(self._space)
 
-    def _reusable(self) -> int:
+    def _space(self) -> DatabaseSpace:
         with self._file.reading() as connection:
-            [pages] = connection.execute("PRAGMA freelist_count").fetchone()
-            [size] = connection.execute("PRAGMA page_size").fetchone()
-        return int(pages) * int(size)
+            [free_pages] = connection.execute("PRAGMA freelist_count").fetchone()
+            [pages] = connection.execute("PRAGMA page_count").fetchone()
+            [page_size] = connection.execute("PRAGMA page_size").fetchone()
+        return DatabaseSpace(
+            reusable=free_pages * page_size,
+            wal=self._file.wal_size(),
+            pending=max(0, pages * page_size - self.file.stat().st_size),
+            used=(pages - free_pages) * page_size,
+        )
 
     def open(self) -> Stored:
         """

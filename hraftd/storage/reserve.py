@@ -1,10 +1,14 @@
 """
-Room that a node keeps on its disk for the day when that is full.
+Space that a node keeps on its disk for the day when that is full.
 
-A node cannot even start without room: SQLite moves the write-ahead log into the
-database first. So a file of zeros takes some room beforehand, and a node whose disk is
+A node cannot even start without free space: SQLite moves the write-ahead log into the
+database first. So a file of zeros takes some space beforehand, and a node whose disk is
 full gives that up. The file is then empty, which also tells the next start. It grows
-again when there is room.
+again when there is space.
+
+The database never shrinks, so a node that has filled the disk with its own data may
+never get its reserve back. It accepts writes again once deletes and a snapshot have
+freed enough pages inside the database for the next snapshot too.
 """
 
 from __future__ import annotations
@@ -12,7 +16,10 @@ from __future__ import annotations
 import os
 import shutil
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
+
+from attrs import frozen
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,14 +29,45 @@ if TYPE_CHECKING:
 #: the write-ahead log has, which is hardly ever more.
 _BYTES = 64 << 20
 
+#: The size to which the write-ahead log grows in normal operation.
+_WAL_BYTES = 5 << 20
+
+#: A snapshot of this size is always allowed, or deleting all keys might not help.
+_SMALL_SNAPSHOT_BYTES = 256 << 10
+
+#: SQLite's page headers and indexes add less than one byte in this many to a snapshot.
+_OVERHEAD = 64
+
+
+@frozen
+class DatabaseSpace:
+    """What the database adds to the free space of its file system, in bytes."""
+
+    #: Free pages, which new data fills before the file grows.
+    reusable: int = 0
+    #: The size of the write-ahead log, which is overwritten again and again.
+    wal: int = 0
+    #: How much the file will grow when the write-ahead log is moved into it.
+    pending: int = 0
+    #: The snapshot and the log. The next snapshot is hardly ever larger than both.
+    used: int = 0
+
 
 class Reserve:
+    """
+    The file that holds the reserve.
+
+    :ivar problem: why the latest poll could not make a reserve; otherwise ``None``.
+    """
+
     def __init__(self, file: Path) -> None:
         self._file = file
+        self.problem: str | None = None
+        self._can_allocate = True
 
     @property
     def size(self) -> int | None:
-        """The bytes that are kept; ``None`` if there never were any."""
+        """The bytes that are kept; 0 if they were given up, ``None`` without a file."""
         try:
             return self._file.stat().st_size
         except FileNotFoundError:
@@ -38,45 +76,76 @@ class Reserve:
     def open(self) -> None:
         """Give the reserve up if a start may need it."""
         with suppress(OSError):
-            free, wanted = self._look()
+            if self.size and not self._is_allocated():
+                # Version 0.3.0 did not check that.
+                self._file.unlink()
+            free, wanted = self._measure()
             if self.size and free < wanted:
                 os.truncate(self._file, 0)
 
-    def look(self, reusable: Callable[[], int]) -> int | None:
+    def poll(self, database_space: Callable[[], DatabaseSpace]) -> int | None:
         """
-        Give the reserve up if the disk is full, or take it back if there is room.
+        Give the reserve up if the disk is full, or take it back if there is space.
 
-        :param reusable: returns how many bytes the database can take without growing.
-        :return: how many bytes there are, if the node has to be careful with them.
+        :return: ``None`` if the node can accept writes. Otherwise the disk is full,
+            and this is how many bytes a snapshot may have.
         :raises OSError: if the file system does not answer.
         """
-        free, wanted = self._look()
+        free, wanted = self._measure()
         size = self.size
         if size and free < wanted // 4:
             os.truncate(self._file, 0)
             free, size = free + size, 0
         elif not size and free >= wanted + wanted // 2:
-            self._allocate(wanted)
+            if self._can_allocate:
+                self._allocate(wanted)
             return None
-        if size != 0:
-            return None
-        room = free - wanted // 4 + reusable()
-        return None if free >= wanted // 4 and room >= 2 * wanted else max(0, room)
+        room = _room_if_full(free, wanted, database_space()) if size == 0 else None
+        if not size and room is None and self._can_allocate:
+            self.problem = "the disk has too little free space"
+        return room
 
-    def _look(self) -> tuple[int, int]:
+    def _measure(self) -> tuple[int, int]:
         """Return how many bytes are free, and how many the reserve should have."""
         disk = shutil.disk_usage(self._file.parent)
         return disk.free, min(_BYTES, disk.total // 8)
 
+    def _is_allocated(self) -> bool:
+        """Return whether the file takes space; on ZFS, ``fallocate`` takes none."""
+        found = self._file.stat()
+        blocks: int = getattr(found, "st_blocks", 0)
+        return blocks * 512 >= found.st_size // 2
+
     def _allocate(self, size: int) -> None:
         is_new = self.size is None
-        file = os.open(self._file, os.O_WRONLY | os.O_CREAT, 0o600)
+        self.problem = None
         try:
-            os.posix_fallocate(file, 0, size)
-        except (AttributeError, OSError):
-            # Not every system can do that, nor every file system.
-            os.truncate(self._file, 0)
+            with open(self._file, "ab", opener=partial(os.open, mode=0o600)) as file:
+                if hasattr(os, "posix_fallocate"):
+                    os.posix_fallocate(file.fileno(), 0, size)
+            if self.size and self._is_allocated():
+                return
+            self._can_allocate = False
+            self.problem = "this file system cannot set space aside"
+        except OSError as error:
+            self.problem = f"{self._file} cannot be allocated ({error.strerror})"
+        with suppress(FileNotFoundError):
             if is_new:
                 self._file.unlink()
-        finally:
-            os.close(file)
+            else:
+                os.truncate(self._file, 0)
+
+
+def _room_if_full(free: int, wanted: int, database: DatabaseSpace) -> int | None:
+    """Return what :meth:`Reserve.poll` does once the reserve is given up."""
+    # What the write-ahead log and a growing database have to share.
+    headroom = free + min(database.wal, _WAL_BYTES) - database.pending
+    # A snapshot leaves more than writes need, or it could keep the disk full for good.
+    margin = max(wanted // 4, _WAL_BYTES + (1 << 20))
+    room = database.reusable + max(0, headroom - margin)
+    # Without a reserve, a node that runs out of space cannot start again. So it needs
+    # room for an automatic snapshot, and as much again as would bring the reserve back.
+    needed = database.used + wanted + wanted // 4
+    if headroom >= _WAL_BYTES and room >= needed:
+        return None
+    return max(room - room // _OVERHEAD, _SMALL_SNAPSHOT_BYTES)

@@ -136,6 +136,11 @@ class SqliteStorage:
         """How many bytes are kept on the disk; ``None`` if there never were any."""
         return self._database.reserve.size
 
+    @property
+    def reserve_problem(self) -> str | None:
+        """Why the latest ``look_for_room`` could not make a reserve, if it tried."""
+        return self._database.reserve.problem
+
     def close(self) -> Deferred[None]:
         """
         See :meth:`hraftd.interfaces.IStorage.close`.

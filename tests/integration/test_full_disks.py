@@ -122,7 +122,10 @@ def test_some_full_disks(
 
 
 def test_full_of_its_own_data(processes: Processes) -> None:
-    """Deletes and a snapshot make room again, however often the node has to start."""
+    """
+    Deletes and a snapshot make room again, however often the node has to start, and
+    however many snapshots were refused before.
+    """
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
     node = processes.prepare("node0")
@@ -153,7 +156,12 @@ def test_full_of_its_own_data(processes: Processes) -> None:
             ),
             "it says that the disk is full",
         )
+        database = disk.path / "hraftd.sqlite3"
         for number in range(next(numbers)):
+            if number < 8:
+                size = database.stat().st_size
+                assert node.ask("POST", "/snapshot").status == 503
+                assert database.stat().st_size == size
             until(
                 lambda number=number: (
                     (answer := ask("DELETE", f"/key/key{number}")) is not None

@@ -8,9 +8,13 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
+from twisted.internet.defer import succeed
+from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.node.disk_room import disk_room
 from hraftd.storage import reserve
-from hraftd.storage.reserve import Reserve
+from hraftd.storage.reserve import DatabaseSpace, Reserve
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -42,27 +46,59 @@ def disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeDisk:
 def test_given_up_and_taken_back(disk: FakeDisk) -> None:
     kept = Reserve(disk.file)
     assert kept.size is None
-    assert kept.look(lambda: 0) is None
+    assert kept.poll(DatabaseSpace) is None
     assert kept.size == 64 * MB
     disk.others = 700
-    assert kept.look(lambda: 0) is None
+    assert kept.poll(DatabaseSpace) is None
     disk.others = 730
     # 6 MB are left, and 64 in the reserve; a quarter of it is not to be used up.
-    assert kept.look(lambda: 0) == 54 * MB
+    assert kept.poll(DatabaseSpace) == pytest.approx(54 * MB, rel=0.02)
     assert kept.size == 0
     # The database has room in itself.
-    assert kept.look(lambda: 80 * MB) is None
-    assert kept.look(lambda: 70 * MB) == 124 * MB
+    assert kept.poll(lambda: DatabaseSpace(reusable=26 * MB)) is None
+    assert kept.problem == "the disk has too little free space"
+    assert kept.poll(lambda: DatabaseSpace(reusable=25 * MB)) is not None
+    # The next snapshot would not fit.
+    assert kept.poll(lambda: DatabaseSpace(100 * MB, used=200 * MB)) is not None
+    # It is about to grow.
+    assert kept.poll(lambda: DatabaseSpace(26 * MB, pending=MB)) is not None
     disk.others = 600
-    assert kept.look(lambda: 0) is None
-    assert kept.size == 64 * MB
+    assert kept.poll(DatabaseSpace) is None
+    assert (kept.size, kept.problem) == (64 * MB, None)
+
+
+def test_free_pages_end_a_full_disk_even_if_the_margin_is_gone(disk: FakeDisk) -> None:
+    disk.file.touch()
+    kept = Reserve(disk.file)
+    disk.others = 799
+    assert kept.poll(lambda: DatabaseSpace(wal=5 * MB)) > 0, "for an empty snapshot"
+    assert kept.poll(lambda: DatabaseSpace(reusable=700 * MB, wal=5 * MB)) is None
+    # Nothing can be written without space for the write-ahead log.
+    assert kept.poll(lambda: DatabaseSpace(reusable=700 * MB, wal=MB)) is not None
+
+
+def test_a_file_without_blocks_is_not_a_reserve(
+    disk: FakeDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That is what ``fallocate`` makes on ZFS, and what 0.3.0 has left there."""
+    monkeypatch.setattr(os, "posix_fallocate", lambda fd, _, n: os.ftruncate(fd, n))
+    disk.file.touch()
+    os.truncate(disk.file, 64 * MB)
+    kept = Reserve(disk.file)
+    kept.open()
+    assert kept.size is None
+    assert kept.poll(DatabaseSpace) is None
+    assert (kept.size, kept.problem) == (
+        None,
+        "this file system cannot set space aside",
+    )
 
 
 def test_given_up_for_a_start(disk: FakeDisk) -> None:
     kept = Reserve(disk.file)
     kept.open()
     assert kept.size is None
-    kept.look(lambda: 0)
+    kept.poll(DatabaseSpace)
     kept.open()
     assert kept.size == 64 * MB
     disk.others = 690
@@ -74,12 +110,25 @@ def test_never_kept(disk: FakeDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a reserve there is nothing to be careful with, as there never was."""
     kept = Reserve(disk.file)
     disk.others = 790
-    assert kept.look(lambda: 0) is None
+    assert kept.poll(DatabaseSpace) is None
     disk.others = 0
 
     def refuse(*_: object) -> None:
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
 
     monkeypatch.setattr(reserve.os, "posix_fallocate", refuse)
-    assert kept.look(lambda: 0) is None
+    assert kept.poll(DatabaseSpace) is None
     assert kept.size is None
+    assert os.strerror(errno.EOPNOTSUPP) in kept.problem
+
+
+def test_the_log_says_once_that_there_is_no_reserve() -> None:
+    clock = Clock()
+    storage = SimpleNamespace(
+        reserve=None, reserve_problem="of ZFS", look_for_room=lambda: succeed(None)
+    )
+    with capturedLogs() as events:
+        disk_room(SimpleNamespace(), storage, clock).startService()
+        clock.pump([1] * 70)
+    [event] = events
+    assert "has no disk reserve, because of ZFS" in formatEvent(event)
