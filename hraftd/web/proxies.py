@@ -8,6 +8,7 @@ its end, as far as the proxies are known.
 
 from __future__ import annotations
 
+import re
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import TYPE_CHECKING
 
@@ -15,6 +16,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 Network = IPv4Network | IPv6Network
+
+#: ``192.0.2.7:50123``, or an IPv6 address in brackets, with a port or without.
+_WITH_PORT = re.compile(r"([^:]+):[0-9]+|\[(.+)\](?::[0-9]+)?")
 
 
 def parse_proxy(text: str) -> Network:
@@ -46,7 +50,17 @@ def client_address(peer: str, forwarded: str, proxies: Sequence[Network]) -> str
             address = getattr(address, "ipv4_mapped", None) or address
             if not any(address in network for network in proxies):
                 break
-            found = str(ip_address(sent.strip()))
+            found = _without_port(sent.strip())
         except ValueError:
             break
     return found
+
+
+def _without_port(text: str) -> str:
+    """
+    Return the address in an element of the header. Some proxies add a port to it.
+
+    :raises ValueError: if there is no address.
+    """
+    match = _WITH_PORT.fullmatch(text)
+    return str(ip_address(text if match is None else match[1] or match[2]))
