@@ -44,6 +44,14 @@ MAX_ANSWER_BYTES = 1 << 20
 #: How many members are asked in one attempt, each named as the leader by the last.
 MAX_HOPS = 4
 
+#: The statuses with which a node may refuse ``GET /status``.
+_REFUSALS = (400, 401, 403, 429, 503)
+
+_WRONG_PASSWORD = (
+    "it does not accept this node's admin.password, which may be outdated; copy that "
+    "file from a member's --secure directory"
+)
+
 
 class NotJoined(Exception):
     """
@@ -214,6 +222,8 @@ async def status_of(connections: Connections, target: str) -> Mapping[str, Any]:
     """Return what a node says of itself; :exc:`NotJoined` if it is no hraftd."""
     ask = Ask(RequestKind.LOCAL, "GET", "/status")
     reply = await _ask(connections, target, ask, STATUS_TIMEOUT)
+    if reply.is_error and reply.status in _REFUSALS:
+        raise _refused(reply)
     if reply.status != 200 or not isinstance(reply.content.get("me"), dict):
         raise _not_hraftd(reply)
     return reply.content
@@ -277,12 +287,27 @@ def _not_hraftd(reply: Reply) -> NotJoined:
     )
 
 
+def _refused(reply: Reply) -> NotJoined:
+    """Return why a member refuses this node."""
+    if reply.status == 401:
+        return NotJoined(_WRONG_PASSWORD)
+    if reply.status == 429:
+        # A member throttles an address that has sent too many wrong passwords.
+        return NotJoined(f"{_WRONG_PASSWORD} (it says: {reply.sentence})")
+    if "speaks TLS" in reply.sentence:
+        return NotJoined(
+            "its cluster is secure; start this node with --secure and a copy of that "
+            "cluster's directory"
+        )
+    return NotJoined(reply.sentence, 1.0 if reply.status in (503, 504) else None)
+
+
 def _leader_named_by(address: str, reply: Reply) -> str:
     """Return whom a member names as the leader; :exc:`NotJoined` if that is nobody."""
     if not reply.is_error:
         raise _not_hraftd(reply)
     if reply.status != 421:
-        raise NotJoined(reply.sentence, 1.0 if reply.status in (503, 504) else None)
+        raise _refused(reply)
     http = named_leader(reply)
     if http is None:
         raise NotJoined(

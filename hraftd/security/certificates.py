@@ -10,6 +10,7 @@ This is the only place that looks at the calendar, since certificates are valid 
 
 from __future__ import annotations
 
+import re
 import secrets
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -49,6 +50,9 @@ _BEFORE = timedelta(days=365)
 
 #: A node is a server for some nodes, and a client of others.
 _USES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
+
+#: A host name in ASCII. One that ends in a number is a mistyped IP address.
+_DNS = re.compile(r"(\*\.)?([\w-]+\.)*(?!\d+$)[\w-]+")
 
 
 @frozen
@@ -219,6 +223,15 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
     pem = certificate.public_bytes(Encoding.PEM) + _pem_of(key)
     renewal = ends - timedelta(days=_NODE_DAYS / 2) if ends < last else None
     return Certificate(pem, min(ends, last), renewal)
+
+
+def is_certificate_name(name: str) -> bool:
+    """Return whether a name is an IP address or a host name, perhaps after ``*.``."""
+    try:
+        general = _general_name(name)
+    except SecurityError:
+        return False
+    return isinstance(general, x509.IPAddress) or bool(_DNS.fullmatch(general.value))
 
 
 def _general_name(name: str) -> x509.GeneralName:

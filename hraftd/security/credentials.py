@@ -67,7 +67,7 @@ class Certificates:
     of_node: Certificate
     #: ``None`` if the HTTP port has none of its own.
     of_http: Certificate | None
-    #: Why the HTTP port does not use its own, though it is there.
+    #: Why ``http.pem`` or lines of ``names`` are not used; empty if all are.
     trouble: str = ""
 
     @property
@@ -94,23 +94,30 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
     # it.
     from hraftd.security.certificates import (
         certificate_of_node,
+        is_certificate_name,
         new_certificate,
         read_certificate,
     )
 
     ca_pem = contents["ca.pem"]
     node_pem = contents.get("node.pem")
+    troubles = []
     if node_pem is not None:
         of_node = certificate_of_node(node_pem, ca_pem)
     else:
-        of_node = new_certificate(
-            ca_pem, contents["ca.key"], [*names, *contents.lines("names")]
-        )
+        lines = contents.lines("names")
+        valid = filter(is_certificate_name, lines)
+        of_node = new_certificate(ca_pem, contents["ca.key"], [*names, *valid])
+        if junk := [line for line in lines if not is_certificate_name(line)]:
+            others = f" and {len(junk) - 1} more" if len(junk) > 1 else ""
+            troubles.append(
+                f"the line {junk[0][:80]!r}{others} in the file names is ignored; "
+                "write one host name or IP address on each line, without a port"
+            )
     http_pem = contents.get("http.pem")
     of_http = None if http_pem is None else read_certificate(http_pem, "http.pem")
-    trouble = ""
     if of_http is not None and of_http.has_expired:
-        trouble = (
+        troubles.append(
             f"http.pem expired on {of_http.ends:%Y-%m-%d}; the HTTP port shows the "
             "certificate of the node in its place"
         )
@@ -124,7 +131,7 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
         contexts.for_peers_out(of_node.pem, ca_pem),
         of_node,
         of_http,
-        trouble,
+        "; ".join(troubles),
     )
 
 

@@ -302,6 +302,23 @@ def test_two_teams(processes: Processes, secure_directory: Path) -> None:
     assert [(each["user"], each["keys"], each["status"]) for each in lines] == expected
 
 
+def test_a_joining_node_says_why_it_is_refused(
+    processes: Processes, secure_directory: Path, tmp_path: Path
+) -> None:
+    outdated = shutil.copytree(secure_directory, tmp_path / "outdated")
+    (outdated / "admin.password").write_text("the-password-of-last-year\n")
+    first = processes.prepare("node0", options=("--secure", str(secure_directory)))
+    first.launch()
+    for name, options, reason in (
+        ("node1", ("--secure", str(outdated)), "admin.password, which may be outdated"),
+        ("node2", (), "its cluster is secure; start this node with --secure"),
+    ):
+        node = processes.prepare(name, join=[first.http], options=options)
+        node.launch()
+        until(lambda node=node, reason=reason: reason in node.log, reason)
+        assert "not as hraftd does" not in node.log
+
+
 def test_what_weakens_a_node(processes: Processes, secure_directory: Path) -> None:
     """Its status says it, and the log does each day. A new cluster refuses some."""
     guessable = "admin.password holds a password that can be guessed"

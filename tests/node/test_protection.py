@@ -56,6 +56,24 @@ def test_names(directory: Path) -> None:
     } <= {str(name.value) for name in names.value}
 
 
+@pytest.mark.parametrize(
+    "junk",
+    ["a b", "a,b", "a:11000", "https://a", "a # b", "a..b", "10.0.0.300", "\x1b[2J"],
+)
+def test_junk_in_names_is_ignored_with_a_warning(directory: Path, junk: str) -> None:
+    valid = "*.example.org\nbücher.example.\nmy_service\n::1\n"
+    (directory / "names").write_text(valid, "utf-8")
+    assert list(opened(directory).weaknesses) == []
+    (directory / "names").write_text(f"{junk}\n{valid}", "utf-8")
+    security = opened(directory)
+    [warning] = security.weaknesses
+    assert f"the line {junk!r} in the file names is ignored" in warning
+    pem = security.current.certificates.of_node.pem
+    extensions = x509.load_pem_x509_certificate(pem).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert {junk, "my_service"} & {name.value for name in names} == {"my_service"}
+
+
 OWN = Authority()
 LINES = {
     "node.pem": {
