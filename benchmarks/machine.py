@@ -20,7 +20,10 @@ _SYNCS = 100
 
 def checkout_version(root: Path = ROOT) -> str:
     """Return the version of a checkout of hraftd, with its commit if it has one."""
-    found = re.search(r'version="(.+?)"', (root / "setup.py").read_text("utf-8"))
+    # Up to 0.3.0 the version is in setup.py.
+    files = (root / "hraftd" / "__init__.py", root / "setup.py")
+    source = "".join(file.read_text("utf-8") for file in files)
+    found = re.search(r'version(?:__ = |=)"(.+?)"', source)
     assert found is not None
     commit = run("git", "-C", str(root), "describe", "--always", "--dirty").strip()
     return f"{found[1]} ({commit})" if re.fullmatch(r"[\w-]+", commit) else found[1]

@@ -7,9 +7,9 @@ From the root of the checkout::
     python -m sphinx -W --keep-going -n docs docs/build/html
 """
 
-import re
 import sys
 from pathlib import Path
+from runpy import run_path
 
 from docutils import nodes
 
@@ -19,9 +19,7 @@ sys.path.insert(0, str(ROOT))
 
 project = "hraftd"
 author = "the authors of hraftd"
-found = re.search(r'version="(.+?)"', (ROOT / "setup.py").read_text("utf-8"))
-assert found is not None
-version = release = found[1]
+version = release = run_path(str(ROOT / "hraftd" / "__init__.py"))["__version__"]
 
 extensions = [
     "sphinx.ext.autodoc",
