@@ -9,6 +9,7 @@ is not lost, and a recovered node would be a second cluster of the same id.
 from __future__ import annotations
 
 import ssl
+import time
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING
@@ -33,13 +34,16 @@ Before you continue:
 - All entries in the log of this node will count as committed. There may be writes
   among them of which clients were told that they failed, or that the outcome is
   unknown. Writes that reached only other nodes are lost.
+- Indexes and terms will continue from the time of day, beyond any that clients have
+  seen. Check the clock of this machine.
 - If the cluster goes on at other addresses than those above, or without this node,
   do not recover it. Start it with --join, and the address of a member.
 - Recover only one node: of those that are left, the one whose last entry (see above)
   has the highest term, and among equal terms the highest index. Then let the others
   join it with empty data directories. Only if several nodes have exactly the same
   last entry can all of them be members: recover each of them with this same file
-  before you start any.
+  before you start any. Their indexes then rise by only a billion, which is too
+  little for an old copy of the data.
 - Never start a node that is left out, nor a member that was not recovered: with the
   old members that it remembers, it may continue as a separate cluster."""
 
@@ -60,7 +64,7 @@ def recover(options: Namespace, screen: Screen) -> int:
                 _check_leaderless(node)
             if not options.yes and not screen.is_agreed(""):
                 raise CannotRecover("nothing was changed")
-            node.replace_members(members)
+            node.replace_members(members, time.time())
     except (CannotRecover, StorageError) as error:
         raise Stop(FAILED, str(error)) from error
     others = [server.id for server in members.servers if server.id != node.id]

@@ -12,6 +12,12 @@ committed, since nobody can tell any more which ones those are. Nodes that are l
 may still run with the old members. :mod:`hraftd.node.recover_command` tells the
 operator about that, and asks first.
 
+*Nothing that clients compare may go backwards.* They may have seen later indexes, which
+are their fencing tokens, and later terms than this node has. Its data may even be a
+copy that was recovered before, so no fixed step is enough. The time of day is the one
+thing that has grown all the same: indexes continue from it in microseconds, and terms
+in milliseconds, and no cluster counts that fast.
+
 This is not in the paper. HashiCorp's Raft has the same in its ``peers.json``.
 """
 
@@ -48,6 +54,9 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import Stored
     from hraftd.raft.messages import HardState
+
+#: More terms than the lost nodes can have had, like ``MAY_BE_LOST`` for indexes.
+_TERMS_MAY_BE_LOST = 1_000_000
 
 
 class CannotRecover(Exception):
@@ -160,21 +169,24 @@ class StoppedNode:
     _hard_state: HardState
     _database: Database = field(repr=False)
 
-    def replace_members(self, configuration: Configuration) -> None:
+    def replace_members(self, configuration: Configuration, now: float) -> None:
         """
-        Store these members, and mark all entries as committed.
-
-        Later changes get much larger indexes, since clients may know those of entries
-        that only other nodes had.
+        Store these members, mark all entries as committed, and raise index and term.
 
         The change takes effect with one transaction at the end. If the process is
-        stopped before that, nothing has changed, and the operator can repeat it.
+        stopped before that, at most the term has risen, and the operator can repeat it.
 
+        :param now: the time of day, in seconds since 1970.
         :raises CannotRecover: if the node itself is not among the members.
         :raises StorageError: if the database cannot be written.
         """
         self.check_is_among(configuration)
-        self.store.go_ahead(MAY_BE_LOST)
+        if len(configuration.servers) == 1:
+            index = self.last_index + self.store.ahead
+            self.store.go_ahead(_beyond(index, int(now * 1e6), MAY_BE_LOST) - index)
+        else:
+            # Each member is recovered separately, and all must get the same state.
+            self.store.go_ahead(MAY_BE_LOST)
         size, digest = 0, b""
         for data in self.store.snapshot():
             digest = self._database.write_piece(Piece(size, data))
@@ -182,10 +194,15 @@ class StoppedNode:
         snapshot = Snapshot(
             self.last_index, self.last_term, configuration, size, digest
         )
+        term = _beyond(
+            self._hard_state.current_term, int(now * 1e3), _TERMS_MAY_BE_LOST
+        )
+        hard_state = evolve(self._hard_state, current_term=term, voted_for=None)
+        self._database.write(hard_state, [], None)
         # Remove the whole log, since its entries may have the old members.
         self._database.compact(snapshot, 0, 0)
         # The node may have been catching up without a vote. What it has counts now.
-        self._database.write(evolve(self._hard_state, votes_from=0), [], None)
+        self._database.write(evolve(hard_state, votes_from=0), [], None)
 
     def check_is_among(self, configuration: Configuration) -> None:
         """Raise :exc:`CannotRecover` unless this node is one of the members."""
@@ -195,6 +212,11 @@ class StoppedNode:
                 "a node that is left out is not recovered, and must not be started "
                 "again"
             )
+
+
+def _beyond(known: int, by_clock: int, step: int) -> int:
+    """Return the clock's value, or a step past the known one if the clock is behind."""
+    return by_clock if by_clock > max(known, step) else known + step
 
 
 @contextmanager

@@ -154,7 +154,7 @@ def prepare(terminal: Terminal, part: str) -> None:
         case "Move a node":
             start_cluster(terminal)
             terminal.nodes["node2"].kill()
-        case "Recover when a majority is lost":
+        case "Recover when a majority is lost" | "Start a cluster from a copy":
             start_cluster(terminal)
             terminal.end()
             [members] = blocks(parts()[part], "json")

@@ -6,6 +6,7 @@ import json
 import shutil
 from typing import TYPE_CHECKING
 
+from hraftd.client.blocking import Client
 from tests.commands import real
 from tests.nodes import leader_among, write
 from tests.ports import free_port
@@ -84,6 +85,32 @@ def test_majority_lost(processes: Processes, tmp_path: Path) -> None:
     write([left, fresh], both="1")
     fresh.learns("both", "1")
     assert "Traceback" not in left.log + fresh.log
+
+
+def test_tokens_and_terms_rise_each_time_a_copy_is_started(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """Patroni compares terms, and services compare fencing tokens."""
+    node = processes.start("node0")
+    write([node], kept="1")
+    node.stop()
+    copy = shutil.copytree(node.data_dir, tmp_path / "copy")
+    members = members_file(tmp_path, [node])
+    seen: list[tuple[int, int]] = []
+    for _ in range(3):
+        # Each start raises the term, and each lock the index.
+        for _ in range(2):
+            until(node.start().leads, "it leads")
+            with Client(node.http) as client, client.lock("lock", ttl=15) as lock:
+                header = node.ask("POST", "/v3/kv/range", {"key": "YQ=="}).content
+                seen.append((lock.token, int(header["header"]["raft_term"])))
+            assert node.get("kept") == "1"
+            node.stop()
+        shutil.rmtree(node.data_dir)
+        shutil.copytree(copy, node.data_dir)
+        recovered(node, members)
+    for values in zip(*seen, strict=True):
+        assert list(values) == sorted(set(values))
 
 
 def test_majority_not_lost(processes: Processes, tmp_path: Path) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import shutil
 import sys
 from contextlib import closing
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from attrs import evolve
 
 from hraftd.interfaces import StorageError
 from hraftd.kv import snapshot as kv_snapshot
@@ -38,6 +40,9 @@ NEW = Configuration(
         Server("copy", "new:12001", "", Suffrage.NONVOTER),
     )
 )
+
+ALONE = Configuration((Server(NODE, "new:12000"),))
+NOW = 1_800_000_000
 
 
 def put(index: int, term: int, **values: str) -> Entry:
@@ -222,7 +227,7 @@ def test_what_a_node_has(data_dir: Path) -> None:
 )
 def test_replaced_members(tmp_path: Path, last_index: int, trailing: int) -> None:
     """
-    Afterwards the node has the new members, the whole state, its term and vote, and no
+    Afterwards the node has the new members, the whole state, a later term, and no
     log that could tell of other members; whatever part of that was a snapshot before.
     """
     with closing(filled(Database(tmp_path, NODE))) as database:
@@ -230,21 +235,53 @@ def test_replaced_members(tmp_path: Path, last_index: int, trailing: int) -> Non
             compacted(database, last_index, trailing)
     with stopped_node(tmp_path) as node:
         assert node.configuration == (OLD if last_index == 7 else UNCOMMITTED)
-        node.replace_members(NEW)
+        node.replace_members(NEW, NOW)
     stored = reload(tmp_path)
     assert stored.snapshot is not None
     assert stored.snapshot.configuration == NEW
     assert (stored.snapshot.last_index, stored.snapshot.last_term) == (7, 3)
     assert stored.entries == ()
-    assert stored.hard_state == HardState(4, "node2")
+    assert stored.hard_state == HardState(NOW * 1000)
     assert stored.cluster_id == CLUSTER
     assert state_of(stored) == STATE
+
+
+def recovered(data_dir: Path, members: Configuration, now: float) -> tuple[int, int]:
+    """Recover a node, and return the index and the term that clients see next."""
+    with stopped_node(data_dir) as node:
+        node.replace_members(members, now)
+    with stopped_node(data_dir) as node:
+        index = node.last_index + node.store.ahead
+    return index, reload(data_dir).hard_state.current_term
+
+
+def test_a_copy_that_is_recovered_later_continues_higher(
+    data_dir: Path, tmp_path: Path
+) -> None:
+    recovered(data_dir, ALONE, NOW)
+    copy = shutil.copytree(data_dir, tmp_path / "copy")
+    index, term = recovered(data_dir, ALONE, NOW + 1)
+    assert recovered(copy, ALONE, NOW + 2) == (index + 10**6, term + 1000)
+    assert index < 2**53, "JavaScript and jq can still read it exactly"
+
+
+def test_index_and_term_rise_even_if_the_clock_is_wrong(data_dir: Path) -> None:
+    assert recovered(data_dir, ALONE, now=60) == (7 + 10**9, 4 + 10**6)
+    index, term = recovered(data_dir, ALONE, NOW)
+    assert recovered(data_dir, ALONE, NOW - 3600) == (index + 10**9, term + 10**6)
+
+
+def test_several_members_get_the_same_snapshot(data_dir: Path, tmp_path: Path) -> None:
+    other = shutil.copytree(data_dir, tmp_path / "other")
+    recovered(data_dir, NEW, NOW)
+    recovered(other, NEW, NOW + 60)
+    assert reload(data_dir).snapshot == reload(other).snapshot
 
 
 def test_crash_before_the_end(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A recovery that ends anywhere before its last step has changed nothing."""
+    """A recovery that ends anywhere before its last step can be repeated."""
     before = reload(data_dir)
     images: list[Path] = []
 
@@ -261,13 +298,13 @@ def test_crash_before_the_end(
     with_image("compact")
     monkeypatch.setattr(kv_snapshot, "PIECE_KEYS", 1)
     with stopped_node(data_dir) as node:
-        node.replace_members(NEW)
+        node.replace_members(NEW, NOW)
     monkeypatch.undo()
     assert len(images) == 4
     for image in images:
-        assert reload(image) == before
+        assert evolve(reload(image), hard_state=before.hard_state) == before
         with stopped_node(image) as node:
-            node.replace_members(NEW)
+            node.replace_members(NEW, NOW)
         assert state_of(reload(image)) == STATE
 
 

@@ -278,8 +278,9 @@ def test_only_the_command_line_knows_the_global_reactor() -> None:
 
 
 def test_nothing_looks_at_the_wall_clock() -> None:
-    """The wall clock may jump at any moment. Certificates need it, and log lines."""
-    for name in set(CODE) - {"hraftd.security.certificates", "hraftd.node.audit_file"}:
+    """It may jump at any moment. Only certificates, log lines and recovery need it."""
+    allowed = ("security.certificates", "node.audit_file", "node.recover_command")
+    for name in set(CODE) - {PACKAGE + name for name in allowed}:
         for one in modules()[name].imports:
             assert not f"{one.name}.".startswith(_WALL_CLOCK), name
         for node in ast.walk(modules()[name].tree):
