@@ -63,4 +63,5 @@ def _without_port(text: str) -> str:
     :raises ValueError: if there is no address.
     """
     match = _WITH_PORT.fullmatch(text)
-    return str(ip_address(text if match is None else match[1] or match[2]))
+    address = ip_address(text if match is None else match[1] or match[2])
+    return str(getattr(address, "ipv4_mapped", None) or address)

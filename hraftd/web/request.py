@@ -151,9 +151,11 @@ class Request(server.Request):
     @property
     def address(self) -> str:
         """The IP address of the client, which proxies may have passed on."""
-        sent = self.requestHeaders.getRawHeaders("X-Forwarded-For", [])
+        sent = self.requestHeaders.getRawHeaders(b"X-Forwarded-For", [])
+        # A client may send any bytes, and its request must still be audited.
+        forwarded = b",".join(sent).decode("latin-1")
         proxies = self.channel.site.trusted_proxies
-        return client_address(self.channel.address, ",".join(sent), proxies)
+        return client_address(self.channel.address, forwarded, proxies)
 
     def isSecure(self) -> bool:
         return bool(self.channel.isSecure())

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from twisted.logger import capturedLogs, formatEvent
+from twisted.web.http_headers import Headers
 
 from hraftd.web.proxies import client_address, parse_proxy
+from hraftd.web.request import Request
 from tests.web.secure import SecureNodes
 
 PROXIES = [parse_proxy(text) for text in ("10.0.0.5", " 10.1.0.0/16", "fd00::1")]
@@ -26,6 +30,7 @@ PROXIES = [parse_proxy(text) for text in ("10.0.0.5", " 10.1.0.0/16", "fd00::1")
         ("10.0.0.5", "192.0.2.7:50123", "192.0.2.7"),
         ("10.0.0.5", "192.0.2.7:50123, 10.1.2.3:443", "192.0.2.7"),
         ("10.0.0.5", "[2001:db8::1]:50123", "2001:db8::1"),
+        ("10.0.0.5", "[::ffff:192.0.2.1]:5", "192.0.2.1"),
         ("10.0.0.5", "[2001:db8::1]", "2001:db8::1"),
         ("10.0.0.5", "2001:db8::1:443", "2001:db8::1:443"),
         ("10.0.0.5", "192.0.2.7:http", "10.0.0.5"),
@@ -61,3 +66,13 @@ def test_over_http() -> None:
             nodes.ask("GET /status", None, "", *headers)
         said = {formatEvent(event) for event in events}
         assert said == {f"refused 'GET /status' from {address}: it has no user"}
+
+
+def test_header_that_is_not_utf8() -> None:
+    """An error here would keep the request out of the audit log."""
+    site = SimpleNamespace(trusted_proxies=PROXIES)
+    request = SimpleNamespace(
+        requestHeaders=Headers({b"X-Forwarded-For": [b"\xe9, 192.0.2.1"]}),
+        channel=SimpleNamespace(address="10.0.0.5", site=site),
+    )
+    assert Request.address.fget(request) == "192.0.2.1"

@@ -110,7 +110,7 @@ def do(*operations: str) -> str:
         (one('{"key": "a", "exists": "true"}'), "a condition is"),
         (one('{"key": "a", "value": 1}'), "must be a string"),
         (one('{"key": "a", "value": null}'), "must be a string"),
-        (one('{"key": "a", "index": "1"}'), "a condition is"),
+        (one('{"key": "a", "index": "1"}'), "must be a number"),
         (one('{"key": "a", "index": true}'), "a condition is"),
         (one('{"key": "a", "index": 1.5}'), "a condition is"),
         (one('{"key": "a", "index": 1e16}'), "a condition is"),

@@ -130,6 +130,8 @@ def _condition(members: object, limits: Limits) -> Condition:
                 if not 1 <= index <= _LARGEST_INDEX:
                     raise Refusal(400, f"a key never has the index {index}")
                 return ChangedAt(key, (index,))
+            case {"index": str()}:
+                raise Refusal(400, f"the index for {shown(key)} must be a number")
             case {"value": _}:
                 raise _not_a_string(key)
             case _:
@@ -190,9 +192,7 @@ def _operations(
 
 
 def _not_a_string(key: str) -> Refusal:
-    return Refusal(
-        400, f"the value for {shown(key)} must be a string; put it in quotes"
-    )
+    return Refusal(400, f"the value for {shown(key)} must be a string")
 
 
 def _lifetime(value: object) -> int:
