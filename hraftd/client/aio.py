@@ -159,11 +159,17 @@ class Mirror(BaseMirror):
         try:
             if isawaitable(result := on_change(self)):
                 await result
-        except Exception as error:
+        except asyncio.CancelledError as error:
+            # Either this task is being cancelled, or only one that was awaited.
+            if self._following.cancelling():
+                raise
             _report(CALLBACK_FAILED, error)
+        except Exception as error:
+            if not self._mirror.is_shutdown(error):
+                _report(CALLBACK_FAILED, error)
 
 
-def _report(message: str, error: Exception) -> None:
+def _report(message: str, error: BaseException) -> None:
     context = {"message": message, "exception": error}
     asyncio.get_running_loop().call_exception_handler(context)
 

@@ -96,9 +96,10 @@ class Mirror(BaseMirror):
     def _notify(self, on_change: OnChange) -> None:
         try:
             on_change(self)
-        except Exception:
-            unhandled = (*sys.exc_info(), threading.current_thread())
-            threading.excepthook(threading.ExceptHookArgs(unhandled))
+        except (Exception, SystemExit) as error:
+            if not self._mirror.is_shutdown(error):
+                unhandled = (*sys.exc_info(), threading.current_thread())
+                threading.excepthook(threading.ExceptHookArgs(unhandled))
 
 
 class Presence(BaseKept):

@@ -64,9 +64,9 @@ class Client(
         Prepare a client; it sends nothing yet.
 
         :param endpoints: the HTTP addresses of some nodes, ``host:port``, the nearest
-            first. A single one is enough while that node runs: the client learns from
-            any node which one leads. For a secure cluster write ``https://host:port``,
-            or give one of the last three arguments.
+            first. A single one is enough while that node runs and reaches the others:
+            the client learns from any node which one leads. For a secure cluster write
+            ``https://host:port``, or give one of the last three arguments.
         :param reactor: for connections and time; by default the global one.
         :param timeout: seconds for each request, all retries included.
         :param level: how fresh reads are unless a call says otherwise: ``none``,

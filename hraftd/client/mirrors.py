@@ -120,6 +120,10 @@ class Mirror(Mirrored):
         self._error = Closed("the mirror is closed")
         return self._watch.close()
 
+    def is_shutdown(self, error: BaseException) -> bool:
+        """Return whether ``on_change`` failed only because the block has ended."""
+        return isinstance(error, Closed) and self._watch.is_closed
+
     def _update(self) -> bool:
         """Take all changes that have arrived, and return whether any value changed."""
         values = self._values.copy()
@@ -138,5 +142,6 @@ class Mirror(Mirrored):
         try:
             if isawaitable(result := on_change(self)):
                 await result
-        except Exception:
-            _log.failure(CALLBACK_FAILED)
+        except Exception as error:
+            if not self.is_shutdown(error):
+                _log.failure(CALLBACK_FAILED)

@@ -127,6 +127,8 @@ class Watch:
         self._cluster = cluster
         self._body = AnswerBody()
         self._address = ""
+        #: The node whose stream has most recently been lost.
+        self._failed_at: str | None = None
         #: Whether to begin with a list of all keys.
         self.lists_first = False
         #: The latest such list, until the stream has passed its last page's index.
@@ -151,6 +153,11 @@ class Watch:
     def cluster(self) -> str | None:
         """The id of the cluster that the index is of; ``None`` while not known."""
         return self._place.cluster
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether this watch or its client has been closed."""
+        return self._is_closed
 
     @property
     def _place(self) -> _Place:
@@ -272,6 +279,7 @@ class Watch:
             self._disconnect()
         except (NotUnderstood, AnswerLost) as error:
             self._disconnect()
+            self._failed_at = self._address
             self._requests.has_failed(self._address, error)
         for events, index in arrived:
             if events or index != self._reached.index:
@@ -347,7 +355,7 @@ class Watch:
                 texts = (f"{name}: {text}" for name, text in reasons.items())
                 await self._wait("; ".join(texts).removeprefix(": "))
                 reasons.clear()
-            for address in self._requests.endpoints.route(by_leader=False):
+            for address in self._route():
                 try:
                     self._changes = await self._connect(address, after)
                 except (NotSent, AnswerLost, NotUnderstood, Unavailable) as error:
@@ -359,6 +367,17 @@ class Watch:
                     self._rounds += 1
                     self._patience = self._later_patience
                     return
+
+    def _route(self) -> list[str]:
+        """
+        Return the nodes to try: the given ones, then the leader if it is known.
+
+        The node whose stream was lost comes last. If it is cut off it still accepts a
+        stream, and would keep this watch from ever trying the leader.
+        """
+        endpoints = self._requests.endpoints
+        known = [*endpoints.route(by_leader=False), *endpoints.route(by_leader=True)]
+        return sorted(dict.fromkeys(known), key=lambda one: one == self._failed_at)
 
     def _no_trouble(self) -> None:
         """Reset the pauses and the patience after a success."""

@@ -160,3 +160,14 @@ def test_a_mirror_leaves_a_node_that_is_cut_off(cut_off_for: float) -> None:
     seconds = 1 if cut_off_for else CUT_OFF_SECONDS + ALIVE_SECONDS
     world.assert_converges(mirror, opening, seconds)
     assert mirror == {"p/a": "new"}
+
+
+def test_a_mirror_with_one_endpoint_falls_back_on_the_known_leader() -> None:
+    world = MirroredCluster("c")
+    world.client.set("p/a", "old")
+    mirror, opening = world.open_mirror()
+    world.assert_converges(mirror, opening)
+    world.group.cut("c")
+    world.write(Set((("p/a", "new"),)))
+    world.assert_converges(mirror, opening, CUT_OFF_SECONDS + ALIVE_SECONDS + 2)
+    assert mirror == {"p/a": "new"}

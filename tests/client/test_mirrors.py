@@ -7,7 +7,7 @@ import subprocess
 import sys
 from io import BytesIO
 from queue import Queue
-from threading import Thread
+from threading import Event, Thread, current_thread
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -19,7 +19,6 @@ from twisted.logger import capturedLogs
 from hraftd.client import Client, Closed, Refused, aio, blocking
 from tests.client import HEAD, A, B, Said, World, done
 from tests.client.test_recipes import RECIPES
-from tests.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -157,18 +156,53 @@ def test_a_mirror_that_cannot_continue_reports_it_and_raises() -> None:
         len(mirror)
 
 
-def test_a_mirror_whose_thread_has_ended_does_not_look_current(
+def test_neither_an_exit_nor_a_late_read_in_on_change_is_fatal_or_noisy(
     address: str, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr("threading.excepthook", lambda _: None)
-    with (
-        blocking.Client(address) as client,
-        client.mirror("q", on_change=sys.exit) as keys,
-    ):
-        client.set("q", "1")
-        until(lambda: "closed" in repr(keys), "the mirror is closed")
-        with pytest.raises(Closed):
-            keys["q"]
+    reported: list[type] = []
+    monkeypatch.setattr("threading.excepthook", lambda e: reported.append(e.exc_type))
+    threads: Queue[Thread] = Queue()
+    block_has_ended = Event()
+
+    def on_change(keys: Any) -> None:
+        value = keys["q"]
+        threads.put(current_thread())
+        if value == "exit":
+            sys.exit()
+        block_has_ended.wait(20)
+        len(keys)
+
+    with blocking.Client(address) as client, client.mirror("q", on_change=on_change):
+        for value in ("exit", "wait"):
+            client.set("q", value)
+            thread = threads.get(timeout=20)
+    block_has_ended.set()
+    thread.join(20)
+    assert (reported, thread.is_alive()) == ([SystemExit], False)
+
+
+def test_awaiting_a_cancelled_task_does_not_end_a_mirror(address: str) -> None:
+    async def main() -> None:
+        reported = asyncio.Queue()
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: reported.put_nowait(context))
+
+        async def restart_worker(_: Any) -> None:
+            worker = asyncio.create_task(asyncio.Event().wait())
+            worker.cancel()
+            await worker
+
+        async with (
+            asyncio.timeout(30),
+            aio.Client(address) as client,
+            client.mirror("r", on_change=restart_worker),
+        ):
+            for value in "12":
+                await client.set("r", value)
+                error = (await reported.get())["exception"]
+                assert isinstance(error, asyncio.CancelledError)
+
+    asyncio.run(main())
 
 
 def test_the_configuration_recipe_starts_on_an_empty_store(address: str) -> None:
