@@ -91,6 +91,9 @@ READ_INDEX_SECONDS = 5.0
 
 _BY_LEASE = ReadIndex(Assurance.LEASE)
 
+#: Enough to delete one key, which a full disk always accepts.
+_SMALL_COMMAND_BYTES = 2048
+
 
 class RaftServer(Turns):
     """
@@ -532,15 +535,24 @@ class RaftServer(Turns):
             raise Stopped("this server is stopping")
         self._append(proposer, command, len(command))
 
+    def _take_room(self, command: bytes, room: int) -> None:
+        """Count a command against a full disk's room, or raise :exc:`Overloaded`."""
+        full = f"the disk of {self.server_id}, which leads, is full"
+        if not self.frees(command):
+            raise Overloaded(f"{full}; until it has room, keys can only be deleted")
+        # Deletes grow the log too, and a node without any space cannot even start.
+        if len(command) > max(room, _SMALL_COMMAND_BYTES):
+            raise Overloaded(
+                f"{full}, and has no room to log this many deletes; enlarge it, or "
+                "delete keys with large values one at a time"
+            )
+        self.room = max(0, room - len(command))
+
     def _append(self, proposer: Proposer, payload: bytes | NoOp, size: int) -> None:
         self._proposals.check_room(size)
         if self.room is not None and isinstance(payload, bytes):
             self._core.check_leader()
-            if not self.frees(payload):
-                raise Overloaded(
-                    f"the disk of {self.server_id}, which leads, is full; until it has "
-                    "room, keys can only be deleted"
-                )
+            self._take_room(payload, self.room)
         entry = self._core.propose(payload)
         self._schedule_turn()
         self._proposals.wait(proposer, entry, size)

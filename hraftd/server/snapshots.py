@@ -64,6 +64,9 @@ ENTRY_BYTES = 256
 _KEEP_UP_BYTES = 1 << 20
 _MAX_BEGUN_BYTES = 16 << 20
 
+#: A snapshot of this size is taken on any full disk, so that deleting all keys helps.
+_SMALL_BYTES = 256 << 10
+
 
 @frozen
 class SnapshotPolicy:
@@ -256,6 +259,9 @@ class Snapshots:
         pieces = self._state_machine.snapshot()
         try:
             for data in pieces:
+                if room is None and self._room() is not None:
+                    # The rest would use up the reserve, which deletes need.
+                    raise SnapshotImpossible("the disk has filled up; try again")
                 writing.append(self._storage.write_piece(Piece(size, data)))
                 size += len(data)
                 begun += len(data)
@@ -306,7 +312,7 @@ class Snapshots:
                 size += len(data)
                 await deferLater(self._clock, 0)
         self._check_not_overtaken(self._last_applied)
-        if size > room:
+        if size > max(room, _SMALL_BYTES):
             raise SnapshotImpossible(
                 f"the disk has no room for a snapshot of {size / 1e6:.1f} MB, only for "
                 f"{room / 1e6:.1f} MB; delete more keys, or enlarge it"

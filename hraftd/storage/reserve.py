@@ -32,9 +32,6 @@ _BYTES = 64 << 20
 #: The size to which the write-ahead log grows in normal operation.
 _WAL_BYTES = 5 << 20
 
-#: A snapshot of this size is always allowed, or deleting all keys might not help.
-_SMALL_SNAPSHOT_BYTES = 256 << 10
-
 #: SQLite's page headers and indexes add less than one byte in this many to a snapshot.
 _OVERHEAD = 64
 
@@ -88,7 +85,7 @@ class Reserve:
         Give the reserve up if the disk is full, or take it back if there is space.
 
         :return: ``None`` if the node can accept writes. Otherwise the disk is full,
-            and this is how many bytes a snapshot may have.
+            and this is how many bytes deletes and a snapshot may take.
         :raises OSError: if the file system does not answer.
         """
         free, wanted = self._measure()
@@ -146,6 +143,7 @@ def _room_if_full(free: int, wanted: int, database: DatabaseSpace) -> int | None
     # Without a reserve, a node that runs out of space cannot start again. So it needs
     # room for an automatic snapshot, and as much again as would bring the reserve back.
     needed = database.used + wanted + wanted // 4
-    if headroom >= _WAL_BYTES and room >= needed:
+    # On a tiny disk, the write-ahead log may never have all that it wants.
+    if headroom >= min(_WAL_BYTES, wanted) and room >= needed:
         return None
-    return max(room - room // _OVERHEAD, _SMALL_SNAPSHOT_BYTES)
+    return room - room // _OVERHEAD

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -139,6 +140,7 @@ class EntryThresholdTests(AloneTestCase):
             self.a.status().last_applied,
         ]
 
+    @patch("hraftd.server.snapshots._SMALL_BYTES", 0)
     def test_full_disk(self) -> None:
         """Then one is only taken on demand, if there is room, and keeps no old log."""
         self.a.room = 100

@@ -71,7 +71,7 @@ def test_free_pages_end_a_full_disk_even_if_the_margin_is_gone(disk: FakeDisk) -
     disk.file.touch()
     kept = Reserve(disk.file)
     disk.others = 799
-    assert kept.poll(lambda: DatabaseSpace(wal=5 * MB)) > 0, "for an empty snapshot"
+    assert kept.poll(lambda: DatabaseSpace(wal=5 * MB)) == 0
     assert kept.poll(lambda: DatabaseSpace(reusable=700 * MB, wal=5 * MB)) is None
     # Nothing can be written without space for the write-ahead log.
     assert kept.poll(lambda: DatabaseSpace(reusable=700 * MB, wal=MB)) is not None

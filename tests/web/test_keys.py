@@ -202,3 +202,24 @@ class ReadLevelTests(SynchronousTestCase):
         browser.network.settle()
         assert self.server.asked[0][2].called
         assert_quiet(self.clock)
+
+
+class FullDiskTests(AgainstOneNode):
+    def test_deletes_stop_before_they_use_up_the_disk(self) -> None:
+        server = self.node.server
+        server.room = 5000
+        deletes = [{"delete": f"{number:0100}"} for number in range(30)]
+        body = json.dumps({"then": deletes}).encode()
+        assert self.ask("POST", "/txn", body).code == 200
+        assert "no room to log" in self.ask("POST", "/txn", body).json["error"]
+        server.room = 0
+        assert self.ask("DELETE", "/key/a").code == 200
+        assert self.ask("POST", "/snapshot").code == 200
+
+    def test_a_snapshot_stops_when_the_disk_fills_up(self) -> None:
+        for key in "abc":
+            self.set(**{key: "x" * 900_000})
+        taking = self.node.server.take_snapshot()
+        self.node.server.room = 0
+        self.clock.pump([0.025] * 4)
+        assert "filled up" in self.failureResultOf(taking).getErrorMessage()
