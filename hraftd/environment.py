@@ -43,7 +43,7 @@ _SERVICE_LINK = (
 
 #: Words in the name of an unknown variable, and the variable that is probably meant.
 _MEANT = {
-    "END|ADDR|HOST|URL|URI|PORT|SERVER|NODE|CLUSTER": ENDPOINTS,
+    "END|POINT|ADDR|HOST|URL|URI|PORT|SERVER|NODE|CLUSTER": ENDPOINTS,
     "USER|PASS|AUTH": USER,
     "SECUR": SECURE,
     "_CA|CERT": CA,

@@ -33,6 +33,8 @@ _PROMPT = "hraftd> "
 #: Before a line that continues a quotation.
 _MORE = "> "
 
+_EXIT = (["exit"], ["quit"])
+
 _HELP = """\
 Type a command without hraftd before it, such as: set greeting hello
 help COMMAND explains one. Quotes work as in a POSIX shell, so put JSON in single
@@ -160,6 +162,8 @@ def _read(shell: _Shell, *, keep_going: bool) -> int:
     given, sys.stdin = sys.stdin, None
     first_failure = DONE
     for number, words in _commands_in(given.buffer):
+        if words in _EXIT:
+            break
         try:
             shell.run(words)
         except Stop as stop:
@@ -180,7 +184,7 @@ def _prompt(shell: _Shell) -> int:
             words = lines.add(input(_MORE if lines else _PROMPT) + "\n")
             if words is None:
                 continue
-            if words in (["exit"], ["quit"]):
+            if words in _EXIT:
                 return DONE
             shell.run(words)
         except Stop as stop:

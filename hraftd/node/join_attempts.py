@@ -48,7 +48,7 @@ MAX_HOPS = 4
 _REFUSALS = (400, 401, 403, 429, 503)
 
 _WRONG_PASSWORD = (
-    "it does not accept this node's admin.password, which may be outdated; copy that "
+    "that member rejects this node's admin.password, which may be outdated; copy that "
     "file from a member's --secure directory"
 )
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import pairwise
-from threading import Event
+from threading import Event, Lock
 from typing import IO, TYPE_CHECKING
 
 from hraftd.paths import exists
@@ -20,6 +20,10 @@ _PAUSE = 0.05
 
 #: The descriptors of the standard output and the standard error.
 _STANDARD_STREAMS = (1, 2)
+
+#: The log and the audit log may share the standard output, and a pipe would mix their
+#: long lines. Only the threads that write logs take this.
+standard_stream_lock = Lock()
 
 
 def write_all(file: IO[bytes], data: bytes) -> None:
@@ -95,7 +99,8 @@ class Stream:
             else:
                 descriptor = os.dup(self._descriptor)
             self._file = os.fdopen(descriptor, "wb", buffering=0)
-        write_all(self._file, data.encode())
+        with nullcontext() if self._descriptor is None else standard_stream_lock:
+            write_all(self._file, data.encode())
 
     def is_at_path(self) -> bool:
         """Return whether it is open, and its path still leads to it."""

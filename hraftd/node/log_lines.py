@@ -15,7 +15,13 @@ from typing import IO, TYPE_CHECKING, Any
 from twisted.logger import ILogObserver, LogLevel, eventAsText, formatTime
 from zope.interface import implementer
 
-from hraftd.node.log_files import RotatingFile, Stream, open_log_file, write_all
+from hraftd.node.log_files import (
+    RotatingFile,
+    Stream,
+    open_log_file,
+    standard_stream_lock,
+    write_all,
+)
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
 from hraftd.paths import exists
 
@@ -94,7 +100,8 @@ class StreamOutput(LogOutput):
         if self._file is None:
             return
         text = "".join(map(_as_text, lines)).replace("\n", os.linesep)
-        write_all(self._file, text.encode(self._encoding, "backslashreplace"))
+        with standard_stream_lock:
+            write_all(self._file, text.encode(self._encoding, "backslashreplace"))
 
 
 class FileOutput(LogOutput):

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from hraftd.addresses import parse_address
 from hraftd.commands.endings import DONE, FAILED, Stop
 from hraftd.interfaces import StorageError
+from hraftd.kv.staged_backup import MAY_BE_LOST
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node
 
 if TYPE_CHECKING:
@@ -31,22 +32,25 @@ if TYPE_CHECKING:
 WARNING = """\
 Before you continue:
 - This cannot be undone. Keep a copy of the data directory.
-- All entries in the log of this node will count as committed. There may be writes
-  among them of which clients were told that they failed, or that the outcome is
-  unknown. Writes that reached only other nodes are lost.
-- Indexes and terms will continue from the time of day, beyond any that clients have
-  seen. Check the clock of this machine.
+- All entries in the log of this node will count as committed. They may include writes
+  that clients were told had failed, or had an unknown outcome.
+  Writes that reached only other nodes are lost.
+- Check the clock of this machine. Indexes and terms continue from the time of day, to
+  get beyond any that clients have seen.
 - If the cluster goes on at other addresses than those above, or without this node,
   do not recover it. Start it with --join, and the address of a member.
 - Recover only one node: of those that are left, the one whose last entry (see above)
   has the highest term, and among equal terms the highest index. Then let the others
   join it with empty data directories. Only if several nodes have exactly the same
   last entry can all of them be members: recover each of them with this same file
-  before you start any. Their indexes then rise by only a billion, which is too
-  little for an old copy of the data.
+  before you start any.
 - Never start a node that is left out, nor a member that was not recovered: with the
   old members that it remembers, it may continue as a separate cluster."""
 
+_SMALL_STEP = """\
+- This time indexes will rise by only a billion, because the file names several members
+  or the data is ahead of the clock. If this data is an old copy, or was recovered
+  before, fencing tokens may fall."""
 
 #: Timeout in seconds for asking a member, a little longer than one needs for an answer.
 _SECONDS = 1.0
@@ -120,6 +124,8 @@ def _plan(node: StoppedNode, members: Configuration) -> Iterator[str]:
     yield "They will be:"
     yield from _lines(members)
     yield from WARNING.splitlines()
+    if node.index_step(members, time.time()) == MAY_BE_LOST:
+        yield from _SMALL_STEP.splitlines()
 
 
 def _lines(configuration: Configuration) -> list[str]:

@@ -181,12 +181,7 @@ class StoppedNode:
         :raises StorageError: if the database cannot be written.
         """
         self.check_is_among(configuration)
-        if len(configuration.servers) == 1:
-            index = self.last_index + self.store.ahead
-            self.store.go_ahead(_beyond(index, int(now * 1e6), MAY_BE_LOST) - index)
-        else:
-            # Each member is recovered separately, and all must get the same state.
-            self.store.go_ahead(MAY_BE_LOST)
+        self.store.go_ahead(self.index_step(configuration, now))
         size, digest = 0, b""
         for data in self.store.snapshot():
             digest = self._database.write_piece(Piece(size, data))
@@ -203,6 +198,14 @@ class StoppedNode:
         self._database.compact(snapshot, 0, 0)
         # The node may have been catching up without a vote. What it has counts now.
         self._database.write(evolve(hard_state, votes_from=0), [], None)
+
+    def index_step(self, configuration: Configuration, now: float) -> int:
+        """Return how far indexes rise: to the time of day, or by ``MAY_BE_LOST``."""
+        if len(configuration.servers) > 1:
+            # Each member is recovered separately, and all must get the same state.
+            return MAY_BE_LOST
+        index = self.last_index + self.store.ahead
+        return _beyond(index, int(now * 1e6), MAY_BE_LOST) - index
 
     def check_is_among(self, configuration: Configuration) -> None:
         """Raise :exc:`CannotRecover` unless this node is one of the members."""

@@ -105,13 +105,13 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
     if node_pem is not None:
         of_node = certificate_of_node(node_pem, ca_pem)
     else:
-        lines = contents.lines("names")
+        lines = contents.lines("names", errors="replace")
         valid = filter(is_certificate_name, lines)
         of_node = new_certificate(ca_pem, contents["ca.key"], [*names, *valid])
         if junk := [line for line in lines if not is_certificate_name(line)]:
             others = f" and {len(junk) - 1} more" if len(junk) > 1 else ""
             troubles.append(
-                f"the line {junk[0][:80]!r}{others} in the file names is ignored; "
+                f"ignoring the line {junk[0][:80]!r}{others} of the file 'names'; "
                 "write one host name or IP address on each line, without a port"
             )
     http_pem = contents.get("http.pem")

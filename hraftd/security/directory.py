@@ -80,15 +80,19 @@ class Contents:
             )
         return content
 
-    def lines(self, name: str) -> list[str]:
+    def lines(self, name: str, errors: str = "strict") -> list[str]:
         """Return a file's lines without comments and spaces around; none without it."""
-        lines = [line.strip() for line in self.text(name).splitlines()]
+        lines = [line.strip() for line in self.text(name, errors).splitlines()]
         return [line for line in lines if line and not line.startswith("#")]
 
-    def text(self, name: str) -> str:
-        """Return a file, empty without it; :exc:`SecurityError` if it is not UTF-8."""
+    def text(self, name: str, errors: str = "strict") -> str:
+        """
+        Return a file, empty without it; :exc:`SecurityError` if it is not UTF-8.
+
+        :param errors: as for :meth:`bytes.decode`.
+        """
         try:
-            return (self.get(name) or b"").decode("utf-8-sig")
+            return (self.get(name) or b"").decode("utf-8-sig", errors)
         except UnicodeDecodeError:
             raise SecurityError(f"{name} is not UTF-8") from None
 

@@ -70,6 +70,10 @@ def test_line_ends(run: Run, end: str) -> None:
     assert "line 6: hraftd get" in error
 
 
+def test_exit_ends_a_script(run: Run) -> None:
+    assert run("exit\nget nothing\n") == (DONE, [], [])
+
+
 def test_the_first_failure_ends_it(run: Run) -> None:
     """With its line and its status, unless all is to be tried."""
     text = "set a 1\nget nothing\nset a 2\nstatsu\n"

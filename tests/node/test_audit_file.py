@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from contextlib import closing
+from threading import Thread
 from typing import TYPE_CHECKING
 
 import pytest
@@ -13,6 +14,8 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.node.audit_file import AuditFile, open_audit_log
 from hraftd.node.listening import CannotStart
+from hraftd.node.log_files import Stream
+from hraftd.node.log_lines import StreamOutput
 from hraftd.node.log_writer import LogLine, LogWriter
 from tests.faults.disks import SmallDisk, why_no_small_disk
 from tests.nodes import Node
@@ -118,6 +121,24 @@ def test_standard_output_is_shared_with_the_log(tmp_path: Path) -> None:
     assert "begins cluster" in node.log
     [line] = (line for line in node.log.splitlines() if '"keys"' in line)
     assert json.loads(line)["outcome"] == "done"
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="there a pipe is different")
+def test_long_lines_on_a_shared_pipe_are_not_mixed(tmp_path: Path) -> None:
+    reading, writing = os.pipe()
+    with open(reading) as reader, open(writing, "w") as stdout:
+        log, audit = StreamOutput(stdout), Stream(tmp_path, writing)
+        threads = [
+            Thread(target=log.write, args=[LogLine(0, "info", "l" * 1_000_000)]),
+            Thread(target=audit.write, args=["a" * 1_000_000 + "\n"]),
+        ]
+        for thread in threads:
+            thread.start()
+        counts = sorted(reader.readline().count("a") for _ in threads)
+        for thread in threads:
+            thread.join()
+        audit.close()
+    assert counts == [0, 1_000_000]
 
 
 def test_file_that_cannot_be_opened(tmp_path: Path) -> None:

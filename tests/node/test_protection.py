@@ -67,11 +67,17 @@ def test_junk_in_names_is_ignored_with_a_warning(directory: Path, junk: str) -> 
     (directory / "names").write_text(f"{junk}\n{valid}", "utf-8")
     security = opened(directory)
     [warning] = security.weaknesses
-    assert f"the line {junk!r} in the file names is ignored" in warning
+    assert f"ignoring the line {junk!r} of the file 'names'" in warning
     pem = security.current.certificates.of_node.pem
     extensions = x509.load_pem_x509_certificate(pem).extensions
     names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert {junk, "my_service"} & {name.value for name in names} == {"my_service"}
+
+
+def test_a_name_that_is_not_utf8_does_not_stop_the_start(directory: Path) -> None:
+    (directory / "names").write_bytes(b"a.example\nm\xfcnchen.example\n")
+    [warning] = opened(directory).weaknesses
+    assert "nchen.example" in warning
 
 
 OWN = Authority()

@@ -98,7 +98,8 @@ def test_recovers_on_yes(
         "  node0: voter, Raft at new:12000, HTTP at new:11000\n"
         "  node1: nonvoter, Raft at new:12001\n"
     )
-    assert rest == "\nnode0 is recovered; recover node1 too, then start all.\n"
+    assert "indexes will rise by only a billion" in rest
+    assert rest.endswith("\nnode0 is recovered; recover node1 too, then start all.\n")
 
 
 def test_recovers_without_asking(
@@ -110,6 +111,7 @@ def test_recovers_without_asking(
     assert operator.members == MEMBERS
     said, error = capsys.readouterr()
     assert WARNING in said
+    assert "only a billion" not in said
     assert error == ""
     assert said.endswith("\nnode0 is recovered.\n")
 
