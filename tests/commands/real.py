@@ -38,7 +38,8 @@ def free_base() -> int:
     while True:
         # Below those of single nodes (tests/ports.py), which other processes
         # may be starting at this moment. The Raft ports are a thousand higher.
-        ports = own_share(range(2_000, 13_900, 10))
+        # All stay below the manual's ports, which terminal.py replaces in any output.
+        ports = own_share(range(2_000, 9_900, 10))
         plan = Plan(3, random.SystemRandom().choice(ports))
         if all(
             is_free(place.http_port) and is_free(place.raft_port)
