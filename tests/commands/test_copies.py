@@ -231,6 +231,7 @@ def test_who_can_read_a_backup(tmp_path: Path) -> None:
     assert (tmp_path / "all").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="there such a file is just missing")
 def test_backup_to_a_path_that_cannot_be_checked(tmp_path: Path) -> None:
     ran = Shell().run(f"backup '{tmp_path / ('x' * 300)}'")
     assert ran.status == 1
