@@ -102,6 +102,27 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has not answered for {{ $value }} s"
 
+      - alert: HraftdSlowLink
+        expr: max by (instance, member) (hraftd_slow_seconds{part="link"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The link from {{ $labels.instance }} to {{ $labels.member }} is slow or blocked"
+          description: hraftd status says whether to check bandwidth, the MTU or a firewall.
+
+      - alert: HraftdLeaderGaveUp
+        expr: increase(hraftd_leaderships_given_up_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} stopped leading because its disk or links failed"
+
+      - alert: HraftdStaleNode
+        expr: hraftd_staleness_seconds > 30 and on (instance) hraftd_has_leader == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data at {{ $labels.instance }} is {{ $value }} s old"
+
       - alert: HraftdDiskFills
         # From node_exporter on the machines of the nodes. Name the file system that has
         # the data. In Kubernetes take kubelet_volume_stats_available_bytes.

@@ -10,6 +10,7 @@ algorithm itself are in :mod:`hraftd.raft.errors`.
 from __future__ import annotations
 
 __all__ = [
+    "DiskStalled",
     "LeadershipLost",
     "NoSuchServer",
     "NotReached",
@@ -38,6 +39,10 @@ class Overloaded(Exception):
 
 class Stopped(Exception):
     """The server is not running, or its storage failed. Nothing was proposed."""
+
+
+class DiskStalled(Exception):
+    """The server declines a request because its disk hangs. The text is a sentence."""
 
 
 class WrongCluster(Exception):

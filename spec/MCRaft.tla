@@ -25,10 +25,12 @@ EXTENDS Raft, TLC
 CONSTANTS Founders,  \* the voters at the beginning, in term 1
           MaxTerm, MaxLog, MaxReads,
           MayChangeMembers,  \* whether leaders change who votes
-          Leases             \* whether leaders read by lease
+          Leases,            \* whether leaders read by lease
+          FollowerReads      \* whether a follower asks for a read index
 
 VARIABLES
   led,   \* of each term: its leader, with its log, commitIndex and number of reads
+  asked, \* a follower's question for a read index, and how much was committed then
   loyal  \* of each server: the terms whose leaders it has heard from within an election
          \* timeout, and which count on its vote; {} if there are no leases
 
@@ -42,6 +44,7 @@ MCInit ==
   /\ committed = <<>>
   /\ led = [t \in Terms |-> None]
   /\ loyal = [s \in Server |-> {}]
+  /\ asked = None
 
 \* The memory when all is saved, and what the disk has then. Only leaderIsAlive depends on
 \* whom a server follows, and only changes of members on how much a follower knows to be
@@ -159,7 +162,14 @@ Lapse(s) ==
   /\ UNCHANGED <<vars, led>>
 
 -----------------------------------------------------------------------------
-MCNext ==
+\* The question may reach any leader at any later time.
+Ask(s) ==
+  /\ FollowerReads /\ asked = None
+  /\ memory[s].role = "follower" /\ memory[s].currentTerm \in Terms
+  /\ asked' = [from |-> s, term |-> memory[s].currentTerm, committed |-> Len(committed)]
+  /\ UNCHANGED <<vars, led, loyal>>
+
+Replicate ==
   \E s \in Server :
     \/ Restart(s)
     \/ Campaign(s)
@@ -173,9 +183,11 @@ MCNext ==
     \/ \E t \in Terms : Follow(s, t)
     \/ Lapse(s)
 
-MCSpec == MCInit /\ [][MCNext]_<<vars, led, loyal>>
+MCNext == (Replicate /\ UNCHANGED asked) \/ \E s \in Server : Ask(s)
 
-Symmetry == Permutations(Server)
+MCSpec == MCInit /\ [][MCNext]_<<vars, led, loyal, asked>>
+
+Symmetry == Permutations(Founders)
 
 -----------------------------------------------------------------------------
 (* Figure 3, and what is promised about reads.                             *)
@@ -224,6 +236,12 @@ LinearizableReads ==
     \A read \in DOMAIN v.reads :
       (v.role = "leader" /\ IsConfirmed(s, v, read))
         => v.reads[read].index >= v.reads[read].committed
+
+\* So does a follower's read that the leader answers without a round.
+LinearizableFollowerReads ==
+  \A s \in Server :
+    (asked # None /\ IsConfirmedBy(s, memory[s], asked))
+      => memory[s].commitIndex >= asked.committed
 
 \* And so does a read by lease, which begins and ends in one moment.
 LinearizableLeaseReads ==

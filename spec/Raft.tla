@@ -303,6 +303,12 @@ MayChange(v, c) ==
 IsConfirmed(s, v, read) ==
   IsMajority({s} \cup {x \in Server : v.readsHeard[x] >= read}, Configuration(v))
 
+\* Whether a follower's read needs no round. It asked after the read had begun, and was in
+\* the leader's term then. That is as good as its answer to a heartbeat.
+IsConfirmedBy(s, v, m) ==
+  /\ v.role = "leader" /\ m.term = v.currentTerm /\ HasCommitted(v)
+  /\ IsMajority({s, m.from}, Configuration(v))
+
 \* Whether a read may be answered at once (dissertation 6.4.1). loyal: the servers that,
 \* by the leader's clock, still refuse their vote to others since they heard from it. None
 \* of them may have been told to let another server campaign.
@@ -392,11 +398,11 @@ TakeSnapshot(s, snapshot) ==
 -----------------------------------------------------------------------------
 (* Steps: all servers. If commitIndex > lastApplied, apply log[lastApplied]*)
 
-\* Apply the entries from first to last. They have to be on this server's disk, too.
+\* Apply the entries from first to last. They need not be on this server's disk yet.
 Apply(s, first, last) ==
   LET v == memory[s] IN
   /\ Runs(s) /\ v.toRestore = 0
-  /\ first = v.lastApplied + 1 /\ last <= Min(v.commitIndex, v.stableIndex)
+  /\ first = v.lastApplied + 1 /\ last <= v.commitIndex
   /\ Becomes(s, [v EXCEPT !.lastApplied = last])
   /\ OnlyMemory
 
@@ -423,8 +429,8 @@ ElectionTimeout(s) ==
 -----------------------------------------------------------------------------
 (* Steps: leaders.                                                         *)
 
-\* A majority has not answered for an election timeout (dissertation 6.2), or the leader's
-\* removal is committed (4.2.2).
+\* A majority has not answered for an election timeout (dissertation 6.2), the leader's
+\* removal is committed (4.2.2), or its own disk or links have failed.
 StepDown(s) ==
   /\ memory[s].role = "leader"
   /\ Becomes(s, BecomeFollower(memory[s], memory[s].currentTerm, None))
@@ -539,6 +545,16 @@ TimeoutNow(s, m) ==
           /\ v.matchIndex[v.transferTo] = Len(v.log) /\ v.commitIndex = Len(v.log)
      ELSE c.since <= v.commitIndex
   /\ Send(m)
+
+\* Followers, for a read that has begun.
+AskReadIndex(s, m) ==
+  Runs(s) /\ m = [type |-> "ReadIndex", from |-> s, term |-> memory[s].currentTerm] /\ Send(m)
+
+\* The leader answers without a round. The follower reads when it has applied that index.
+AnswerReadIndex(s, m, index) ==
+  /\ m \in messages /\ IsConfirmedBy(s, memory[s], m)
+  /\ index = memory[s].commitIndex
+  /\ UNCHANGED vars
 
 \* What the clock said, for the two requests to which that matters: whether a leader is
 \* alive; whether this server was suspended.

@@ -27,6 +27,8 @@ Step(e, s) ==
     [] e[1] = "Lose"                -> Lose({e[4][k] : k \in DOMAIN e[4]})
     [] e[1] = "BeginRead"           -> BeginRead(s)
     [] e[1] = "ConfirmRead"         -> ConfirmRead(s, e[4], e[5])
+    [] e[1] = "AskReadIndex"        -> AskReadIndex(s, e[4])
+    [] e[1] = "AnswerReadIndex"     -> AnswerReadIndex(s, e[4], e[5])
     [] e[1] = "Start"               -> Start(s)
     [] e[1] = "Stop"                -> Stop(s)
     [] e[1] = "LoseDisk"            -> LoseDisk(s)

@@ -188,7 +188,7 @@ def _show(
     )
     if leader is not None and tolerated == 0:
         screen.line(_why_none_may_fail(leader))
-    for trouble in _troubles(members):
+    for trouble in (*_slow_parts(members, leader), *_troubles(members)):
         screen.line(trouble)
     if named is not None:
         # Also the node that was asked, which may be no member any more.
@@ -208,6 +208,18 @@ def _show(
             screen.line(
                 f"{named} leads according to {', '.join(by)}; its own status is missing"
             )
+
+
+def _slow_parts(
+    members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
+) -> list[str]:
+    """Return a line for each slow disk and link; a disk in the leader's words."""
+    lines: dict[tuple[str, ...], str] = {}
+    for own in filter(None, (*(member["status"] for member in members), leader)):
+        for slow in own.get("slow", ()):
+            other_end = own["me"]["id"] if slow["part"] == "link" else ""
+            lines[slow["id"], other_end] = f"slow {slow['part']}: {slow['message']}"
+    return list(lines.values())
 
 
 def _troubles(members: Iterable[Mapping[str, Any]]) -> list[str]:
@@ -241,6 +253,8 @@ def _why_none_may_fail(leader: Mapping[str, Any]) -> str:
     ]
     if silent:
         why = f"the leader does not hear {', '.join(silent)}"
+    elif len(voters) > 2:
+        why = "not all voters keep up with the log"
     else:
         plural = "" if len(voters) == 1 else "s"
         why = f"the cluster has only {len(voters)} voter{plural}"

@@ -39,8 +39,10 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.node.pid_file import remove_if_stale
 from hraftd.node.settings import Settings
 from hraftd.raft.configuration import Server, Suffrage, check_server_id
-from hraftd.server.leases import LeasePolicy
+from hraftd.raft.ready import Timing
+from hraftd.server.leases import LEASE_TICKS, LeasePolicy
 from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.timers import TICK
 from hraftd.server.votes import SHORTEST_SILENCE, VotePolicy
 from hraftd.values import READ_LEVELS, parse_duration, parse_truth, parse_whole
 from hraftd.web.browsers import parse_origin
@@ -58,6 +60,9 @@ _UNIT_ONLY = (
     "{name} in the environment is ignored, because only the systemd unit reads it; "
     "pass {instead} on the command line"
 )
+
+#: The longest ``--election-timeout``, in seconds.
+MAX_ELECTION_SECONDS = 60
 
 
 class Exit(SystemExit, Exception):
@@ -97,6 +102,7 @@ class Options(usage.Options):
         ["expect", None, None, "Number of new nodes that begin a cluster together"],
         ["on-follower", None, "error", "Writes at a follower: error|redirect|forward"],
         ["read-level", None, "local", f"Level of reads: {'|'.join(READ_LEVELS)}"],
+        ["election-timeout", None, "500ms", "Silence after which a leader is replaced"],
         ["clock-drift", None, "5%", "Most by which clocks differ in speed, for leases"],
         ["snapshot-threshold", None, None, "Log entries between two snapshots [8192]"],
         ["snapshot-trailing", None, None, "Log entries kept after a snapshot [10240]"],
@@ -248,6 +254,7 @@ class Options(usage.Options):
             snapshots=self._snapshots(),
             votes=self._votes(),
             leases=self._leases(),
+            timing=self._timing(),
             expect=self._expect(),
             limits=self._limits(),
             allowed_origins=tuple(self._origins),
@@ -382,6 +389,23 @@ class Options(usage.Options):
                         f"{SHORTEST_SILENCE:g}s or more"
                     )
         return VotePolicy(silences["dead-after"], silences["forget-after"])
+
+    def _timing(self) -> Timing:
+        text = self["election-timeout"]
+        shortest = LEASE_TICKS * TICK
+        with _named("--election-timeout"):
+            seconds = float(parse_duration(text))
+            if seconds < shortest:
+                raise ValueError(
+                    f"{text} is too short; lease reads at other nodes rely on at least "
+                    f"{shortest * 1000:g}ms"
+                )
+            if seconds > MAX_ELECTION_SECONDS:
+                raise ValueError(
+                    f"{text} is longer than {MAX_ELECTION_SECONDS}s; a number without "
+                    "a unit means seconds"
+                )
+        return Timing(election_timeout=round(seconds / TICK))
 
     def _leases(self) -> LeasePolicy:
         percentage = re.fullmatch(r"(\d{1,2}(\.\d+)?) ?%?", self["clock-drift"].strip())

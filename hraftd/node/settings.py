@@ -9,6 +9,7 @@ from attrs import field, frozen
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
+from hraftd.raft.ready import Timing
 from hraftd.server.leases import LeasePolicy
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.votes import VotePolicy
@@ -58,3 +59,5 @@ class Settings:
     leases: LeasePolicy = field(factory=LeasePolicy)
     #: The file of the audit log, if there is to be one.
     audit_log: Path | None = None
+    #: The election timeout, and the other timeouts and limits of the algorithm.
+    timing: Timing = field(factory=Timing)

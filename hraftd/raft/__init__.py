@@ -113,7 +113,8 @@ Each builds on those before it:
    before what is sent.
 7. When you need them: :mod:`~hraftd.raft.configuration` (members),
    :mod:`~hraftd.raft.read_index` (reads), :mod:`~hraftd.raft.progress` (what a leader
-   knows of one follower), :mod:`~hraftd.raft.incoming_snapshot` and
+   knows of one follower), :mod:`~hraftd.raft.lag` (how far behind it is),
+   :mod:`~hraftd.raft.incoming_snapshot` and
    :mod:`~hraftd.raft.snapshot_digest` (receiving a snapshot),
    :mod:`~hraftd.raft.errors`.
 8. :mod:`~hraftd.raft.invariants`: figure 3, what must be true at every moment, as code

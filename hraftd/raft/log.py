@@ -223,6 +223,10 @@ class Log:
             last = min(last, max(first, fitting))
         return self.between(first, last)
 
+    def size_between(self, first: int, last: int) -> int:
+        """Return the size of the entries from ``first`` to ``last``, in memory."""
+        return self._bytes_before(last + 1) - self._bytes_before(first)
+
     def _bytes_before(self, index: int) -> int:
         """Return the size of all entries before an index, also the next one."""
         before = index - self.memory_index - 1

@@ -56,6 +56,7 @@ class Outbox(ServerState):
         self._saved_hard_state = self.hard_state
         #: The Ready that the driver is saving.
         self._saving: Ready | None = None
+        self._saving_since = 0
         #: The latest value of Ready.servers.
         self._announced: tuple[Server, ...] | None = None
 
@@ -68,6 +69,16 @@ class Outbox(ServerState):
             and saved.voted_for == self.voted_for
             and saved.votes_from == self.votes_from
         )
+
+    @property
+    def ticks_saving(self) -> int:
+        """How many ticks the running save has taken so far; 0 if none is running."""
+        return 0 if self._saving is None else self.now - self._saving_since
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the running save has taken so long that the disk counts as hung."""
+        return self.ticks_saving >= self.timing.stall_timeout
 
     def is_durable(self, request: Request, response: Response) -> bool:
         """
@@ -114,21 +125,40 @@ class Outbox(ServerState):
     @property
     def has_committed(self) -> bool:
         """Whether there are entries to apply that were not handed out yet."""
-        return self.commit_index > self.handed_out < self.stable_index
+        return self.handed_out < self.commit_index and (
+            self.handed_out < self.stable_index or self._may_apply_unsynced
+        )
+
+    @property
+    def _may_apply_unsynced(self) -> bool:
+        """Whether more entries may be applied that are not on this disk yet."""
+        if self.to_restore is not None:
+            return False
+        synced = min(self.stable_index, self.handed_out)
+        unsynced = self.log.size_between(synced + 1, self.handed_out)
+        return unsynced < self.max_unsynced_bytes
 
     def hand_out_committed(self) -> tuple[Entry, ...]:
-        """Return the next entries to apply: committed ones that are on this disk."""
+        """Return the next entries to apply; see :attr:`max_unsynced_bytes`."""
         if self.to_restore is not None:
             return ()
-        last = min(
-            self.commit_index, self.stable_index, self.handed_out + MAX_COMMITTED
-        )
+        last = min(self.commit_index, self.handed_out + MAX_COMMITTED)
+        if last > self.stable_index and not self._may_apply_unsynced:
+            last = self.stable_index
         if last <= self.handed_out:
             return ()
         committed = self.log.batch(self.handed_out + 1, MAX_COMMITTED_BYTES, last)
-        last = self.handed_out = committed[-1].index
-        self.log.forget(last, self.timing.memory_entries, self.timing.memory_bytes)
+        self.handed_out = committed[-1].index
+        self._release_memory()
         return committed
+
+    def _release_memory(self) -> None:
+        """Let the log drop old entries that are both applied and on disk."""
+        self.log.forget(
+            min(self.handed_out, self.stable_index),
+            self.timing.memory_entries,
+            self.timing.memory_bytes,
+        )
 
     def take_ready(
         self,
@@ -170,6 +200,7 @@ class Outbox(ServerState):
         self._announced = servers
         if ready.must_save:
             self._saving = ready
+            self._saving_since = self.now
         return ready
 
     def saved(self, ready: Ready) -> None:
@@ -181,6 +212,7 @@ class Outbox(ServerState):
         if ready is not self._saving:
             raise ValueError("this is not the Ready that is being saved")
         self._saving = None
+        was_applied_first = self.handed_out > self.stable_index
         if ready.hard_state is not None:
             self._saved_hard_state = ready.hard_state
         if ready.snapshot is not None:
@@ -193,3 +225,5 @@ class Outbox(ServerState):
             ):
                 self.stable_index = max(self.stable_index, entry.index)
                 break
+        if was_applied_first:
+            self._release_memory()

@@ -14,6 +14,11 @@ This is the only part of hraftd whose safety depends on clocks:
 - The leader's clock has to go on while its machine is suspended. The followers count
   ticks, which stand still then, so they only wait longer.
 
+Servers may have different election timeouts, and may restart with another one. So a
+lease never relies on more than :data:`LEASE_TICKS`, the timeout of every released
+version and the shortest that a node accepts. A program that embeds servers with a
+shorter timeout has to give all of them the same one.
+
 The lease also ends when the leader tells another server to campaign: the followers vote
 for that server at once. Servers of earlier versions forget in a restart that they have
 heard from a leader, so their answers do not count.
@@ -35,6 +40,9 @@ if TYPE_CHECKING:
     from attrs import Attribute
 
     from hraftd.raft.consensus import ConsensusModule
+
+#: The longest time, in ticks, for which a leader relies on a follower's loyalty.
+LEASE_TICKS = 20
 
 
 def _check_drift(_: object, attribute: Attribute[float], value: float) -> None:
@@ -70,15 +78,14 @@ class Lease:
         self._honours = honours
         # A follower waits for an election timeout in whole ticks. Its next tick may be
         # due at once, and the one after a late tick follows sooner.
-        self._length = (core.timing.election_timeout - 2) * TICK / (1 + drift)
+        loyalty = min(core.timing.election_timeout, LEASE_TICKS)
+        self._length = (loyalty - 2) * TICK / (1 + drift)
         #: The term and the end of the latest lease.
         self._term = 0
         self._until = -inf
         #: For each of the latest ticks: the time, and the latest round of requests that
         #: had begun by then. Later rounds were sent after that time.
-        self._ticks: deque[tuple[float, int]] = deque(
-            maxlen=core.timing.election_timeout
-        )
+        self._ticks: deque[tuple[float, int]] = deque(maxlen=loyalty)
 
     def tick(self) -> None:
         """Note the time. To be called before each tick of the algorithm."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hraftd.errors import (
+    DiskStalled,
     LeadershipLost,
     NoSuchServer,
     NotReached,
@@ -102,6 +103,7 @@ MEANINGS: dict[type[Exception], Meaning] = {
     NotLeader: Meaning(
         b"NOT_LEADER", 503, "there is no leader at the moment; try again"
     ),
+    DiskStalled: Meaning(None, 503),
     LeadershipLost: Meaning(
         b"LEADERSHIP_LOST",
         504,

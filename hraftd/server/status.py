@@ -25,10 +25,11 @@ from hraftd.raft.roles import Candidate, Follower, PreCandidate
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable, Sequence
 
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
+    from hraftd.server.slow_parts import SlowPart
 
 
 @frozen
@@ -77,6 +78,12 @@ class MemberStatus:
     #: The voter whose vote this member waits for: it has caught up, and that voter does
     #: not answer. ``None`` unless this server leads.
     waits_for: str | None = None
+    #: Seconds since the leader's log ended where this member's does; ``None`` unless
+    #: this server leads and knows that.
+    lag: float | None = None
+    #: The shortest recent round trip to it in seconds; ``None`` unless this server
+    #: leads and has measured one.
+    round_trip: float | None = None
 
 
 @frozen
@@ -113,6 +120,8 @@ class Status:
     leaderless: str | None = None
     #: What this server waits for before it begins or joins a cluster with others.
     waits_for: str | None = None
+    #: The disks and links that this server finds slow.
+    slow: tuple[SlowPart, ...] = ()
 
 
 def seconds_of(ticks: int | None) -> float | None:
@@ -174,9 +183,9 @@ class StatusLog:
         self._was_member = core.configuration.get(core.server_id) is not None
         #: Term, role and leader of the last log line.
         self._logged = core.current_term, core.role.__class__, core.leader_id
-        #: The voters, and those of them that did not answer, when that was logged last.
+        #: The voters, and those that were silent or behind, when that was logged last.
         #: What a cluster of one tolerates need not be said.
-        self._voters: tuple[list[str], list[str]] = ([core.server_id], [])
+        self._voters: tuple[list[str], ...] = ([core.server_id], [], [])
         #: Called by :meth:`tell`.
         self.listeners: list[Callable[[], object]] = []
 
@@ -211,26 +220,36 @@ class StatusLog:
         for listener in self.listeners:
             listener()
 
-    def look(self) -> None:
-        """Log how many more failures the cluster tolerates, if that has changed."""
+    def look(self, hung: Collection[str]) -> None:
+        """
+        Log how many more failures the cluster tolerates, if that has changed.
+
+        :param hung: the members that decline requests, so that they are not silent.
+        """
         core = self._core
         tolerated = failures_tolerated(core)
         if tolerated is None:
             return
-        silent = silent_voters(core)
+        unheard = silent_voters(core)
+        silent = [one for one in unheard if one not in hung]
+        behind = sorted({*lagging_voters(core), *unheard}.difference(silent))
         voters = [voter.id for voter in core.configuration.voters]
-        if (voters, silent) == self._voters:
+        if (voters, silent, behind) == self._voters:
             return
-        self._voters = voters, silent
+        self._voters = voters, silent, behind
         failures = {0: "no failure", 1: "one more failure"}.get(
             tolerated, f"{tolerated} more failures"
         )
+        if silent:
+            line = "without an answer from {who} the cluster tolerates {failures}"
+        elif behind:
+            line = "until {who} has caught up the cluster tolerates {failures}"
+        else:
+            line = "with the voters {who} the cluster tolerates {failures}"
         self._log.emit(
-            LogLevel.warn if silent and not tolerated else LogLevel.info,
-            "without an answer from {who} the cluster tolerates {failures}"
-            if silent
-            else "with the voters {who} the cluster tolerates {failures}",
-            who=", ".join(silent or voters),
+            LogLevel.warn if (silent or behind) and not tolerated else LogLevel.info,
+            line,
+            who=", ".join(silent or behind[:1] or voters),
             failures=failures,
         )
 
@@ -273,9 +292,27 @@ def silent_voters(core: ConsensusModule) -> list[str]:
     ]
 
 
+def lagging_voters(core: ConsensusModule) -> list[str]:
+    """
+    Return the ids of the voters that answer, but have long lacked entries on disk.
+
+    :raises NotLeader: if this server does not lead.
+    """
+    leader = core.check_leader()
+
+    def is_lagging(voter_id: str) -> bool:
+        if voter_id == core.server_id:
+            return core.is_stalled
+        return leader.has_contact(voter_id) and leader.is_behind(voter_id)
+
+    return [voter.id for voter in core.configuration.voters if is_lagging(voter.id)]
+
+
 def failures_tolerated(core: ConsensusModule) -> int | None:
     """
     Return how many more voters may fail, whichever they are, with a majority left.
+
+    Only voters that answer and keep up with the log count.
 
     :return: ``None`` if this server does not lead. A new leader knows it once each
         voter has answered in its term, or was silent for an election timeout.
@@ -288,7 +325,8 @@ def failures_tolerated(core: ConsensusModule) -> int | None:
         core.ticks_since_contact(one) is None for one in answering - {core.server_id}
     ):
         return None
-    return max(0, len(answering) - configuration.majority)
+    healthy = answering.difference(lagging_voters(core))
+    return max(0, len(healthy) - configuration.majority)
 
 
 # Counters and timings.
@@ -356,6 +394,8 @@ class Counts:
     #: many such members it removed.
     votes_taken: int = 0
     members_forgotten: int = 0
+    #: How often it gave up leading because its own disk or links had failed.
+    leaderships_given_up: int = 0
 
 
 @frozen

@@ -81,7 +81,7 @@ PUZZLES = (
         {name: _forgetful(name) for name in ("handle", "why_no_vote")},
         r"(s\d) was in (term \d+) with a vote for (s\d), and is .* one for (s\d)",
         r"In \2, \1 had voted for \3, and now it has voted for \4, too.",
-        seed=27,
+        seed=47,
         servers=5,
     ),
     Puzzle(
@@ -91,7 +91,7 @@ PUZZLES = (
         r"(s\d) leads (term \d+) without entry (\d+) of term \d+, which is committed",
         r"Entry \3 was committed, but \1 does not have it. The others voted for \1 all "
         r"the same, and now it leads \2.",
-        seed=7,
+        seed=2,
     ),
     Puzzle(
         "A leader needs the votes of more than half (Raft 5.2)",

@@ -4,7 +4,8 @@ One history, from its seed to its end.
 A :class:`Schedule` derives everything from its seed: how many servers there are and
 their settings, what clients do, and which faults happen. It runs for some seconds of
 virtual time. Then it ends all faults and checks that the cluster recovers: a leader,
-equal logs, equal stores, and an answer for every client.
+equal logs, equal stores, and an answer for every client. Some schedules then check that
+it also works with a slow minority (:mod:`hraftd.simulator.checks.liveness`).
 
 :class:`~hraftd.simulator.checks.monitor.Monitor` checks the servers after each event,
 and the clients' history is compared with the log at the end. The first violation is
@@ -29,11 +30,12 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import InvariantViolated, require
 from hraftd.raft.ready import Timing
-from hraftd.server.leases import LeasePolicy
+from hraftd.server.leases import LEASE_TICKS, LeasePolicy
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import TICK
 from hraftd.server.votes import VotePolicy
 from hraftd.simulator.checks.histories import check_history
+from hraftd.simulator.checks.liveness import DegradedMinority
 from hraftd.simulator.checks.monitor import Monitor, state_of
 from hraftd.simulator.clients import Clients
 from hraftd.simulator.events.faults import FASTEST, KINDS, SLOWEST, Faults
@@ -62,6 +64,9 @@ _CALM = 0.5
 #: Election timeouts and heartbeat intervals in ticks: the usual ones, short ones, and
 #: some for slow networks.
 _TIMINGS = ((20, 4), (20, 4), (12, 3), (30, 5), (40, 8), (40, 16), (60, 12))
+
+#: Worlds with one of these faults end with a trial of a slow minority.
+_DEGRADING = {"hung disk", "thin link"}
 
 _LEVELS = (
     ReadLevel.NONE,
@@ -125,6 +130,7 @@ class Schedule:
             heartbeat_interval=heartbeat_interval,
             max_append_bytes=rng.choice((1 << 20, 30, 200, 2000)),
             memory_entries=rng.choice((4096, 1, 8, 64)),
+            max_in_flight_bytes=Random(f"{self.seed} window").choice((8 << 20, 200)),
         )
         policy = SnapshotPolicy(
             threshold_entries=rng.choice((8192, 8, 8, 30)),
@@ -142,6 +148,8 @@ class Schedule:
             piece_bytes=rng.choice((1 << 18, 60, 60)),
             votes=self._vote_policy(),
         )
+        if election_timeout > LEASE_TICKS and Random(f"{self.seed} mix").random() < 0.5:
+            self.cluster.election_timeouts = (LEASE_TICKS, election_timeout)
         count = self.servers or rng.choice((1, 2, 3, 3, 3, 3, 4, 5, 5, 7))
         names = [f"s{number + 1}" for number in range(count)]
         count_of_clients = rng.choice((1, 2, 3, 5))
@@ -340,6 +348,9 @@ class Schedule:
         self.operators.start()
         self.world.run_until(self.seconds)
         self._heal()
+        if _DEGRADING.intersection(self.faults.kinds):
+            DegradedMinority(self.cluster, Random(f"{self.seed} minority")).run()
+            self._heal()
         self._check_end()
 
     def _heal(self) -> None:

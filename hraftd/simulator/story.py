@@ -30,11 +30,14 @@ WITHOUT_VOTE = ("learner", "nonvoter", "removed")
 _NOT_AGAIN = {
     *("elected", "compacted", "abandoned", "truncated", "kill", "power", "pause"),
     *("skew", "stop", "disk error", "slow disk", "disk full", "blackout", "died"),
+    "hung disk",
 }
 
 #: What the network does; of other faults of it, one says who cannot reach whom.
 _OF_THE_NETWORK = {
     "clog": "messages between two servers are slow",
+    "thin link": "a server's messages queue for bandwidth",
+    "distance": "the servers move far apart",
     "lose": "some messages get lost",
     "duplicate": "some messages arrive twice",
     "reorder": "some messages overtake others",
@@ -96,7 +99,7 @@ def _busiest(recording: Recording, now: float) -> tuple[float, float]:
         some = sent[-2 * _MOST_MESSAGES :]
         return max([0.0, recording.violated - 1.0, *some[:1]]), recording.violated
     told = [one for one in sentences(recording) if one.weight]
-    best, chosen = 0.0, (0.0, min(1.0, now))
+    best, chosen = (0.0, 0.0), (0.0, min(1.0, now))
     for at, begin in enumerate(told):
         first = max(0.0, begin.time - _BEFORE)
         weights: dict[str, float] = {}
@@ -107,8 +110,10 @@ def _busiest(recording: Recording, now: float) -> tuple[float, float]:
                 break
             # A second event of the same kind is no news.
             weights[end.kind] = end.weight
-            if sum(weights.values()) > best:
-                best, chosen = sum(weights.values()), (first, last)
+            # Of two parts with the same weight, the shorter is easier to read.
+            score = sum(weights.values()), first - last
+            if score > best:
+                best, chosen = score, (first, last)
     return chosen
 
 

@@ -33,12 +33,21 @@ class Member(msgspec.Struct, frozen=True):
     last_contact_ms: int | None
 
 
+class SlowPart(msgspec.Struct, frozen=True):
+    """A disk or a link that the leader finds slow."""
+
+    part: str
+    id: str
+    message: str
+
+
 class _Nodes(msgspec.Struct):
     """The answer to ``GET /nodes``."""
 
     nodes: list[Member]
     leader: str | None
     failures_tolerated: int | None = None
+    slow: tuple[SlowPart, ...] = ()
 
 
 class LeaderReport:
@@ -47,6 +56,7 @@ class LeaderReport:
 
     :ivar members: by their ids; empty if the leader has not answered lately.
     :ivar tolerates: how many more failures it reports to be tolerated.
+    :ivar slow: the slow disks and links that it reports.
     """
 
     def __init__(self, connect: Callable[[], Connections]) -> None:
@@ -56,6 +66,7 @@ class LeaderReport:
         self._asked: Deferred[None] | None = None
         self.members: Mapping[str, Member] = {}
         self.tolerates: int | None = None
+        self.slow: tuple[SlowPart, ...] = ()
 
     def refresh(self, leader: Server) -> Deferred[None]:
         """
@@ -77,11 +88,12 @@ class LeaderReport:
             knows = answer.leader == leader.id
             self.members = {one.id: one for one in answer.nodes} if knows else {}
             self.tolerates = answer.failures_tolerated if knows else None
+            self.slow = answer.slow if knows else ()
 
         def failed(_: Failure) -> None:
             # The page says that it is not known. The next second brings a new try, with
             # new credentials if this node has got some.
-            self.members, self.tolerates = {}, None
+            self.members, self.tolerates, self.slow = {}, None, ()
             self._close()
 
         def ended(_: None) -> None:
@@ -94,7 +106,7 @@ class LeaderReport:
 
     def forget(self) -> None:
         """Drop the answer, and stop waiting for the next one."""
-        self.members, self.tolerates = {}, None
+        self.members, self.tolerates, self.slow = {}, None, ()
         if self._asked is not None:
             self._asked.cancel()
         self._close()

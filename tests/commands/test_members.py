@@ -206,7 +206,7 @@ def test_two_who_think_that_they_lead() -> None:
     [
         (1, 25, "; can lose 1 more", None),
         (0, 3000, "; can lose no more", "since the leader does not hear node1, node2"),
-        (0, 25, "; can lose no more", "since the cluster has only 3 voters"),
+        (0, 25, "; can lose no more", "since not all voters keep up with the log"),
         (None, 25, "", None),
     ],
 )
@@ -230,6 +230,21 @@ def test_how_many_may_fail(
     )
     document = json.loads(shell.run("status --json").out)
     assert document["failures_tolerated"] == tolerated
+
+
+def test_slow_parts_are_named() -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][0]["status"]
+    status["slow"] = [
+        {"part": "disk", "id": "node1", "message": "the disk of node1 takes 0.30 s"},
+        {"part": "link", "id": "node2", "message": "node2 is 9 s behind"},
+    ]
+    shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
+    site.timeOut = None
+    assert shell.run("status").out.splitlines()[-2:] == [
+        "slow disk: the disk of node1 takes 0.30 s",
+        "slow link: node2 is 9 s behind",
+    ]
 
 
 def test_a_node_that_has_missed_something() -> None:

@@ -111,16 +111,33 @@ class ReadinessTests(SynchronousTestCase):
 
     def test_a_node_that_is_behind(self) -> None:
         """A node that was away is ready when it has applied what it missed."""
-        storage = self.group.disk("node1")
         follower = self.group.join("node1")
         self.group.join("node2")
-        storage.hold()
+        self.group.holds = lambda message: (
+            message.receiver == "node1"
+            and bool(getattr(message.request, "entries", ()))
+        )
         self.leader.propose(set_command("a", "1"))
         self.group.ticks(8)
         assert follower.status().last_applied < self.leader.status().last_applied
         assert follower.status().last_contact < 0.5
         assert "not caught up" in self.ask(follower)
-        storage.release()
+        self.group.holds = lambda _: False
+        self.group.deliver()
+        self.group.ticks(8)
+        assert self.ask(follower) is None
+
+    def test_a_node_whose_disk_hangs(self) -> None:
+        """It is neither ready nor healthy until the sync ends."""
+        follower = self.group.join("node1")
+        self.group.join("node2")
+        self.group.disk("node1").hold()
+        self.leader.propose(set_command("a", "1"))
+        self.group.ticks(8)
+        assert self.ask(follower) is None
+        self.group.until(lambda: follower.is_stalled)
+        assert self.ask(follower) == "the disk of this node hangs"
+        self.group.disk("node1").release()
         self.group.ticks(8)
         assert self.ask(follower) is None
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from attrs import define, field
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.client_requests import ClientRequests
-from hraftd.gateway.reads import Consistency, ReadGroup, ReadLevel
+from hraftd.gateway.reads import MAX_QUESTIONS, Consistency, ReadGroup, ReadLevel
 from hraftd.interfaces import ReadIndex
 from hraftd.server.refusals import Refusal
 from tests.servers import Group
@@ -18,6 +19,7 @@ class Turns:
     """In place of a server: takes a turn when the test says so."""
 
     calls: list = field(factory=list)
+    batch_gap: float | None = None
 
     def at_next_turn(self, call: object) -> None:
         self.calls.append(call)
@@ -32,9 +34,9 @@ class ReadGroupTests(SynchronousTestCase):
     """A group, and a test that answers its questions."""
 
     def setUp(self) -> None:
-        self.turns = Turns()
+        self.turns, self.clock = Turns(), Clock()
         self.questions: list[Deferred] = []
-        self.group = ReadGroup(self.turns, self.ask, lambda: False)
+        self.group = ReadGroup(self.turns, self.clock, self.ask, lambda: False)
 
     def ask(self) -> Deferred:
         question: Deferred = Deferred()
@@ -47,6 +49,30 @@ class ReadGroupTests(SynchronousTestCase):
         for read in reads:
             self.group.add(read)
         return reads
+
+    def test_questions_to_a_distant_leader_are_only_a_gap_apart(self) -> None:
+        self.turns.batch_gap = 0.002
+        [first] = self.add(1)
+        self.turns.take()
+        second = self.add(2)
+        self.turns.take()
+        assert len(self.questions) == 1
+        self.clock.advance(0.002)
+        self.turns.take()
+        self.questions[1].callback(None)
+        self.assertNoResult(first)
+        for read in second:
+            self.successResultOf(read)
+
+    def test_questions_in_flight_are_limited(self) -> None:
+        self.turns.batch_gap = 0.0
+        for _ in range(MAX_QUESTIONS + 5):
+            self.add(1)
+            self.turns.take()
+        assert len(self.questions) == MAX_QUESTIONS
+        self.questions[0].callback(None)
+        self.turns.take()
+        assert len(self.questions) == MAX_QUESTIONS + 1
 
     def test_one_question_at_a_time(self) -> None:
         """Reads that come while a question is in flight share the next one."""

@@ -146,6 +146,7 @@ MUTANTS = (
         _PROGRESS,
         "        if match_index > self.match_index:\n"
         "            self.match_index = match_index\n"
+        "            self.is_stuck = False\n"
         "        if self.next_index <= self.match_index:\n"
         "            self.next_index = self.match_index + 1\n",
         "        self.match_index = match_index\n"
@@ -219,16 +220,16 @@ MUTANTS = (
     Mutant(
         "a delayed answer makes no room when it comes",
         _PROGRESS,
-        "            self.delayed.pop(what, None)\n",
-        "            pass\n",
+        "self.delayed.pop(what, 0)",
+        "0",
         "dissertation 10.2.2",
     ),
     Mutant(
-        "entries are applied that are not on the disk yet",
+        "entries leave the memory that are not on the disk yet",
         _OUTBOX,
-        "            self.commit_index, self.stable_index, self.handed_out",
-        "            self.commit_index, self.log.last_index, self.handed_out",
-        "etcd 14370",
+        "min(self.handed_out, self.stable_index),",
+        "self.handed_out,",
+        "dissertation 10.2.1",
     ),
     # The turn: persist, send, apply, answer.
     Mutant(
@@ -429,7 +430,23 @@ MUTANTS = (
         "        if index:\n",
         "dissertation 6.4",
     ),
+    Mutant(
+        "a follower's question confirms the leader without a majority",
+        _LEADER,
+        "server.configuration.is_majority({server.server_id, follower_id})",
+        "True",
+        "dissertation 6.4",
+        ("stale minority",),
+    ),
     # Reads by lease.
+    Mutant(
+        "a lease is as long as the leader's own election timeout",
+        _LEASES,
+        "min(core.timing.election_timeout, LEASE_TICKS)",
+        "core.timing.election_timeout",
+        "dissertation 6.4.1",
+        ("isolate leader",),
+    ),
     Mutant(
         "a lease begins when a majority has answered",
         _LEASES,

@@ -15,6 +15,7 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.node.node import Settings
 from hraftd.node.options import Options
 from hraftd.raft.configuration import Server, Suffrage
+from hraftd.raft.ready import Timing
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.votes import VotePolicy
 
@@ -78,6 +79,17 @@ class TestSettings:
         assert "--dead-after: 10ms is too short; take 0" in refusal_of(
             "--dead-after", "10ms"
         )
+
+    def test_election_timeout(self) -> None:
+        """It cannot be shorter than what the leases of other nodes rely on."""
+        assert settings_of().timing == Timing()
+        assert settings_of("--election-timeout", "2s").timing == Timing(80)
+        for value, reason in (
+            ("499ms", "lease reads at other nodes rely on at least 500ms"),
+            ("1000", "a number without a unit means seconds"),
+            ("soon", "is not a time"),
+        ):
+            assert reason in refusal_of("--election-timeout", value)
 
     def test_everything(self) -> None:
         """Each option arrives where it belongs."""

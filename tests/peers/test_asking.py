@@ -285,8 +285,7 @@ class BesideRaftTests(AskingTestCase):
             for serving in self.leader.serving:
                 if not serving.called:
                     serving.callback(Applied(1, None))
-            self.network.settle()
-        assert len(self.network.wires) == 1
+        assert self.network.wires == self.network.open_wires
 
     def test_rpc_behind_a_large_request(self) -> None:
         """Its timeout is longer while bytes before it are awaited."""

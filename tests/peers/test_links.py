@@ -202,18 +202,35 @@ class TimeLimitTests(LinksTestCase):
             "linked to n2 at 127.0.0.1:12002",
         ]
 
-    def test_large_calls(self) -> None:
-        """Entries and pieces get a second more for every 256 KiB; so do later calls."""
-        for request in (append(bytes(1 << 20)), install(bytes(1 << 20))):
+    def test_entries_and_pieces_get_time_for_a_slow_disk_and_link(self) -> None:
+        """That is ten seconds, and one more for every 8 KiB."""
+        for request in (append(bytes(80 << 10)), install(bytes(80 << 10))):
             large = self.ask(self.peer_links, request)
-            self.network.advance(1)
-            heartbeat = self.ask(self.peer_links, append())
-            self.network.advance(4.8)
+            self.network.advance(19.9)
             self.assertNoResult(large)
-            self.assertNoResult(heartbeat)
             self.network.advance(0.3)
             self.failureResultOf(large, NotConnected)
-            self.failureResultOf(heartbeat, NotConnected)
+            self.network.advance(1)
+
+    def test_a_queue_that_moves_is_not_aborted(self) -> None:
+        calls = [self.ask(self.peer_links, append(b"x")) for _ in range(3)]
+        for call, held in zip(calls, list(self.raft_server.held), strict=True):
+            self.network.advance(9)
+            held.callback(answer_to(append()))
+            self.network.settle()
+            self.successResultOf(call)
+
+    def test_heartbeats_have_a_connection_of_their_own(self) -> None:
+        """If they get no answer there, both connections end."""
+        entries = self.ask(self.peer_links, append(b"x"))
+        first, second = self.network.open_wires
+        heartbeat = self.peer_links.call(Call("n2", append(), may_overtake=True))
+        assert (bool(first.client.stream), bool(second.client.stream)) == (False, True)
+        self.network.advance(2.2)
+        self.failureResultOf(heartbeat, NotConnected)
+        self.failureResultOf(entries, NotConnected)
+        assert first.closed
+        assert second.closed
 
     def test_answered_entries_do_not_count(self) -> None:
         """Entries that are answered give the next call no more time."""
@@ -489,11 +506,13 @@ class StopTests(LinksTestCase):
         links = self.linked()
         self.raft_server.hold = True
         answer = self.ask(links, append(b"x"))
-        self.wire.client.write(b"unread")
+        for_entries, for_heartbeats = self.network.open_wires
+        for_entries.client.write(b"unread")
         stopped = links.stopService()
         self.failureResultOf(answer, NotConnected)
         self.assertNoResult(stopped)
-        assert self.wire.client.aborted
+        assert for_entries.client.aborted
+        assert for_heartbeats.client.aborted
         self.network.settle()
         self.successResultOf(stopped)
         self.failureResultOf(self.ask(links, vote()), NotConnected)

@@ -86,6 +86,15 @@ CASES = {
         },
         ["HraftdMemberGone", "HraftdToleratesNoFailure"],
     ),
+    "a link lets no entries through": (
+        {
+            "hraftd_slow_seconds{instance='a', part='link', member='b'}": "_x35 9x5",
+            "hraftd_staleness_seconds{instance='b'}": "0x35 60x5",
+            "hraftd_has_leader{instance='b'}": "1x40",
+            "hraftd_leaderships_given_up_total{instance='a'}": "0x38 1x2",
+        },
+        ["HraftdSlowLink", "HraftdStaleNode", "HraftdLeaderGaveUp"],
+    ),
     "each figure is beyond its limit": (
         {
             "hraftd_has_leader{instance='a'}": "0x40",

@@ -29,6 +29,7 @@ from hraftd.raft.messages import (
 from hraftd.raft.progress import Progress, Sending
 from hraftd.raft.ready import FetchPiece
 from hraftd.raft.roles import Candidate, Follower
+from tests.raft.answers import accept
 from tests.raft.one_server import campaign, lead, member, save, server, stand, terms
 from tests.raft.snapshots import snapshot_of
 
@@ -479,11 +480,44 @@ def sender() -> tuple[ConsensusModule, FetchPiece]:
     return core, fetch
 
 
+def flowing() -> tuple[ConsensusModule, Call, Call]:
+    """Return a leader whose first piece was accepted, and the two that it sent then."""
+    core, fetch = sender()
+    core.fetched(fetch, CONTENT[0])
+    accept(core, *save(core).early_calls)
+    [fetch] = save(core).fetches
+    core.fetched(fetch, CONTENT[1])
+    ready = save(core)
+    [second], [fetch] = ready.early_calls, ready.fetches
+    core.fetched(fetch, CONTENT[2])
+    [last] = save(core).early_calls
+    return core, second, last
+
+
+def test_pieces_follow_each_other_without_waiting() -> None:
+    core, second, last = flowing()
+    assert (second.request.piece.offset, last.request.piece.offset) == (5, 11)
+    accept(core, second)
+    assert save(core).fetches == ()
+    accept(core, last)
+    assert core.match_index("b") == 4
+
+
+def test_after_a_refused_piece_the_others_in_flight_are_awaited() -> None:
+    core, second, last = flowing()
+    core.response_received(last, InstallSnapshotResponse(2, 0))
+    assert save(core).fetches == ()
+    assert not core.check_leader().progress["b"].is_fetching
+    core.response_received(second, InstallSnapshotResponse(2, 0))
+    assert [fetch.offset for fetch in save(core).fetches] == [0]
+    assert core.check_leader().progress["b"].is_fetching
+
+
 def test_where_the_sender_goes_on() -> None:
     """The leader sends the piece that the follower asks for, and then entries."""
     core, fetch = sender()
     assert (fetch.to, fetch.snapshot, fetch.offset) == ("b", SENT, 0)
-    for needed in (5, 11, 0, 5, 11):
+    for needed in (11, 5, 0, 11):
         core.fetched(fetch, CONTENT[(0, 5, 11).index(fetch.offset)])
         [call] = save(core).early_calls
         assert isinstance(call.request, InstallSnapshot)

@@ -111,9 +111,8 @@ def test_one_request_at_a_time_if_there_may_be_no_more() -> None:
 
 
 def test_so_many_bytes_may_be_on_their_way() -> None:
-    """The bytes in flight are limited to about those of one request."""
     size = ENTRY_OVERHEAD + 10
-    core = leading("ab", timing=Timing(max_append_bytes=3 * size))
+    core = leading("ab", timing=Timing(max_in_flight_bytes=3 * size))
     first, *_ = pipeline(core, *[b"0123456789"] * 3)
     core.propose(b"x")
     assert save(core).early_calls == ()
@@ -140,15 +139,40 @@ def test_a_rejection_leads_back_to_where_the_logs_agree() -> None:
     assert core.match_index("b") == 5
 
 
-def test_a_heartbeat_finds_out_what_is_missing() -> None:
-    """A heartbeat finds a lost request if no more entries follow it."""
+def test_a_heartbeat_may_overtake_the_entries_in_flight() -> None:
+    """It builds on what is confirmed, so a follower that lacks them accepts it."""
     core = leading("ab")
-    pipeline(core, b"x", b"y")
+    first, _ = pipeline(core, b"x", b"y")
     [heartbeat] = beat(core)
-    core.response_received(heartbeat, REJECTED)
-    [probe] = save(core).early_calls
-    [again] = answered(core, probe)
-    assert entries_of(again) == [3, 4]
+    assert (heartbeat.may_overtake, first.may_overtake) == (True, False)
+    assert server("b", (1, 2), voters="ab").handle(heartbeat.request).success
+    assert answered(core, heartbeat) == ()
+
+
+def test_a_distant_follower_is_not_waited_for() -> None:
+    core = leading()
+    core.distant = frozenset("c")
+    core.propose(b"x")
+    save(core)
+    core.propose(b"y")
+    [second] = save(core).early_calls
+    assert (second.to, entries_of(second)) == ("c", [4])
+
+
+def test_a_slow_follower_is_told_what_the_others_have_committed() -> None:
+    """Its clients need not wait for its disk."""
+    core = leading()
+    core.propose(b"x")
+    to_b, to_c = save(core).early_calls
+    answered(core, to_b)
+    assert list(core.awaited) == [to_c]
+    assert core.call_delayed(to_c)
+    [news] = save(core).early_calls
+    assert (news.to, news.request.prev_log_index, news.request.leader_commit) == (
+        "c",
+        3,
+        3,
+    )
 
 
 def test_a_failed_call_leads_back_too() -> None:

@@ -60,26 +60,20 @@ def following(log: tuple[int, ...] = (1, 2), leader: str = "a") -> ConsensusModu
 # The leader.
 
 
-def test_clients_of_the_leader_are_answered_first() -> None:
-    """
-    The leader hands over only when it has applied its whole log.
-
-    This is not in the dissertation. A client that waits for an entry would get no
-    answer, as this server applies it only when its own disk has it.
-    """
+def test_a_transfer_does_not_wait_for_the_leaders_disk() -> None:
+    """But the whole log is committed first, so that each client gets its answer."""
     core = leading()
+    core.max_unsynced_bytes = 1000
     core.propose(b"x")
     core.transfer_leadership("b")
-    saving = core.ready()
-    for call in saving.early_calls:
-        accept(core, call)
-    assert core.commit_index == core.log.last_index
-    news = core.ready().early_calls
-    assert NOW not in [call.request for call in news]
-    core.advance(saving)
+    to_b, to_c = core.ready().early_calls
+    accept(core, to_b)
+    assert core.ready().early_calls == ()
+    accept(core, to_c)
     ready = core.ready()
+    assert core.stable_index < core.log.last_index
     assert [entry.payload for entry in ready.committed] == [b"x"]
-    assert [call.request for call in ready.early_calls if call.to == "b"] == [NOW]
+    assert NOW in [call.request for call in ready.early_calls if call.to == "b"]
 
 
 def test_a_server_that_needs_a_snapshot_gets_it_first() -> None:

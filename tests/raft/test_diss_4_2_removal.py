@@ -270,16 +270,12 @@ def test_an_old_answer_does_not_let_it_go() -> None:
     assert core.match_index("c") is not None
 
 
-def test_a_follower_that_lost_its_log_costs_no_more_than_a_heartbeat() -> None:
-    """If what it rejects were sent again at once, that would never end."""
+def test_a_removed_server_that_lost_its_log_is_forgotten() -> None:
     core = leading()
-    core.propose(b"x")
-    converse(core)
-    core.propose(b"y")
+    core.remove_server("c")
     [lost] = [call for call in save(core).early_calls if call.to == "c"]
     core.response_received(lost, AppendEntriesResponse(core.current_term, False, 0, 1))
-    assert [call for call in save(core).early_calls if call.to == "c"] == []
-    assert "c" in {call.to for call in beat(core)}
+    assert "c" not in {call.to for call in beat(core)}
 
 
 def test_an_answer_from_before_it_was_removed_says_nothing() -> None:

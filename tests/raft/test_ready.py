@@ -126,7 +126,7 @@ def test_calls_are_withheld_while_saving() -> None:
         core.tick()
     assert isinstance(core.role, Candidate), "its own vote is not on disk yet"
     assert core.ready().calls == ()
-    core.handle(RequestVote(9, "b", 9, 8))
+    core.handle(RequestVote(9, "b", 0, 0))
     tick_until(core, lambda: isinstance(core.role, PreCandidate))
     assert core.ready().calls == ()
     core.advance(first)

@@ -96,6 +96,17 @@ class WriteGroupsTests(SynchronousTestCase):
         values = [self.value(f"key{n}") for n in range(100)]
         assert values == [str(n) for n in range(100)]
 
+    def test_writes_do_not_wait_for_a_distant_majority(self) -> None:
+        for name in "bc":
+            path = self.group.network.path("a", name)
+            path.fastest = path.slowest = 0.004
+        self.group.ticks(100)
+        before = self.last_index()
+        for number in range(3):
+            self.send((f"key{number}", "v"))
+            self.group.clock.advance(0.001)
+        assert (self.last_index(), self.outcomes()) == (before + 3, [])
+
     def test_never_one_key_twice(self) -> None:
         """The index that a client is told stands for its own value alone."""
         self.send(("k", "0"), ("k", "1"), ("k", "2"), ("l", "x"))

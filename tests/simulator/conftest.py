@@ -41,6 +41,7 @@ def recording() -> Recording:
     # All are there from the beginning.
     schedule._begins_small = False
     cluster, world = schedule.cluster, schedule.world
+    cluster.election_timeouts = ()
 
     def disturb(server: str, is_over: bool) -> None:
         running = cluster.machines[server].running

@@ -28,6 +28,9 @@ PAGE = DOCS / "simulator.rst"
 #: So many seeds are tried.
 MOST_SEEDS = 300
 
+#: With more clients, their lanes push the servers out of sight.
+MOST_CLIENTS = 2
+
 #: Bytes of a picture, at most. In a larger one, what clients do hides the story.
 LARGEST = 40_000
 
@@ -58,6 +61,8 @@ class Figure:
             shlex.split(words.partition(" --diagram")[0])[3:]
         )
         recording = Recording(command.schedules_of(options)(options.seed))
+        if recording.schedule.clients.count > MOST_CLIENTS:
+            return None
         recording.schedule.run()
         recording.finish()
         first, last = part_of(recording, None, None)

@@ -39,9 +39,11 @@ def test_nothing_goes_wrong_whatever_does(number: int) -> None:
 
 def test_a_paused_candidate_wins_an_old_term() -> None:
     """That does not end the lease of the leader of a later one."""
-    schedule = Schedule(781607115, is_traced=True)
+    schedule = Schedule(
+        169, is_traced=True, servers=5, only=("pause", "stale leader", "kill")
+    )
     schedule.run()
-    assert re.search(r"leads term 5.* leads term 4", str(schedule.transcript.lines))
+    assert re.search(r"leads term 4.* leads term 3", str(schedule.transcript.lines))
 
 
 #: By action: what it is counted as when it was done.
@@ -84,6 +86,16 @@ def test_each_kind_of_trouble_happens_and_has_consequences(
         if seen[what]:
             return
     raise AssertionError(f"{what} was not seen")
+
+
+def test_a_cluster_that_waits_for_a_hung_disk_is_not_live(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Without the two remedies for a leader's bad disk, the liveness check objects."""
+    monkeypatch.setattr("hraftd.server.raft_server.MAX_UNSYNCED_BYTES", 0)
+    monkeypatch.setattr("hraftd.server.failover.Failover.poll", lambda _: False)
+    with pytest.raises(ScheduleFailed, match=r"no write through s. succeeds"):
+        Schedule(1, seconds=1.0, servers=3, only=["hung disk"]).run()
 
 
 def test_all_move_at_once() -> None:

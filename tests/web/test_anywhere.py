@@ -205,8 +205,12 @@ class AnywhereTests(SynchronousTestCase):
 
         write(b"1")
         cluster.group.disk("b").hold()
-        assert write(b"2") > 1.0
-        assert seen == ["1", "1"]
+        assert write(b"2") < 1.0
+        cluster.group.holds = lambda message: (
+            message.receiver == "b" and bool(getattr(message.request, "entries", ()))
+        )
+        assert write(b"3") > 1.0
+        assert seen == ["1", "2", "2"]
 
     def test_large_results_are_forwarded(self) -> None:
         cluster = Cluster()

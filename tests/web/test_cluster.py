@@ -58,6 +58,7 @@ class StatusTests(AgainstScript):
             "snapshot_bytes": 1000,
             "last_contact_ms": 13,
             "failures_tolerated": None,
+            "slow": [],
             "members": [
                 {
                     "id": "node0",
@@ -198,6 +199,7 @@ class NodesTests(AgainstScript):
             "leader": None,
             "me": "node0",
             "failures_tolerated": None,
+            "slow": [],
         }
 
 

@@ -178,16 +178,17 @@ class ReadLevelTests(SynchronousTestCase):
         assert len(self.assurances) == 1
 
     def test_freshness(self) -> None:
-        """503 if the leader was silent for longer; a tick counts as a whole."""
+        """503 if the state may be older; a tick counts as a whole."""
         for role, last_contact, freshness, code in (
             ("follower", 0.4, "500ms", 200),
             ("follower", 0.5, "500ms", 503),
             ("follower", 0.0, "0", 503),
             ("follower", None, "1h", 503),
             ("candidate", 2.0, "1s", 503),
-            ("leader", 0.0, "0", 200),
+            ("leader", 0.1, "0", 200),
+            ("leader", 2.0, "1s", 503),
         ):
-            self.server.role, self.server.last_contact = role, last_contact
+            self.server.leads, self.server.last_contact = role == "leader", last_contact
             answer = self.get(f"?level=none&freshness={freshness}")
             assert answer.code == code, (role, last_contact)
             assert (code == 503) == ("Retry-After" in answer.headers)

@@ -14,6 +14,7 @@ from twisted.internet.task import Clock
 
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.kv.store import KeyValueStore
+from hraftd.server.slow_parts import Problem, SlowPart
 from hraftd.server.status import Durations
 from hraftd.web.metrics import ROLES, histogram
 from hraftd.web.site import HttpSite
@@ -32,6 +33,7 @@ def families() -> dict[str, Any]:
     """Return all that a leader of three serves, and a secure node, by name."""
     clock = Clock()
     server = ScriptedServer(leader=ME, role="leader")
+    server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
     requests = ClientRequests(server, KeyValueStore(), clock)
     waiting = {"node1": 1024, "node2": 0}
     site = HttpSite(requests, server, clock, unanswered_bytes=lambda: waiting)

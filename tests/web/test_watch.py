@@ -614,6 +614,23 @@ class ClusterTests(SynchronousTestCase):
         assert answer.code == 200
         return answer.json["index"]
 
+    def test_a_follower_whose_disk_hangs_sends_its_watchers_elsewhere(self) -> None:
+        stream = self.watch("c")
+        self.group.disk("c").hold()
+        for second in range(7):
+            assert second > 4 or not stream.is_over
+            self.put("a", str(second))
+            self.group.ticks(40)
+        assert stream.is_over
+        assert self.watch("c").code == 503
+        assert self.cluster.ask("c", "GET", "/key/a?freshness=1s").code == 503
+        refused = self.cluster.ask("c", "GET", "/key/a?level=linearizable")
+        assert refused.json["error"] == "the disk of this node hangs; ask another one"
+        self.group.disk("c").release()
+        self.group.ticks(40)
+        assert self.watch("c").code == 200
+        assert self.cluster.ask("c", "GET", "/key/a?freshness=5s").code == 200
+
     def test_everywhere(self) -> None:
         """All nodes send the same events, so a client can change the node."""
         streams = {name: self.watch(name, "/watch?after=0") for name in "abc"}

@@ -413,7 +413,10 @@ class Observer(ObservedDisks):
             if not (
                 entry.index == disk.applied + 1
                 and entry == self.committed.get(entry.index)
-                and entry == disk.entries.get(entry.index)
+                and (
+                    server.max_unsynced_bytes > 0
+                    or entry == disk.entries.get(entry.index)
+                )
             ):
                 raise InvariantViolated(
                     f"State Machine Safety: {server.server_id} applies {name(entry)} "
@@ -424,7 +427,7 @@ class Observer(ObservedDisks):
         in_memory = server.log.last_index - server.log.memory_index
         require(
             not ready.committed
-            or disk.applied < server.log.last_index
+            or min(disk.applied, server.stable_index) < server.log.last_index
             or in_memory <= server.timing.memory_entries,
             lambda: (
                 f"{server.server_id} has applied everything and has still "

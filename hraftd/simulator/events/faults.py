@@ -79,7 +79,7 @@ class Faults:
         self.cluster.network.heal()
         for machine in self.cluster.machines.values():
             disk = machine.disk
-            disk.breaks = disk.is_full = False
+            disk.breaks = disk.is_full = disk.is_hung = False
             disk.stalls, disk.slowest = 0, FAST
             machine.rate = 1.0
             self._resume(machine)
@@ -151,16 +151,24 @@ class Faults:
     def _rate(self) -> float:
         return self.rng.choice((SLOWEST, 0.8, 1.0, 1.0, 1.25, FASTEST))
 
-    def leave_leader_behind(self) -> bool:
-        """Pause the leader, and resume it while it is cut off from its successor."""
+    def leave_leader_behind(self, followers: int = 0) -> bool:
+        """
+        Pause the leader, and resume it while it is cut off from its successor.
+
+        :param followers: how many followers share its fate, and still believe in it.
+        """
         leader = self.cluster.leader()
         if leader is None or leader.running is None:
             return False
-        pairs = self._around(leader)
+        others = [one for one in self.cluster.running if one is not leader]
+        behind = [leader, *self.rng.sample(others, min(followers, len(others)))]
+        pairs = self._around(*behind)
         self._block(pairs)
-        self.cluster.world.pause(leader.running.process)
         seconds = self.rng.uniform(0.5, 2.5)
-        self.cluster.world.after(seconds, None, self._resume, leader)
+        for machine in behind:
+            assert machine.running is not None
+            self.cluster.world.pause(machine.running.process)
+            self.cluster.world.after(seconds, None, self._resume, machine)
         seconds += self.rng.uniform(0.2, 1.0)
         self.cluster.world.after(seconds, None, self._unblock, pairs)
         return True
@@ -172,6 +180,11 @@ class Faults:
         disk.stalls = self.rng.choice((20, 200, 1000))
         disk.longest_stall = self.rng.choice((0.05, 0.5, 1.5))
         self._later(4.0, setattr, disk, "stalls", 0)
+
+    def hang_disk(self, machine: Machine) -> None:
+        machine.disk.is_hung = True
+        seconds = self.rng.uniform(0.5, 8.0)
+        self.cluster.world.after(seconds, None, setattr, machine.disk, "is_hung", False)
 
     def break_disk(self, machine: Machine) -> None:
         """Let a server's next write fail, which ends the server, and start it again."""
@@ -249,11 +262,11 @@ class Faults:
         leader = self.cluster.leader()
         return leader is not None and self._block_for_a_while(self._around(leader))
 
-    def _around(self, machine: Machine) -> list[tuple[str, str]]:
-        """Return all pairs of that machine and another one, in both directions."""
-        name = machine.server_id
-        others = [other for other in self.cluster.machines if other != name]
-        return _both_ways([name], others)
+    def _around(self, *machines: Machine) -> list[tuple[str, str]]:
+        """Return all pairs of one of these machines and another, in both directions."""
+        names = [machine.server_id for machine in machines]
+        others = [other for other in self.cluster.machines if other not in names]
+        return _both_ways(names, others)
 
     def mistreat(self, how: str) -> bool:
         """Let some paths do this to a part of their messages."""
@@ -283,6 +296,27 @@ class Faults:
         path.slowest = self.rng.choice((0.05, 0.3, 1.5))
         self._later(5.0, setattr, path, "slowest", network.slowest)
         return True
+
+    def throttle(self) -> bool:
+        """Limit the bandwidth from one server to another, or to all others."""
+        one, *others = self._names()
+        if self.rng.random() < 0.5:
+            others = others[:1]
+        bandwidth = self.rng.choice((5_000, 20_000, 100_000))
+        for other in others:
+            path = self.cluster.network.path(one, other)
+            path.bandwidth = bandwidth
+            self._later(5.0, setattr, path, "bandwidth", None)
+        return bool(others)
+
+    def move_apart(self) -> bool:
+        """Put all servers far from each other, until all faults end."""
+        seconds = self.rng.choice((0.002, 0.01, 0.04))
+        pairs = list(permutations(self.cluster.machines, 2))
+        for pair in pairs:
+            path = self.cluster.network.path(*pair)
+            path.fastest, path.slowest = seconds, 1.2 * seconds
+        return bool(pairs)
 
 
 def _both_ways(some: Sequence[str], others: Sequence[str]) -> list[tuple[str, str]]:
@@ -317,12 +351,16 @@ KINDS: dict[str, tuple[float, Callable[[Faults], bool]]] = {
     "bridge": (4.0, Faults.leave_bridges),
     "isolate leader": (3.0, Faults.isolate_leader),
     "stale leader": (3.0, Faults.leave_leader_behind),
+    "stale minority": (3.0, lambda faults: faults.leave_leader_behind(followers=1)),
     "clog": (2.0, Faults.clog),
+    "thin link": (3.0, Faults.throttle),
+    "distance": (3.0, Faults.move_apart),
     "lose": (3.0, lambda faults: faults.mistreat("loss")),
     "duplicate": (3.0, lambda faults: faults.mistreat("duplication")),
     "reorder": (3.0, lambda faults: faults.mistreat("overtaking")),
     "reset": (0.5, lambda faults: faults.cluster.network.break_one()),
     "slow disk": (3.0, _to_one(Faults.slow_disk)),
+    "hung disk": (5.0, _to_one(Faults.hang_disk)),
     "disk error": (4.0, _to_one(Faults.break_disk)),
     "disk full": (6.0, _to_one(Faults.fill_disk)),
 }

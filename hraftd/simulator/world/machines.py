@@ -11,7 +11,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.gateway.expiry import Expiry
@@ -72,6 +72,9 @@ class SimulatedCluster:
     #: at most.
     leases: LeasePolicy = field(factory=LeasePolicy)
     drift: float = 0.0
+    #: The election timeouts, in ticks, of which a server chooses one at each start; by
+    #: default all have that of ``timing``.
+    election_timeouts: Sequence[int] = ()
     machines: dict[str, Machine] = field(factory=dict)
     #: The cluster that new servers expect to join.
     cluster_id: str | None = None
@@ -206,6 +209,10 @@ class Machine:
             clock,
             Random(f"{chance} links"),
         )
+        timing = cluster.timing
+        if cluster.election_timeouts:
+            ticks = Random(f"{chance} timeout").choice(cluster.election_timeouts)
+            timing = evolve(timing, election_timeout=ticks)
         server = RaftServer(
             self.server_id,
             storage,
@@ -213,7 +220,7 @@ class Machine:
             peers,
             clock,
             rng=Random(chance),
-            timing=cluster.timing,
+            timing=timing,
             snapshots=cluster.policy,
             on_failure=self.failed,
             votes=cluster.votes,

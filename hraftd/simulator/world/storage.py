@@ -1,5 +1,5 @@
 """
-Disks that are slow, lose writes that are not synced, fail, and are full.
+Disks that are slow, hang, lose writes that are not synced, fail, and are full.
 
 A :class:`Disk` belongs to a machine and outlives its processes; its content is in a
 :class:`~hraftd.storage.memory_storage.MemoryStorage`, which checks each write as the
@@ -39,6 +39,9 @@ if TYPE_CHECKING:
 #: The longest time of an operation on a good disk, in seconds.
 FAST = 0.002
 
+#: Seconds between two checks whether a hung disk works again.
+_RETRY_SECONDS = 0.1
+
 
 class DiskTrouble(StorageError):
     """An error of a disk that the schedule has caused."""
@@ -63,6 +66,8 @@ class Disk:
     breaks: bool = False
     #: All writes fail.
     is_full: bool = False
+    #: No operation ends.
+    is_hung: bool = False
 
     def open(self, world: World, process: Process) -> SimulatedStorage:
         return SimulatedStorage(world, process, self)
@@ -178,6 +183,9 @@ class SimulatedStorage:
     def _end(self) -> None:
         operation = self._current
         assert operation is not None
+        if self._disk.is_hung:
+            self._world.after(_RETRY_SECONDS, self._process, self._end)
+            return
         if operation.witness is not None and self._must_fail:
             self._break_down(operation)
             return

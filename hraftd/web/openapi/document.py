@@ -119,7 +119,7 @@ _PARAMETERS = {
     "level": ("query", "level", "How fresh the answer has to be.", _LEVEL),
     "freshness": (
         *("query", "freshness"),
-        "With the level local: refuse if the leader was silent for longer than this.",
+        "With the level local: refuse if this node's data may be older than this.",
         _DURATION,
     ),
     "ttl": (

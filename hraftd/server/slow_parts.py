@@ -1,0 +1,329 @@
+"""
+Which disks and links are slow, as one server sees it, for the status and the log.
+
+Every server times its own disk, and knows whether it can reach the leader. The leader
+also knows the others' disks, which they report in their responses to heartbeats, and
+its links to them. Nothing here changes what the cluster does: see
+:mod:`hraftd.server.failover` for that.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import Enum
+from typing import TYPE_CHECKING
+
+from attrs import define, field, frozen
+from twisted.logger import Logger
+
+from hraftd.raft.log import size_of
+from hraftd.server.timers import TICK
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from hraftd.raft.consensus import ConsensusModule
+    from hraftd.raft.leader import Leader
+    from hraftd.raft.ready import Ready
+    from hraftd.server.distance import Distances
+
+#: A disk is slow if ``SLOW_SYNCS`` syncs in a row take this many seconds, or if the
+#: running one has taken ``LONG_SYNC_SECONDS``.
+SLOW_SYNC_SECONDS = 0.1
+SLOW_SYNCS = 3
+LONG_SYNC_SECONDS = 1.0
+
+#: Saves of more bytes take long on a healthy disk too, and are not judged.
+_LARGE_SAVE_BYTES = 256 << 10
+
+#: Seconds after which the syncs of an idle disk say nothing about it any more.
+_REMEMBERED_SECONDS = 60.0
+
+#: A link is reported when it has held a member back for this many seconds.
+LINK_SECONDS = 3.0
+
+#: A round trip should take less than this share of the election timeout.
+_ROUND_TRIP_SHARE = 0.25
+
+#: A part has to be healthy for this many seconds before the log says so. One that comes
+#: and goes is then logged only once.
+RECOVERED_SECONDS = 10.0
+
+
+class Problem(Enum):
+    """What is wrong with a disk or a link."""
+
+    SLOW_DISK = "slow_disk"
+    HUNG_DISK = "hung_disk"
+    #: The member receives entries more slowly than it needs them.
+    SLOW_LINK = "slow_link"
+    #: The member answers heartbeats, but confirms no entries.
+    BLOCKED_LINK = "blocked_link"
+    #: A round trip is too long for the election timeout.
+    LONG_LINK = "long_link"
+    #: The leader reaches this server, but this server does not reach the leader.
+    ONE_WAY_LINK = "one_way_link"
+
+    @property
+    def part(self) -> str:
+        """``disk`` or ``link``."""
+        return str(self.value).rpartition("_")[2]
+
+
+@frozen
+class SlowPart:
+    """A disk or a link that is slow or does not work."""
+
+    problem: Problem
+    #: The owner of the disk, or the server at the other end of the link.
+    server_id: str
+    #: The duration of a sync or a round trip, the lag, or how long this has lasted.
+    seconds: float
+    #: For people: which part, how slow, and what follows from it.
+    message: str
+
+
+@frozen
+class _Backlog:
+    """The moment at which a member that answers was first found to lack entries."""
+
+    tick: int
+    #: What the member had confirmed by then.
+    match_index: int
+    answered_bytes: int
+
+
+@define(eq=False)
+class SlowParts:
+    """Finds and logs the slow parts that one server can see."""
+
+    _log = Logger()
+
+    _core: ConsensusModule
+    _distances: Distances
+    _is_linked: Callable[[str], bool]
+    #: The result of the latest :meth:`poll`.
+    found: tuple[SlowPart, ...] = field(default=(), init=False)
+    #: The durations of the latest syncs if all were slow, and when the last one ended.
+    _slow_syncs: deque[float] = field(
+        factory=lambda: deque(maxlen=SLOW_SYNCS), init=False
+    )
+    _synced_at: int = field(default=0, init=False)
+    #: By server id: the ticks of the first and last request declined for a hung disk.
+    _declined: dict[str, tuple[int, int]] = field(factory=dict, init=False)
+    _backlogs: dict[str, _Backlog] = field(factory=dict, init=False)
+    _unlinked_since: int | None = field(default=None, init=False)
+    #: By part and server id: the problems that were logged, and when one was last seen.
+    _logged: dict[tuple[str, str], tuple[set[Problem], int]] = field(
+        factory=dict, init=False
+    )
+
+    def record_sync(self, seconds: float, ready: Ready) -> None:
+        """Record how long this server's disk took for a save."""
+        if seconds < SLOW_SYNC_SECONDS:
+            self._slow_syncs.clear()
+        elif not ready.pieces and sum(map(size_of, ready.entries)) < _LARGE_SAVE_BYTES:
+            self._slow_syncs.append(seconds)
+            self._synced_at = self._core.now
+
+    def record_hung(self, server_id: str) -> None:
+        """Record that another server has declined a request because its disk hangs."""
+        now = self._core.now
+        first, _ = self._declined.get(server_id, (now, now))
+        self._declined[server_id] = first, now
+
+    @property
+    def sync_seconds(self) -> float | None:
+        """How long a sync takes on this server's disk; ``None`` unless that is slow."""
+        running = self._core.ticks_saving * TICK
+        if (
+            len(self._slow_syncs) == SLOW_SYNCS
+            and self._since(self._synced_at) < _REMEMBERED_SECONDS
+        ):
+            return max(running, min(self._slow_syncs))
+        return running if running >= LONG_SYNC_SECONDS else None
+
+    @property
+    def hung(self) -> set[str]:
+        """The ids of the servers that have lately declined requests for a hung disk."""
+        return set(self._declined)
+
+    def _since(self, tick: int) -> float:
+        return (self._core.now - tick) * TICK
+
+    def poll(self) -> None:
+        """Update :attr:`found`, and log changes. To be called about twice a second."""
+        core = self._core
+        self._declined = {
+            server_id: (first, last)
+            for server_id, (first, last) in self._declined.items()
+            if core.now - last < core.timing.election_timeout
+        }
+        found = [*self._own_disk(), *self._link_to_leader()]
+        backlogs, self._backlogs = self._backlogs, {}
+        if core.led_term is not None:
+            leader = core.check_leader()
+            for server_id in leader.progress:
+                found += self._member(leader, server_id, backlogs.get(server_id))
+        self.found = tuple(found)
+        self._log_changes()
+
+    # Disks.
+
+    def _own_disk(self) -> Iterator[SlowPart]:
+        core, seconds = self._core, self.sync_seconds
+        if core.is_stalled:
+            yield self._hung_disk(core.server_id, core.ticks_saving * TICK)
+        elif seconds is not None:
+            yield self._slow_disk(core.server_id, seconds)
+
+    def _slow_disk(self, server_id: str, seconds: float) -> SlowPart:
+        message = f"the disk of {server_id} takes {seconds:.2f} s or more for a sync"
+        return SlowPart(Problem.SLOW_DISK, server_id, seconds, message + self._effect())
+
+    def _hung_disk(self, server_id: str, seconds: float) -> SlowPart:
+        message = (
+            f"the disk of {server_id} has not finished a sync for {seconds:.0f} s, so "
+            f"{server_id} counts as failed until it does"
+        )
+        return SlowPart(Problem.HUNG_DISK, server_id, seconds, message + self._effect())
+
+    def _effect(self) -> str:
+        """Return what slow disks mean for clients, which only the leader knows."""
+        core = self._core
+        if core.led_term is None:
+            return ""
+        leader = core.check_leader()
+        fast = {
+            server_id
+            for server_id, progress in leader.progress.items()
+            if progress.sync_ms is None and leader.has_contact(server_id)
+        }
+        if self.sync_seconds is None:
+            fast.add(core.server_id)
+        if core.configuration.is_majority(fast):
+            return "; writes do not wait for it"
+        return "; writes are delayed, because there is no faster majority"
+
+    # Other members and links.
+
+    def _member(
+        self, leader: Leader, server_id: str, backlog: _Backlog | None
+    ) -> Iterator[SlowPart]:
+        """Yield what is slow about a follower, given its backlog at the last poll."""
+        core, progress = self._core, leader.progress[server_id]
+        if server_id in self._declined:
+            first, _ = self._declined[server_id]
+            yield self._hung_disk(
+                server_id, self._since(first - core.timing.stall_timeout)
+            )
+            return
+        if not leader.has_contact(server_id):
+            return
+        yield from self._long_link(server_id)
+        lag = leader.ticks_behind(server_id)
+        if progress.sync_ms is not None:
+            yield self._slow_disk(server_id, progress.sync_ms / 1000)
+        elif lag is None or lag >= 2 * core.timing.election_timeout:
+            backlog = self._backlogs[server_id] = backlog or _Backlog(
+                core.now, progress.match_index, progress.answered_bytes
+            )
+            if self._since(backlog.tick) >= LINK_SECONDS:
+                yield self._backlogged_link(leader, server_id, backlog)
+
+    def _backlogged_link(
+        self, leader: Leader, server_id: str, backlog: _Backlog
+    ) -> SlowPart:
+        me, progress = self._core.server_id, leader.progress[server_id]
+        elapsed = self._since(backlog.tick)
+        lag = max(elapsed, (leader.ticks_behind(server_id) or 0) * TICK)
+        received = progress.answered_bytes - backlog.answered_bytes
+        has_advanced = received > 0 or progress.match_index > backlog.match_index
+        if progress.is_stuck or not has_advanced:
+            return SlowPart(
+                Problem.BLOCKED_LINK,
+                server_id,
+                lag,
+                f"{server_id} answers the heartbeats of {me} but is {lag:.0f} s behind "
+                "and confirms no entries; the link between them is very slow, or drops "
+                "large packets (check its MTU)",
+            )
+        rate = f" at {received / elapsed / 1000:,.0f} kB/s" if received else ""
+        return SlowPart(
+            Problem.SLOW_LINK,
+            server_id,
+            lag,
+            f"{server_id} is {lag:.0f} s behind, and is catching up over its link from "
+            f"{me}{rate}",
+        )
+
+    def _long_link(self, server_id: str) -> Iterator[SlowPart]:
+        core, seconds = self._core, self._distances.round_trip(server_id)
+        timeout = core.timing.election_timeout * TICK
+        if seconds is not None and seconds > _ROUND_TRIP_SHARE * timeout:
+            yield SlowPart(
+                Problem.LONG_LINK,
+                server_id,
+                seconds,
+                f"a round trip between {core.server_id} and {server_id} takes "
+                f"{seconds:.2f} s, too long for an election timeout of {timeout:g} s; "
+                "raise --election-timeout",
+            )
+
+    def _link_to_leader(self) -> Iterator[SlowPart]:
+        core = self._core
+        leader = core.configuration.get(core.leader_id or "")
+        if leader is None or core.led_term is not None or self._is_linked(leader.id):
+            self._unlinked_since = None
+            return
+        if self._unlinked_since is None:
+            self._unlinked_since = core.now
+        seconds = self._since(self._unlinked_since)
+        if seconds >= LINK_SECONDS:
+            yield SlowPart(
+                Problem.ONE_WAY_LINK,
+                leader.id,
+                seconds,
+                f"{core.server_id} hears the leader {leader.id} but cannot connect to "
+                f"its Raft port at {leader.raft}, so forwarded writes and reads fail "
+                "here; check for a firewall",
+            )
+
+    # The log.
+
+    def _log_changes(self) -> None:
+        core = self._core
+        for slow in self.found:
+            which = slow.problem.part, slow.server_id
+            problems, _ = self._logged.get(which, (set(), 0))
+            self._logged[which] = problems | {slow.problem}, core.now
+            if slow.problem not in problems:
+                self._log.warn("slow {part}: {what}", part=which[0], what=slow.message)
+        for (part, server_id), (_, seen_at) in list(self._logged.items()):
+            if self._since(seen_at) >= RECOVERED_SECONDS:
+                del self._logged[part, server_id]
+                if self._can_see(part, server_id):
+                    self._log.info(
+                        "the {part} {id} is no longer slow",
+                        part="disk of" if part == "disk" else "link to",
+                        id=server_id,
+                    )
+        while core.rolled_back:
+            server_id, index = core.rolled_back.popitem()
+            self._log.warn(
+                "{id} has lost entries that it had confirmed up to {index}; was its "
+                "data directory restored from an old copy? It is sent them again, and "
+                "does not count for fault tolerance until it has caught up",
+                id=server_id,
+                index=index,
+            )
+
+    def _can_see(self, part: str, server_id: str) -> bool:
+        """Whether a part would be found if it were still slow."""
+        core = self._core
+        if server_id == core.server_id:
+            return True
+        silence = core.ticks_since_contact(server_id)
+        if silence is not None:
+            return silence < core.timing.election_timeout
+        return part == "link" and server_id == core.leader_id

@@ -1,0 +1,73 @@
+"""Members are judged by their progress, not only by their answers."""
+
+from __future__ import annotations
+
+from hraftd.raft.lag import MAX_MARKS, Lag
+from hraftd.raft.messages import AppendEntries, AppendEntriesResponse
+from tests.raft.answers import accept, beat, converse, fail, leading, only
+from tests.raft.one_server import save, server
+
+
+def test_a_lag_is_the_age_of_the_last_mark_that_was_reached() -> None:
+    lag = Lag()
+    for index, tick in (5, 10), (5, 20), (8, 30):
+        lag.expect(index, tick)
+    assert [lag.ticks(index, 100) for index in (4, 5, 7, 8)] == [None, 80, 80, 70]
+
+
+def test_a_replica_that_never_catches_up_costs_limited_memory() -> None:
+    lag = Lag(0)
+    for number in range(1, 2 * MAX_MARKS):
+        lag.expect(number, number)
+    assert len(lag._marks) == MAX_MARKS
+    assert lag.ticks(2 * MAX_MARKS, 2 * MAX_MARKS) == 1
+
+
+def test_a_follower_that_only_answers_heartbeats_is_behind_and_then_stuck() -> None:
+    core = leading()
+    leader = core.check_leader()
+    core.propose(b"x")
+    to_b, to_c = save(core).early_calls
+    accept(core, to_b)
+    while core.now - leader.progress["c"].round_start < core.timing.stall_timeout:
+        assert not leader.is_behind("c")
+        accept(core, *beat(core))
+    assert core.ticks_behind("c") == core.timing.stall_timeout
+    assert (core.ticks_behind("b"), core.ticks_behind("a")) == (0, None)
+    fail(core, to_c)
+    assert leader.progress["c"].is_stuck
+    accept(core, *beat(core))
+    converse(core)
+    assert not leader.progress["c"].is_stuck
+    assert not leader.is_behind("c")
+
+
+def test_a_follower_that_lost_entries_gets_them_again() -> None:
+    core = leading()
+    heartbeat = only("c", beat(core))
+    core.response_received(heartbeat, AppendEntriesResponse(2, False, 0, 2))
+    assert core.rolled_back == {"c": 2}
+    assert (core.match_index("c"), core.ticks_behind("c")) == (0, None)
+    probe = only("c", save(core).early_calls)
+    core.response_received(probe, AppendEntriesResponse(2, False, 0, 2))
+    converse(core)
+    assert (core.match_index("c"), core.ticks_behind("c")) == (2, 0)
+
+
+def test_a_state_is_as_old_as_the_last_commit_index_that_it_has_reached() -> None:
+    core = server("b")
+    assert core.ticks_since_current(0) is None
+    for commit_index in (1, 5, 9):
+        core.handle(AppendEntries(1, "a", 1, 1, (), commit_index))
+        core.ticks_since_current(1)
+        core.tick()
+    assert [core.ticks_since_current(applied) for applied in (1, 5, 9)] == [3, 2, 1]
+
+
+def test_a_leaders_state_ages_while_no_majority_answers() -> None:
+    core = leading()
+    assert core.ticks_since_current(2) == 0
+    calls = beat(core)
+    assert core.ticks_since_current(2) == core.timing.heartbeat_interval
+    accept(core, calls[0])
+    assert core.ticks_since_current(2) == 0

@@ -1,0 +1,253 @@
+"""A cluster runs at the speed of its fastest disks, and says which are slow."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.interfaces import Assurance
+from hraftd.raft.ready import Timing
+from hraftd.server.slow_parts import RECOVERED_SECONDS
+from hraftd.server.timers import TICK
+from hraftd.storage.memory_storage import MemoryStorage
+from tests.servers import Group, set_command
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from hraftd.server.raft_server import RaftServer
+
+
+def cluster(names: str = "abc", **options: object) -> Group:
+    """Return a cluster that ``a`` leads."""
+    group = Group(**options)
+    group.first("a")
+    for name in names[1:]:
+        group.join(name)
+    group.ticks(20)
+    return group
+
+
+def slow_down(group: Group, names: str, seconds: float) -> None:
+    for name in names:
+        group.disk(name).fastest = group.disk(name).slowest = seconds
+
+
+def write(group: Group, value: str = "v") -> float:
+    """Write at the leader, and return how many seconds that took."""
+    began = group.clock.seconds()
+    answer = group.leader().propose(set_command("k", value))
+    group.until(lambda: answer.called)
+    assert answer.result.index
+    return group.clock.seconds() - began
+
+
+def keep_writing(group: Group, seconds: float) -> float:
+    """Write five times a second or less, and return the longest wait."""
+    ends, longest = group.clock.seconds() + seconds, 0.0
+    while group.clock.seconds() < ends:
+        longest = max(longest, write(group))
+        group.ticks(8)
+    return longest
+
+
+def slow_parts(server: RaftServer) -> list[tuple[str, str]]:
+    return [(one.problem.value, one.server_id) for one in server.status().slow]
+
+
+@pytest.fixture
+def logged() -> Iterator[Callable[[], str]]:
+    with capturedLogs() as events:
+        yield lambda: "\n".join(map(formatEvent, events))
+
+
+def test_writes_do_not_wait_for_the_leaders_slow_disk(logged) -> None:
+    group = cluster()
+    slow_down(group, "a", 0.3)
+    assert keep_writing(group, 7) < TICK
+    assert group.leader().status().term == 2
+    assert slow_parts(group.leader()) == [("slow_disk", "a")]
+    line = "the disk of a takes 0.30 s or more for a sync; writes do not wait for it"
+    assert logged().count(line) == 1
+
+    slow_down(group, "a", 0)
+    keep_writing(group, RECOVERED_SECONDS + 2)
+    assert slow_parts(group.leader()) == []
+    assert logged().count("the disk of a is no longer slow") == 1
+
+
+def test_the_leader_names_a_followers_slow_disk() -> None:
+    group = cluster()
+    slow_down(group, "c", 0.3)
+    keep_writing(group, 2)
+    assert slow_parts(group.servers["a"]) == [("slow_disk", "c")]
+    assert slow_parts(group.servers["c"]) == [("slow_disk", "c")]
+    assert group.leader().status().failures_tolerated == 1
+
+
+def test_one_long_sync_does_not_move_leadership() -> None:
+    group = cluster()
+    group.disk("a").hold()
+    assert keep_writing(group, 4) < TICK
+    group.disk("a").release()
+    keep_writing(group, 2)
+    assert group.leader().status().term == 2
+
+
+@pytest.mark.parametrize("seconds", [0.6, 1.5, 3.0])
+def test_equally_slow_disks_do_not_move_leadership(seconds: float) -> None:
+    group = cluster()
+    slow_down(group, "abc", seconds)
+    for number in range(120):
+        group.leader().propose(set_command("k", str(number)))
+        group.ticks(5)
+    status = group.leader().status()
+    assert status.term == 2
+    assert "writes are delayed" in status.slow[0].message
+
+
+def test_a_leader_whose_disk_hangs_hands_over(logged) -> None:
+    group = cluster()
+    old = group.leader()
+    group.disk("a").hold()
+    assert keep_writing(group, 7) < 2 * TICK
+    new = group.leader()
+    assert new is not old
+    assert old.counts.leaderships_given_up == 1
+    assert "not finished a sync for 5.0 s, so a hands its leadership over" in logged()
+    assert old.status().leader.id == new.server_id
+    assert slow_parts(old) == slow_parts(new) == [("hung_disk", "a")]
+    assert new.status().failures_tolerated == 0
+
+    group.disk("a").release()
+    group.until(lambda: new.status().failures_tolerated == 1)
+    assert old.last_applied == new.last_applied
+
+
+def test_a_hung_leader_stays_if_the_others_are_not_a_majority() -> None:
+    """It can still serve reads, which no other server could."""
+    group = cluster()
+    group.kill("c")
+    group.disk("a").hold()
+    group.leader().propose(set_command("k", "v"))
+    group.ticks(300)
+    assert group.leader().server_id == "a"
+    assert group.settled(group.leader().read_barrier(Assurance.MAJORITY)).result is None
+
+
+def test_a_leader_hands_over_early_if_writes_wait_for_its_disk() -> None:
+    group = cluster()
+    old = group.leader()
+    old.consensus.max_unsynced_bytes = 100
+    group.disk("a").hold()
+    write(group, "x" * 100)
+    blocked = old.propose(set_command("k", "blocked")).addErrback(lambda _: None)
+    assert not group.settled(blocked).called
+    group.until(lambda: group.has_leader() and group.leader() is not old, ticks=50)
+    write(group)
+
+
+def test_a_leader_that_cannot_hand_over_steps_down(logged) -> None:
+    """Only b can store new entries: c needs old ones from the hung disk first."""
+    group = cluster(timing=Timing(memory_entries=1))
+    old = group.leader()
+    group.cut("c")
+    keep_writing(group, 1)
+    group.disk("a").hold("save", "read")
+    group.heal()
+    old.propose(set_command("k", "v")).addErrback(lambda _: None)
+    group.until(lambda: group.has_leader() and group.leader() is not old, ticks=120)
+    assert "a could not hand over and steps down" in logged()
+    write(group)
+
+
+def test_a_transfer_does_not_need_the_leaders_disk() -> None:
+    group = cluster()
+    group.disk("a").hold()
+    write(group)
+    transferred = group.leader().transfer_leadership("b")
+    group.ticks(2)
+    assert transferred.result == 3
+
+
+def test_a_snapshot_waits_until_the_log_on_disk_reaches_it() -> None:
+    group = cluster()
+    group.disk("a").hold()
+    write(group, "1")
+    write(group, "2")
+    taken = group.settled(group.leader().take_snapshot())
+    group.ticks(2)
+    assert not taken.called
+    group.disk("a").release()
+    assert taken.result.last_index == group.leader().last_applied
+    group.start("a")
+    assert group.stores["a"].get("k").value == "2"
+
+
+def test_a_confirmed_read_waits_for_its_entry_even_under_a_new_leader() -> None:
+    group = cluster()
+    old = group.leader()
+    old.consensus.max_unsynced_bytes = 0
+    group.disk("a").hold()
+    group.settled(old.propose(set_command("k", "v")).addErrback(lambda _: None))
+    read = group.settled(old.read_barrier(Assurance.MAJORITY))
+    group.settled(old.transfer_leadership("b"))
+    results = []
+    read.addBoth(results.append)
+    assert (old.leads, results) == (False, [])
+    group.disk("a").release()
+    assert results == [None]
+
+
+def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
+    group = cluster()
+    leader, follower = group.leader(), group.servers["c"]
+    group.disk("c").hold()
+    keep_writing(group, 12)
+    assert leader.status().failures_tolerated == 0
+    assert slow_parts(leader) == [("hung_disk", "c")]
+    assert follower.status().last_contact < 0.2
+    assert follower.staleness > 5
+    assert not follower._held
+    assert "without an answer from c" not in logged()
+
+    group.disk("c").release()
+    group.until(lambda: leader.status().failures_tolerated == 1)
+    assert follower.staleness < 0.2
+
+
+def test_a_rolled_back_follower_is_reported_and_repaired(logged) -> None:
+    group = cluster()
+    leader = group.leader()
+    group.kill("c")
+    stored, image = group.disk("c").load(), MemoryStorage()
+    image.load()
+    image.save(stored.hard_state, stored.entries, stored.cluster_id)
+    group.start("c")
+    keep_writing(group, 1)
+    group.kill("c")
+    group.disk("c").platter = image
+    # No correct server does this, so the simulator's checks would object.
+    group.world.happened = None
+    group.monitor._show = lambda *_: None
+    group.holds = lambda message: bool(getattr(message.request, "entries", ()))
+    group.start("c")
+    group.ticks(30)
+    assert "c has lost entries that it had confirmed" in logged()
+    assert "until c has caught up the cluster tolerates no failure" in logged()
+    group.holds = lambda _: False
+    group.deliver()
+    group.until(lambda: leader.status().failures_tolerated == 1)
+    assert group.servers["c"].last_applied == leader.last_applied
+
+
+@pytest.mark.parametrize("seconds", [0.6, 2.0, 4.0])
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+def test_slow_disks_elect_a_leader(names: str, seconds: float) -> None:
+    group = cluster(names)
+    slow_down(group, names, seconds)
+    group.kill("a")
+    group.until(group.has_leader, ticks=round(30 * seconds / TICK))
+    assert group.leader().status().term < 12
