@@ -60,14 +60,20 @@ class Laboratory:
                     return found
         raise AssertionError("no status")
 
-    def state(self, name: str) -> str:
+    def member(self, name: str) -> dict[str, Any]:
         [member] = [one for one in self.status()["members"] if one["id"] == name]
-        return str(member["state"])
+        return dict(member)
 
-    def end(self) -> None:
+    def state(self, name: str) -> str:
+        return str(self.member(name)["state"])
+
+    def end(self) -> str:
+        """Stop it with Ctrl-C, and return everything that it has printed."""
         self.dev.ctrl_c()
         self.dev.ended()
+        output = self.dev.text
         self.dev.end()
+        return output
 
 
 @pytest.fixture(scope="module")
@@ -82,7 +88,8 @@ def laboratory() -> Iterator[Laboratory]:
     ("method", "path"),
     [
         *(("GET", path) for path in ("", "page/ring.js", "events")),
-        *(("POST", path) for path in ("process", "wires", "txn", "nodes/node0/txn")),
+        *(("POST", path) for path in ("process", "wires", "disk")),
+        *(("POST", path) for path in ("txn", "nodes/node0/txn")),
     ],
 )
 def test_strangers(laboratory: Laboratory, method: str, path: str) -> None:
@@ -105,6 +112,9 @@ def test_wrong_requests(laboratory: Laboratory) -> None:
         ("wires", {"node": "node0", "others": "node1", "state": "cut"}, 409),
         ("wires", {"node": "node0", "others": ["node0"], "state": "cut"}, 409),
         ("wires", {"node": "node0", "others": ["node1"], "state": 1}, 409),
+        ("disk", {"node": "node0"}, 400),
+        ("disk", {"node": "node9", "state": "hung"}, 409),
+        ("disk", {"node": "node0", "state": ["hung"]}, 409),
         ("nodes/node9/txn", {"then": []}, 404),
     ):
         found, answer = laboratory.ask("POST", path, content)
@@ -114,7 +124,7 @@ def test_wrong_requests(laboratory: Laboratory) -> None:
 def test_a_node_has_no_such_routes(laboratory: Laboratory) -> None:
     """Not even one that belongs to a laboratory: only the parent process does."""
     [http] = re.findall(r"node0  http://(\S+)", laboratory.dev.text)
-    for path in ("/process", "/wires", "/nodes/node0/txn", "/page/ring.js"):
+    for path in ("/process", "/wires", "/disk", "/nodes/node0/txn", "/page/ring.js"):
         with closing(HTTPConnection(http, timeout=DEADLINE)) as connection:
             connection.request("POST", path, "{}")
             assert connection.getresponse().status in (404, 405), path
@@ -150,6 +160,48 @@ def test_processes(laboratory: Laboratory) -> None:
         laboratory.status()
     change("node1", "up")
     assert "Traceback" not in laboratory.dev.text
+
+
+def test_node_with_hung_disk_can_be_killed_healed_and_stopped() -> None:
+    laboratory = Laboratory()
+    members = laboratory.status()["members"]
+    name = next(member["id"] for member in members if member["role"] == "follower")
+
+    def change(what: str, state: str) -> None:
+        assert laboratory.ask("POST", what, {"node": name, "state": state}) == (200, {})
+
+    def unsaved_entries() -> int:
+        member = laboratory.member(name)
+        return int(member["last"] - member["stable"])
+
+    def hang_a_save() -> None:
+        change("disk", "hung")
+        write = {"then": [{"set": "k", "value": "v"}]}
+
+        def has_piled_up() -> bool:
+            laboratory.ask("POST", "txn?forward", write)
+            return unsaved_entries() > 1
+
+        until(has_piled_up, "entries wait for the disk")
+
+    try:
+        hang_a_save()
+        stable = laboratory.member(name)["stable"]
+        for state in ("down", "up"):
+            change("process", state)
+            until(lambda wanted=state: laboratory.state(name) == wanted, state)
+        # The entries were lost with the process, and the disk still hangs.
+        until(unsaved_entries, "the leader sends the entries again")
+        member = laboratory.member(name)
+        assert (member["disk"], member["stable"]) == ("hung", stable)
+        change("disk", "healthy")
+        until(lambda: not unsaved_entries(), "the entries are saved")
+        hang_a_save()
+    finally:
+        output = laboratory.end()
+    assert "all have stopped" in output
+    for complaint in ("Traceback", "was killed", "not everything has stopped"):
+        assert complaint not in output
 
 
 def test_all_ends_with_the_parent() -> None:

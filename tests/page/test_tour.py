@@ -164,7 +164,7 @@ def test_the_tour(
                 r"^(?:Right: |You said: .*?\. The answer: )(.*?)\. ", said
             )
             until(partial(is_true, number, question, answer, nodes), said)
-            if "had it by then" in said:
+            if "had it on disk by then" in said:
                 having = re.findall(r"node\d", said.partition("It took")[2])
                 assert len(having) > len(nodes.http) // 2, said
             until(lambda: headline.inner_text() == nodes.headline(), "the same")
@@ -283,3 +283,58 @@ def test_what_one_can_do(
     saved.locator("canvas").press("End")
     saved.locator("#headline", has_text="Nobody leads").wait_for()
     saved.locator("#logs", has_text="x=</script>").wait_for()
+
+
+def choose(page: Any, node: str, action: str) -> None:
+    """Choose an item in the menu of a node."""
+    page.locator(".node", has_text=node).click()
+    page.get_by_role("button", name=action).click()
+
+
+def test_disks_are_shown_and_healed(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
+) -> None:
+    address, nodes = start()
+    page = new_page(address, viewport={"width": 1280, "height": 720})
+    page.locator("#headline", has_text="leads term").wait_for()
+    leader = nodes.leader()["name"]
+    follower = next(name for name in nodes.http if name != leader)
+    choose(page, leader, "slow down the disk")
+    choose(page, follower, "hang the disk")
+    for state, name in (("slow", leader), ("hung", follower)):
+        page.locator(f".node:has-text('{name}') + .words").get_by_text(state).wait_for()
+        page.locator(f"#ring svg .{state}-disk").wait_for()
+    page.get_by_role("button", name="Write").click()
+    page.locator("#logs tr", has_text=follower).locator(".unsaved").first.wait_for()
+    look_at(page, "stage-disks")
+    choose(page, follower, "heal the disk")
+    page.locator("#logs .unsaved").first.wait_for(state="detached")
+    # The sixth question first heals everything.
+    text, buttons = page.locator("#caption p"), page.locator("#caption button")
+    while not text.inner_text().startswith("6 of"):
+        question = text.inner_text()
+        buttons.last.click()
+        text.filter(has_not_text=question).wait_for()
+    buttons.first.click()
+    page.locator("#ring svg .slow-disk").wait_for(state="detached")
+    page.close()
+    # The browser may have complained that the outcome of a write is unknown.
+    page.complaints[:] = [said for said in page.complaints if "status of" not in said]
+
+
+def test_tour_says_that_the_leader_did_not_wait_for_its_disk(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
+) -> None:
+    address, nodes = start()
+    page = new_page(address, viewport={"width": 1280, "height": 720})
+    page.locator("#caption p", has_text="1 of 11.").wait_for()
+    leader = nodes.leader()["name"]
+    choose(page, leader, "hang the disk")
+    page.get_by_text("hung disk").wait_for()
+    page.get_by_role("button", name="2", exact=True).click()
+    answer = page.locator("#caption p", has_text="Right: 2.").inner_text()
+    assert set(re.findall(r"node\d", answer)) == set(nodes.http) - {leader}
+    assert answer.endswith("The leader did not wait for its own disk.")
+    row = page.locator("#logs tr", has_text=leader)
+    row.locator(".done.unsaved", has_text="x=1").wait_for()
+    page.close()

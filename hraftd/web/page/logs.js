@@ -16,7 +16,7 @@ export class Logs {
     const first = Math.max(1, last - count + 1);
     const leads = members.find((one) => one.id === leader);
     // The cells are made anew only if one of them differs.
-    const shown = members.map(({ last, tail, texts, commit, state }) => [last, tail, texts, commit, state]);
+    const shown = members.map((one) => [one.last, one.tail, one.texts, one.commit, one.stable, one.state]);
     const told = JSON.stringify([first, count, leads?.next, leads?.match, shown]);
     if (told === this.told) return;
     this.told = told;
@@ -27,15 +27,17 @@ export class Logs {
       h("tbody", {}, members.map((one) => this.row(one, indexes, one.id === leader ? null : leads))));
   }
 
-  row({ id, tail, texts, last, commit, state }, indexes, leads) {
+  row({ id, tail, texts, last, commit, stable = last, state }, indexes, leads) {
     const cells = indexes.map((index) => {
       const place = index - (last - tail.length + 1);
       const term = tail[place];
       const isDone = index <= commit;
+      const isSaved = index <= stable;
+      const remarks = `${isDone ? ", committed" : ""}${isSaved ? "" : ", not on this disk yet"}`;
       const marks = `${leads?.match[id] === index ? "match " : ""}${leads?.next[id] === index ? "next" : ""}`;
       const entry = term !== undefined && h("div", {
-        class: `${isDone ? "done" : "open"} t${term % 6}`,
-        title: `entry ${index}, term ${term}: ${texts[place]}${isDone ? ", committed" : ""}`,
+        class: `${isDone ? "done" : "open"} t${term % 6}${isSaved ? "" : " unsaved"}`,
+        title: `entry ${index}, term ${term}: ${texts[place]}${remarks}`,
       }, h("b", {}, String(term)), h("span", {}, texts[place]));
       return h("td", { class: `${marks} ${index === commit ? "commit" : ""}` }, entry, h("small", {}, marks));
     });

@@ -17,9 +17,9 @@ const askAgain = (tour) => (tour.roles("leader").length ? tour.next(tour.step) :
 const isEven = ({ leader, term, members }) => leader && members.every((one) =>
   one.state === "up" && one.term === term && one.last === members[0].last && one.commit === one.last);
 
-/** Let all run and reach each other, whatever a question that was skipped has left behind. */
+/** Heal all processes, wires and disks, whatever the user or a skipped question has left behind. */
 const mend = ({ act }, status) => Promise.all(status.members.flatMap(({ id, state }) =>
-  [act.wires(id, others(status, id), "whole"), state !== "up" && act.process(id, "up")]));
+  [act.wires(id, others(status, id), "whole"), act.disk(id, "healthy"), state !== "up" && act.process(id, "up")]));
 
 /** Who has won an election, and what decided it. */
 function elected(tour, { members }) {
@@ -177,12 +177,13 @@ export class Tour {
     const [asked] = this.since("asked");
     const commit = asked && this.since("commit").find((one) => one.node === asked.node && one.index >= asked.index);
     if (commit?.term !== asked?.term || !commit) return null;
-    const own = this.since("disk").filter((one) => one.node === asked.node && one.last >= asked.index);
+    const own = this.since("saved").filter((one) => one.node === asked.node && one.last >= asked.index);
     const told = this.answers("has").filter((one) =>
       one.to === asked.node && Number(one.words.split("has ")[1]) >= asked.index);
     const inTime = [...own, ...told].filter((one) => (one.end ?? one.at) <= commit.at);
     const by = new Set(inTime.map((one) => one.node ?? one.from));
-    return [answer(by), `${why}It took ${duration(commit.at - asked.at)}, and ${list(by)} had it by then.`];
+    const took = `It took ${duration(commit.at - asked.at)}, and ${list(by)} had it on disk by then.`;
+    return [answer(by), `${why}${took}${by.has(asked.node) ? "" : " The leader did not wait for its own disk."}`];
   }
 
   draw(status, now) {

@@ -10,6 +10,13 @@ const SAID = 5000;
 /** What a click makes of a wire. */
 const NEXT = { whole: "cut", cut: "slow", slow: "whole" };
 const DEEDS = { cut: "cut", slow: "slow down", whole: "mend" };
+/** For each state of a disk: the menu item that leads to it, and the words and the symbol at the node. */
+const DISKS = {
+  healthy: { action: "heal the disk", label: "", symbol: "" },
+  slow: { action: "slow down the disk", label: "slow disk", symbol: "M-6,4h0M0,4h0M6,4h0" },
+  hung: { action: "hang the disk", label: "hung disk", symbol: "M-4,0l8,8M4,0l-8,8" },
+};
+const CYLINDER = "M-11,-8v17a11,4 0 0 0 22,0v-17a11,4 0 0 0 -22,0a11,4 0 0 0 22,0";
 const key = (a, b) => [a, b].sort().join(" ");
 
 export class Ring {
@@ -64,14 +71,18 @@ export class Ring {
 
   node(id, x, y) {
     const r = this.radius;
+    // The disk is on the side that faces away from the other nodes.
+    const corner = `translate(${(x > this.host.clientWidth / 2 ? 1 : -1) * (0.7 * r + 9)} ${-0.7 * r - 5})`;
     const disc = s("g", { transform: `translate(${x} ${y})` },
       s("circle", { r: r + 7, class: "pulse" }),
       s("circle", { r }),
-      s("circle", { r: r + 6, class: "timer", pathLength: 1, transform: "rotate(-90)" }));
+      s("circle", { r: r + 6, class: "timer", pathLength: 1, transform: "rotate(-90)" }),
+      s("g", { transform: corner }, s("path", { d: CYLINDER }), s("path")));
     const button = h("button", { type: "button", disabled: !this.act, onclick: () => this.open(id) },
       h("b", {}, id), h("span"));
     const side = ["left", "right low", "right"][1 + Math.sign(Math.round(x - this.host.clientWidth / 2))];
-    const words = h("div", { class: `words ${side}` }, h("b"), h("span"), h("span", { class: "yes" }), h("q"));
+    const words = h("div", { class: `words ${side}` },
+      h("b"), h("span"), h("span", { class: "yes" }), h("q"), h("strong"));
     for (const one of [button, words]) Object.assign(one.style, { left: `${x}px`, top: `${y}px` });
     return { id, x, y, disc, button, words };
   }
@@ -100,14 +111,16 @@ export class Ring {
   }
 
   drawNode(member, status, at, recent) {
-    const { id, state, term, vote, patience, timer } = member;
+    const { id, state, term, vote, patience, timer, disk = "healthy" } = member;
     const { disc, button, words } = this.places.get(id);
     const isUp = state === "up";
     const shape = `${isUp ? member.role : state} t${term % 6}`;
     mark(disc, "class", shape);
     mark(button, "class", `node ${shape}`);
     say(button.lastChild, `term ${term}`);
-    const [pulse, , arc] = disc.children;
+    const [pulse, , arc, diskIcon] = disc.children;
+    mark(diskIcon, "class", `disk ${disk}-disk`);
+    mark(diskIcon.lastChild, "d", DISKS[disk].symbol);
     const isVoter = isUp && member.votes;
     // A recording says when the timer ends, and a node how much is left.
     const left = isVoter && member.role !== "leader" ? Math.max(0, (member.due ?? status.at + timer) - at) : 0;
@@ -116,7 +129,9 @@ export class Ring {
     const age = beat ? (at - beat.start) / 600 : 1;
     mark(pulse, "r", (this.radius + 7 + 8 * Math.min(1, age)).toFixed(1));
     mark(pulse, "opacity", Math.max(0, 1 - age).toFixed(2));
-    const [what, voted, yes, said] = words.children;
+    const [what, voted, yes, said, diskLabel] = words.children;
+    mark(diskLabel, "class", `${disk}-disk`);
+    say(diskLabel, DISKS[disk].label);
     say(what, role(member));
     say(voted, !isVoter || vote === "" ? "" : vote ? `voted for ${vote === id ? "itself" : vote}` : "has not voted");
     const count = isUp && member.role.endsWith("candidate") ? member.yes?.length : 0;
@@ -146,9 +161,9 @@ export class Ring {
       s("circle", { r: words ? 8 : 4 }), words && s("text", { ...side, y: 5 }, words));
   }
 
-  /** What can be done to a node and to each of its wires, for the keyboard too. */
+  /** What can be done to a node, its disk and each of its wires, for the keyboard too. */
   open(id) {
-    const { state, http, scheme } = this.status.members.find((one) => one.id === id);
+    const { state, disk, http, scheme } = this.status.members.find((one) => one.id === id);
     const others = [...this.places.keys()].filter((one) => one !== id);
     const menu = get("deeds");
     const deed = (words, onclick) => h("button", { type: "button", onclick }, words);
@@ -165,7 +180,9 @@ export class Ring {
       return wire(wanted, `${DEEDS[wanted]} the wire to ${other}`, [other]);
     });
     const all = [wire("cut", "cut off from all", others), wire("whole", "mend all wires", others)];
-    const some = [...deeds[state](), ...(others.length > 1 ? all : []), ...each];
+    const disks = Object.entries(DISKS).map(([wanted, { action }]) =>
+      wanted !== disk && deed(action, () => this.act.disk(id, wanted)));
+    const some = [...deeds[state](), ...disks, ...(others.length > 1 ? all : []), ...each];
     menu.replaceChildren(h("b", {}, id), ...some.filter(Boolean));
     menu.showPopover({ source: this.places.get(id).button });
     menu.querySelector("button").focus();

@@ -26,6 +26,7 @@ const told = [];
 const act = {
   process: (node, state) => post("process", { node, state }),
   wires: (node, others, state) => post("wires", { node, others, state }),
+  disk: (node, state) => post("disk", { node, state }),
   speed: (times) => post("speed", { times }),
   /** Write x; at one particular node, even if that only believes that it leads. */
   write: (value, at) => post(at ? `nodes/${at}/txn` : "txn?forward", { then: [{ set: "x", value }] }),

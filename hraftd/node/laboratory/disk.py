@@ -1,0 +1,81 @@
+"""
+The disk of this node, which the laboratory can slow down or hang.
+
+A save waits on the storage's own thread before it writes anything. So other disk work
+queues up behind it, as it does on a real disk, and a node that is killed in the
+meantime loses the save.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from enum import Enum
+
+from attrs import define, field
+
+#: How much longer a save takes on a slow disk, at full speed.
+SLOW_SECONDS = 0.3
+
+#: The limit for that in slow motion. Timeouts between nodes are not slowed down, and
+#: a longer save would make the leader drop its connection.
+SLOWEST_SECONDS = 9.0
+
+
+class DiskState(Enum):
+    """What a disk does to saves."""
+
+    HEALTHY = "healthy"
+    SLOW = "slow"
+    HUNG = "hung"
+
+
+@define(eq=False)
+class Disk:
+    """
+    The disk of one node. Any thread may call its methods.
+
+    A change also applies to a save that is already waiting.
+    """
+
+    _state: DiskState = DiskState.HEALTHY
+    _times: int = 1
+    _is_released: bool = False
+    _changed: threading.Condition = field(factory=threading.Condition)
+
+    def change(self, state: DiskState) -> None:
+        with self._changed:
+            self._state = state
+            self._changed.notify_all()
+
+    def change_speed(self, times: int) -> None:
+        """Make a slow disk this many times slower, for slow motion."""
+        with self._changed:
+            self._times = times
+            self._changed.notify_all()
+
+    def release(self) -> None:
+        """Stop delaying saves for good, so that the node can shut down."""
+        with self._changed:
+            self._is_released = True
+            self._changed.notify_all()
+
+    @property
+    def delay(self) -> float | None:
+        """How many seconds a save has to wait; ``None`` if the disk hangs."""
+        if self._is_released or self._state is DiskState.HEALTHY:
+            return 0.0
+        if self._state is DiskState.HUNG:
+            return None
+        return min(SLOW_SECONDS * self._times, SLOWEST_SECONDS)
+
+    def wait(self) -> None:
+        """Block the calling thread for as long as the disk delays a save."""
+        began = time.monotonic()
+        with self._changed:
+            while True:
+                delay = self.delay
+                remaining = None if delay is None else began + delay - time.monotonic()
+                if remaining is not None and remaining <= 0:
+                    return
+                self._changed.wait(remaining)
