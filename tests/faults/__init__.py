@@ -13,12 +13,13 @@ A seed decides which faults come, which nodes they meet, and what clients ask. I
 not decide how the system schedules processes, so a run can be repeated but not
 replayed; what can be replayed is :mod:`hraftd.simulator`.
 
-``pytest tests/faults`` takes about two minutes. Its seeds come from :mod:`tests.seeds`,
-and ``HRAFTD_FAULTS_SECONDS`` sets how long each run has faults. To go on for longer::
+``pytest tests/faults`` takes about four minutes. Its seeds come from
+:mod:`tests.seeds`, and ``HRAFTD_FAULTS_SECONDS`` sets how long each run has faults. To
+go on for longer::
 
     python -m tests.faults --seconds 3600 --seed 7
 
 What cannot run on a machine is skipped, with a line that says what it takes: full disks
-need unshare and the right to mount in a namespace of one's own, and clocks need
-libfaketime.
+need unshare and the right to mount in a namespace of one's own, slow and hung disks
+need a C compiler, and clocks need libfaketime.
 """

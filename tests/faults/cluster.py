@@ -10,11 +10,11 @@ from tests.integration.wall_clock import WHY_NO_WALL_CLOCK, WallClock
 from tests.nodes import Processes
 from tests.processes import DEADLINE, until
 
-from .disks import SmallDisk, why_no_small_disk
+from .disks import WHY_NO_SYNC_DELAY, SmallDisk, SyncDelay, why_no_small_disk
 from .wires import Clear, Wires
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
     from pathlib import Path
     from random import Random
 
@@ -29,6 +29,12 @@ _SNAPSHOTS = ("--snapshot-threshold", "400", "--snapshot-trailing", "100")
 _DISK_WAS_FULL = "could not be written"
 
 
+def _merged(first: Mapping[str, str], second: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment that has the variables and preloaded libraries of both."""
+    libraries = [each["LD_PRELOAD"] for each in (first, second) if "LD_PRELOAD" in each]
+    return {**first, **second, "LD_PRELOAD": ":".join(libraries)}
+
+
 class Cluster(Processes):
     """
     Nodes, each behind a gate, with a disk and a clock of its own where there are such.
@@ -38,7 +44,13 @@ class Cluster(Processes):
     """
 
     def __init__(
-        self, directory: Path, seed: int, *, disks: bool = False, clocks: bool = False
+        self,
+        directory: Path,
+        seed: int,
+        *,
+        disks: bool = False,
+        clocks: bool = False,
+        sync_delays: bool = False,
     ) -> None:
         """
         Begin without nodes.
@@ -46,11 +58,14 @@ class Cluster(Processes):
         :param disks: give each node a small disk, if there can be one here.
         :param clocks: give every second node a wall clock, if there can be one here;
             it makes a node slow.
+        :param sync_delays: allow delaying each node's syncs, if this machine can.
         """
         super().__init__(directory)
         self.wires = Wires(seed)
         self.disks: dict[str, SmallDisk] = {}
         self.clocks: dict[str, WallClock] = {}
+        self.sync_delays: dict[str, SyncDelay] = {}
+        self._has_sync_delays = sync_delays and WHY_NO_SYNC_DELAY is None
         self._has_disks = disks and why_no_small_disk() is None
         self._has_clocks = clocks and WHY_NO_WALL_CLOCK is None
         self._taken: set[str] = set()
@@ -65,6 +80,9 @@ class Cluster(Processes):
         if self._has_clocks and len(self.nodes) % 2:
             self.clocks[name] = WallClock(node.directory.parent, f"clock of {name}")
             node.environment = self.clocks[name].environment
+        if self._has_sync_delays:
+            delay = self.sync_delays[name] = SyncDelay(node.directory / "sync-delay")
+            node.environment = _merged(node.environment, delay.environment)
         return node
 
     def end(self) -> None:
@@ -160,6 +178,8 @@ class Cluster(Processes):
         self.wires.set(self.pairs(), Clear())
         for disk in self.disks.values():
             disk.free()
+        for delay in self.sync_delays.values():
+            delay.clear()
         for node in self.nodes:
             if not node.is_running:
                 last = node.log.rpartition("starting up")[2]

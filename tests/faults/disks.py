@@ -1,10 +1,12 @@
 """
-A disk of a few megabytes, for one node, that a test can fill and free again.
+Disks that a test can fill, slow down or hang, each for one node.
 
-It is a tmpfs in a mount namespace of its own, which only that node is in, so no right
-is needed beyond that of making a user namespace, or being root. A process that does
-nothing keeps the namespace, and with it the disk, while the node is down; it ends with
-the test, however that does.
+:class:`SmallDisk` is a tmpfs of a few megabytes in a mount namespace that only its node
+is in, so it needs either root or the right to create a user namespace. An idle process
+keeps the namespace, and with it the disk, while the node is down. That process ends
+with the test, however the test ends.
+
+:class:`SyncDelay` preloads ``sync_delay.c`` into the node, which delays its syncs.
 """
 
 from __future__ import annotations
@@ -31,6 +33,18 @@ _WAYS: tuple[tuple[str, ...], ...] = (
 
 #: Of the size of a page of memory, which is what a tmpfs counts in.
 _BLOCK = bytes(4096)
+
+_COMPILER = shutil.which("cc") or shutil.which("gcc")
+
+#: A delay that outlasts any test, in seconds.
+_FOREVER = 86_400
+
+#: What is missing for a :class:`SyncDelay`, as one line; ``None`` if nothing is.
+WHY_NO_SYNC_DELAY = (
+    None
+    if sys.platform == "linux" and _COMPILER is not None
+    else "needs Linux and a C compiler (Debian: apt install gcc libc6-dev)"
+)
 
 
 def _keeper(way: Sequence[str], directory: Path, size: str) -> subprocess.Popen[bytes]:
@@ -119,3 +133,50 @@ class SmallDisk:
     def close(self) -> None:
         """Let the disk vanish once nobody is on it."""
         _end(self._keeper)
+
+
+class SyncDelay:
+    """
+    The delay of every sync in the processes that have this environment.
+
+    A change also applies to a sync that is already waiting.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        """
+        Start without a delay.
+
+        :param directory: created for the library and the files that control it.
+        """
+        assert _COMPILER is not None, WHY_NO_SYNC_DELAY
+        directory.mkdir(parents=True)
+        library = directory / "sync_delay.so"
+        source = Path(__file__).with_name("sync_delay.c")
+        subprocess.run(
+            [_COMPILER, "-O1", "-shared", "-fPIC", "-o", library, source], check=True
+        )
+        self._delay_file = directory / "delay"
+        self._count_file = directory / "count"
+        self._count_file.touch()
+        self.environment = {
+            "LD_PRELOAD": str(library),
+            "SYNC_DELAY_FILE": str(self._delay_file),
+            "SYNC_COUNT_FILE": str(self._count_file),
+        }
+
+    @property
+    def count(self) -> int:
+        """How many syncs have been delayed, including any that are still waiting."""
+        return self._count_file.stat().st_size
+
+    def set(self, seconds: float) -> None:
+        # Replace the file, so that the library never reads half of it.
+        replacement = self._delay_file.with_suffix(".new")
+        replacement.write_text(str(round(seconds * 1000)))
+        replacement.replace(self._delay_file)
+
+    def hang(self) -> None:
+        self.set(_FOREVER)
+
+    def clear(self) -> None:
+        self.set(0)

@@ -13,20 +13,25 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from tests.integration.wall_clock import WHY_NO_WALL_CLOCK
 from tests.nodes import TERMINATED, ended_with_one_line
-from tests.processes import DEADLINE
+from tests.processes import DEADLINE, until
 
-from .disks import why_no_small_disk
-from .wires import Clear, Lost, Refused, Slow, Stalled, Torn
+from .disks import WHY_NO_SYNC_DELAY, why_no_small_disk
+from .wires import Clear, Lost, Refused, Slow, Stalled, Throttled, Torn
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from contextlib import AbstractContextManager
     from random import Random
 
+    from tests.nodes import Node
+
     from .cluster import Cluster
     from .wires import Condition, Direction
 
     Kind: TypeAlias = Callable[[Cluster, Random], AbstractContextManager[None]]
+
+#: The longest that a hung disk is given to make its node stall, in seconds.
+_STALL_SECONDS = 8.0
 
 
 @contextmanager
@@ -118,6 +123,16 @@ def slowed(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 
 @contextmanager
+def throttled(cluster: Cluster, rng: Random) -> Iterator[None]:
+    """Limit the bandwidth of some links, sometimes to less than the clients need."""
+    ways = cluster.pairs()
+    ways = rng.sample(ways, rng.randint(1, len(ways)))
+    bits_per_second = rng.choice([30_000, 100_000, 1_000_000])
+    with _condition(cluster, ways, Throttled(bits_per_second)):
+        yield
+
+
+@contextmanager
 def torn(cluster: Cluster, rng: Random) -> Iterator[None]:
     """Break connections off in the middle of a frame, again and again."""
     with _condition(cluster, cluster.pairs(), Torn(rng.choice([3, 20, 100]))):
@@ -140,6 +155,48 @@ def filled(cluster: Cluster, rng: Random) -> Iterator[None]:
             if not node.is_running:
                 node.launch()
                 cluster.await_answer(node)
+
+
+@contextmanager
+def slow_disk(cluster: Cluster, rng: Random) -> Iterator[None]:
+    """Delay every sync of one node, sometimes of several or all."""
+    most = len(cluster.nodes) if rng.random() < 0.5 else 1
+    with cluster.taking(rng, most) as nodes:
+        for node in nodes:
+            cluster.sync_delays[node.id].set(rng.choice([0.05, 0.3, 0.6]))
+        yield
+        for node in nodes:
+            cluster.sync_delays[node.id].clear()
+
+
+@contextmanager
+def hung_disk(cluster: Cluster, rng: Random) -> Iterator[None]:
+    """
+    Hang the disk of the leader or of a follower, often until the node has stalled.
+
+    Sometimes the node is then killed, having applied entries that it never saved.
+    """
+    lasts_until_stalled, is_killed = rng.random() < 0.5, rng.random() < 0.3
+    with cluster.taking(rng) as nodes:
+        for node in nodes:
+            cluster.sync_delays[node.id].hang()
+        yield
+        for node in nodes:
+            if lasts_until_stalled:
+                # A node that another fault has cut off may have nothing to save.
+                with suppress(AssertionError):
+                    until(lambda n=node: is_stalled(n), seconds=_STALL_SECONDS)
+            if is_killed:
+                node.kill()
+            cluster.sync_delays[node.id].clear()
+            if is_killed:
+                node.launch()
+                cluster.await_answer(node)
+
+
+def is_stalled(node: Node) -> bool:
+    """Return whether a node fails its health check, as it does when its disk hangs."""
+    return node.ask("GET", "/healthz").status == 503
 
 
 @contextmanager
@@ -220,9 +277,12 @@ KINDS: dict[str, Kind] = {
     kind.__name__: kind
     for kind in (
         *(killed, frozen, parted, one_way, bridged, slowed, torn, filled, jumped),
-        *(removed, restarted, handed_over),
+        *(removed, restarted, handed_over, throttled, slow_disk, hung_disk),
     )
 }
+
+#: The kinds that need a cluster with ``sync_delays``.
+NEED_SYNC_DELAY = frozenset({"slow_disk", "hung_disk"})
 
 
 def why_not(name: str) -> str | None:
@@ -231,4 +291,6 @@ def why_not(name: str) -> str | None:
         return why_no_small_disk()
     if name == "jumped":
         return WHY_NO_WALL_CLOCK
+    if name in NEED_SYNC_DELAY:
+        return WHY_NO_SYNC_DELAY
     return None

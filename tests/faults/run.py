@@ -22,7 +22,7 @@ from tests.processes import DEADLINE
 
 from .clients import Clients
 from .cluster import Cluster
-from .kinds import KINDS
+from .kinds import KINDS, NEED_SYNC_DELAY
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -84,6 +84,7 @@ def carry_out(plan: Plan, directory: Path) -> Report:
         plan.seed,
         disks="filled" in plan.kinds,
         clocks="jumped" in plan.kinds,
+        sync_delays=not NEED_SYNC_DELAY.isdisjoint(plan.kinds),
     )
     with ExitStack() as ending:
         ending.callback(cluster.end)

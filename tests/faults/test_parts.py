@@ -6,6 +6,7 @@ a wrong history is noticed.
 from __future__ import annotations
 
 import socket
+import sys
 import threading
 import time
 from contextlib import closing
@@ -16,11 +17,12 @@ from attrs import evolve
 from twisted.protocols import amp
 
 from tests.linearizability import Failed, Ok, Operation, Read, Unknown, Write
+from tests.processes import Program, until
 
 from .clients import Clients
-from .disks import SmallDisk, why_no_small_disk
+from .disks import WHY_NO_SYNC_DELAY, SmallDisk, SyncDelay, why_no_small_disk
 from .run import verdict
-from .wires import Clear, Lost, Refused, Slow, Stalled, Torn, Wires
+from .wires import Clear, Lost, Refused, Slow, Stalled, Throttled, Torn, Wires
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -158,6 +160,24 @@ def test_slow(wires: Wires, caller: socket.socket) -> None:
     assert time.monotonic() - began >= 0.3
 
 
+def test_throttled_connections_share_the_bandwidth(
+    wires: Wires, caller: socket.socket
+) -> None:
+    data = bytes(range(250)) * 100
+    with closing(socket.create_connection(caller.getpeername(), 10)) as second:
+        second.sendall(HELLO)
+        assert second.recv(4096) == HELLO
+        wires.set([THERE], Throttled(1_000_000))
+        began = time.monotonic()
+        for connection in (caller, second):
+            connection.sendall(data)
+        for connection in (caller, second):
+            with connection.makefile("rb") as echoed:
+                assert echoed.read(len(data)) == data
+    # One connection alone would need 0.2 s.
+    assert time.monotonic() - began >= 0.35
+
+
 def test_torn(wires: Wires, caller: socket.socket, echo: Echo) -> None:
     """A part of what was sent arrives, and no more."""
     wires.set([THERE], Torn(1))
@@ -188,6 +208,20 @@ def test_small_disk(tmp_path: Path) -> None:
         disk.free()
         (disk.path / "more").write_bytes(b"x" * 8192)
         assert list((tmp_path / "data").iterdir()) == []
+
+
+@pytest.mark.skipif(WHY_NO_SYNC_DELAY is not None, reason=str(WHY_NO_SYNC_DELAY))
+@pytest.mark.parametrize("function", ["fsync", "fdatasync"])
+def test_sync_hangs_until_the_delay_is_cleared(tmp_path: Path, function: str) -> None:
+    delay = SyncDelay(tmp_path / "delay")
+    line = [sys.executable, "-c", f"import os; os.{function}(1)"]
+    program = Program(tmp_path, line=line, environment=delay.environment)
+    delay.hang()
+    with program.running():
+        until(lambda: delay.count == 1, "the sync is delayed")
+        assert program.is_running
+        delay.clear()
+        assert program.ended() == 0
 
 
 def written(value: str, outcome: object, began: float) -> Operation:

@@ -1,4 +1,4 @@
-"""Runs short enough for every change: two minutes for all of them."""
+"""Runs short enough for every change: about fifteen seconds each."""
 
 from __future__ import annotations
 
@@ -28,6 +28,8 @@ RUNS = {
     "clock": (["jumped"], 3),
     "change": (["removed", "restarted"], 3),
     "all": ([kind for kind in KINDS if kind != "jumped"], 3),
+    "slow": (["slow_disk", "throttled"], 3),
+    "hung": (["hung_disk"], 3),
 }
 
 

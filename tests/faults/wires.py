@@ -9,6 +9,7 @@ there is a condition, and all bytes that go that way obey it:
 
 * :class:`Clear`: they arrive.
 * :class:`Slow`: they arrive later.
+* :class:`Throttled`: they share a limited bandwidth, and connections take turns.
 * :class:`Stalled`: they wait until the condition changes; so does the end of the
   connection. No byte is lost: a network that was down for less than TCP's patience.
 * :class:`Lost`: they vanish, and the connections that they were on are reset when the
@@ -42,6 +43,9 @@ if TYPE_CHECKING:
 
 _PIECE = 64 << 10
 
+#: On a throttled link, a connection sends for this many seconds before the next may.
+_TURN_SECONDS = 0.02
+
 #: Behind the last pair of a box; no name or number in a Hello contains it.
 _END_OF_BOX = b"\0\0"
 
@@ -59,6 +63,13 @@ class Slow:
     """Each piece arrives so many seconds later."""
 
     seconds: float
+
+
+@frozen
+class Throttled:
+    """All connections together carry no more than this."""
+
+    bits_per_second: int
 
 
 @frozen
@@ -83,7 +94,7 @@ class Refused:
     """There are no connections."""
 
 
-Condition: TypeAlias = Clear | Slow | Stalled | Lost | Torn | Refused
+Condition: TypeAlias = Clear | Slow | Throttled | Stalled | Lost | Torn | Refused
 #: From which node to which other.
 Direction: TypeAlias = tuple[str, str]
 
@@ -129,6 +140,8 @@ class Wires:
         self._rng = Random(seed)
         self._conditions: dict[Direction, Condition] = {}
         self._connections: set[_Connection] = set()
+        #: When each throttled direction will be free again, by the loop's clock.
+        self._busy_until: dict[Direction, float] = {}
         #: What runs for each connection, so that none is left behind.
         self._tasks: set[asyncio.Task[None]] = set()
         self._servers: list[asyncio.Server] = []
@@ -249,11 +262,16 @@ class Wires:
             if not data:
                 writer.close()
                 return
+            rest = b""
             match condition:
                 case Clear() | Stalled():
                     pass
                 case Slow(seconds):
                     await asyncio.sleep(seconds)
+                case Throttled(bits_per_second):
+                    size = max(1, round(bits_per_second / 8 * _TURN_SECONDS))
+                    data, rest = data[:size], data[size:]
+                    await self._occupy(direction, 8 * len(data) / bits_per_second)
                 case Lost():
                     connection.holes.add(direction)
                     data = b""
@@ -270,7 +288,14 @@ class Wires:
             if data:
                 writer.write(data)
                 await writer.drain()
-                data = b""
+            data = rest
+
+    async def _occupy(self, direction: Direction, seconds: float) -> None:
+        """Wait until a direction is free, and then keep it busy for this long."""
+        now = self._loop.time()
+        end = max(now, self._busy_until.get(direction, now)) + seconds
+        self._busy_until[direction] = end
+        await asyncio.sleep(end - now)
 
     def _meet(self, condition: Condition) -> None:
         name = type(condition).__name__
