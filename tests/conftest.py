@@ -57,7 +57,7 @@ _LONGEST = (
     *("faults/test_runs.py", "specification/test_specification.py"),
     *("project/test_docs_as_html.py", "crashes/test_power_cuts.py"),
     *("integration/test_patroni.py", "integration/test_membership.py"),
-    "integration/test_upgrade.py",
+    *("integration/test_upgrade.py", "faults/test_degraded.py"),
     *("client/test_processes.py", "commands/test_dev.py", "page/test_tour.py"),
     *("integration/test_change_over.py", "crashes/test_failing_disk.py"),
     *("integration/test_stopping.py", "fuzz/test_share.py"),

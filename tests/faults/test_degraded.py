@@ -1,0 +1,211 @@
+"""A cluster stays available when disks are slow, hung or rolled back, or links thin."""
+
+from __future__ import annotations
+
+import shutil
+from random import Random
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.client.blocking import Client
+from tests.nodes import leader_among, until_level, write
+from tests.processes import DEADLINE, until
+from tests.seeds import SEED
+
+from .cluster import Cluster
+from .disks import WHY_NO_SYNC_DELAY
+from .kinds import is_stalled
+from .wires import Throttled
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from tests.nodes import Node
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(WHY_NO_SYNC_DELAY is not None, reason=str(WHY_NO_SYNC_DELAY)),
+]
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path_factory.mktemp("degraded"), SEED, sync_delays=True)
+    try:
+        cluster.cluster(3)
+        yield cluster
+    finally:
+        cluster.end()
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
+    """Provide three healthy nodes, and check that they recover after the test."""
+    nodes = shared_cluster.nodes
+    until_level(nodes)
+    offsets = {node.id: len(node.log) for node in nodes}
+    yield shared_cluster
+    for node in nodes:
+        print(f"--- {node.id}\n{node.log[offsets[node.id] :]}")
+        if not node.is_running:
+            shared_cluster.sync_delays[node.id].clear()
+            node.start()
+    shared_cluster.heal()
+    until_level(nodes)
+    leader = leader_among(nodes)
+    until(lambda: failures_tolerated(leader) == 1, "all nodes count again")
+    for node in nodes:
+        assert "Traceback" not in node.log[offsets[node.id] :]
+
+
+def by_role(cluster: Cluster) -> list[Node]:
+    """Return the leader, followed by the other nodes."""
+    leader = leader_among(cluster.nodes)
+    return [leader, *(node for node in cluster.nodes if node is not leader)]
+
+
+def terms(cluster: Cluster) -> list[int]:
+    return [node.status()["term"] for node in cluster.nodes]
+
+
+def failures_tolerated(leader: Node) -> int | None:
+    return leader.status().get("failures_tolerated")
+
+
+def slow_parts(node: Node) -> set[tuple[str, str]]:
+    """Return the disks and links that a node reports as slow, with their owners."""
+    return {(slow["part"], slow["id"]) for slow in node.status()["slow"]}
+
+
+def has_watcher(node: Node) -> bool:
+    return b"\nhraftd_watchers 1" in node.ask("GET", "/metrics").body
+
+
+def hang_disk(cluster: Cluster, node: Node, leader: Node) -> None:
+    """Hang a node's disk in the middle of a write, which succeeds all the same."""
+    delay = cluster.sync_delays[node.id]
+    before = delay.count
+    delay.hang()
+    answer = leader.set(hung=node.id)
+    assert answer.status == 200, answer
+    until(lambda: delay.count > before, f"a sync of {node.id} hangs")
+
+
+def test_leader_with_hung_disk_is_replaced_and_can_be_stopped(cluster: Cluster) -> None:
+    leader, *followers = by_role(cluster)
+    hang_disk(cluster, leader, leader)
+    successor = leader_among(followers)
+    assert successor.set(after="takeover").status == 200
+    until(lambda: is_stalled(leader), "the health check fails")
+    assert leader.ask("GET", "/readyz").status == 503
+    leader.stop()
+
+
+def test_leader_with_hung_disk_hands_over_on_request(cluster: Cluster) -> None:
+    leader, *followers = by_role(cluster)
+    hang_disk(cluster, leader, leader)
+    answer = leader.ask("POST", "/leader?forward", {"id": followers[1].id})
+    assert answer.status == 200, answer
+    assert leader_among(followers) is followers[1]
+    assert followers[1].set(after="transfer").status == 200
+
+
+@pytest.mark.parametrize("slow_nodes", [1, 3], ids=["leader", "all"])
+def test_slow_disks_cause_no_election(cluster: Cluster, slow_nodes: int) -> None:
+    nodes = by_role(cluster)
+    leader, before = nodes[0], terms(cluster)
+    for node in nodes[:slow_nodes]:
+        cluster.sync_delays[node.id].set(0.3)
+    delay = cluster.sync_delays[leader.id]
+    # Together these syncs take longer than one save may before its node stalls.
+    enough = delay.count + 20
+
+    def write_until_enough() -> bool:
+        answer = leader.set(slow="disk")
+        assert answer.status == 200, answer
+        return delay.count > enough
+
+    until(write_until_enough, "the leader has synced often enough")
+    assert terms(cluster) == before
+    assert not is_stalled(leader)
+    assert ("disk", leader.id) in slow_parts(leader)
+
+
+def test_mirror_leaves_follower_with_hung_disk(cluster: Cluster) -> None:
+    leader, follower, other = by_role(cluster)
+    write(cluster.nodes, mirrored="old")
+    follower.learns("mirrored", "old")
+    with (
+        Client([follower.http, leader.http, other.http]) as client,
+        client.mirror("mirrored") as mirror,
+    ):
+        assert mirror["mirrored"] == "old"
+        until(lambda: has_watcher(follower), "the mirror watches the follower")
+        hang_disk(cluster, follower, leader)
+        # Until it stalls, the follower may still apply what the others commit.
+        until(lambda: is_stalled(follower), "the health check fails")
+        write([leader, other], mirrored="new")
+        until(lambda: mirror["mirrored"] == "new", "the mirror has the new value")
+        assert not has_watcher(follower)
+    path = "/key/mirrored?freshness=1s"
+    until(lambda: follower.ask("GET", path).status == 503, "a fresh read is refused")
+    assert follower.get("mirrored") != "new"
+    until(lambda: failures_tolerated(leader) == 0, "the follower no longer counts")
+
+
+def test_rolled_back_follower_catches_up(cluster: Cluster, tmp_path: Path) -> None:
+    leader, follower, _ = by_role(cluster)
+    before = terms(cluster)
+    follower.stop()
+    old_copy = shutil.copytree(follower.data_dir, tmp_path / "copy")
+    follower.start()
+    for number in range(20):
+        write(cluster.nodes, counter=str(number))
+    until_level(cluster.nodes)
+    follower.stop()
+    shutil.rmtree(follower.data_dir)
+    shutil.copytree(old_copy, follower.data_dir)
+    offset = len(leader.log)
+    follower.start()
+    follower.learns("counter", "19")
+    # A new leader would not have known what the follower once had.
+    assert terms(cluster) == before
+    until(lambda: f"{follower.id} has lost" in leader.log[offset:], "it is logged")
+
+
+def test_slow_disks_elect_a_leader(cluster: Cluster) -> None:
+    leader, *followers = by_role(cluster)
+    for delay in cluster.sync_delays.values():
+        delay.set(0.6)
+    leader.kill()
+    write(followers, after="election")
+
+
+def test_large_values_at_10_mbit_cause_no_election(cluster: Cluster) -> None:
+    leader, before = leader_among(cluster.nodes), terms(cluster)
+    cluster.wires.set(cluster.pairs(), Throttled(10_000_000))
+    rng = Random(SEED)
+    for _ in range(3):
+        value = rng.randbytes(1 << 19).hex().encode()
+        answer = leader.ask("PUT", "/key/large", value, timeout=DEADLINE)
+        assert answer.status == 200, answer
+    until_level(cluster.nodes)
+    assert terms(cluster) == before
+    # Keep it out of the snapshots of other tests.
+    leader.ask("DELETE", "/key/large")
+
+
+def test_follower_catches_up_at_1_mbit(cluster: Cluster) -> None:
+    leader, follower, other = by_role(cluster)
+    follower.stop()
+    rng = Random(SEED)
+    # More than fits into one AppendEntries of the largest size.
+    for _ in range(22):
+        write([leader, other], backlog=rng.randbytes(25_000).hex())
+    write([leader, other], backlog="done")
+    links = [link for link in cluster.pairs() if follower.id in link]
+    cluster.wires.set(links, Throttled(1_000_000))
+    follower.start()
+    follower.learns("backlog", "done")
