@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import threading
 from typing import TYPE_CHECKING
+from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.node.laboratory.parts import Bench
+from hraftd.node.laboratory.parts import Bench, _Distances
 from hraftd.node.laboratory.reports import Reports
 from hraftd.node.laboratory.wires import SLOW_SECONDS, Wire, Wires
 
@@ -103,3 +104,15 @@ def test_a_parent_that_does_not_read() -> None:
     node.join(60)
     assert not node.is_alive()
     os.close(out)
+
+
+def test_round_trips_are_judged_without_slow_motion() -> None:
+    """Otherwise every leader in slow motion would ask for a longer election timeout."""
+    clock, bench = Clock(), Bench(Mock(Reports))
+    bench.connect(clock).times = 20
+    distances = _Distances(bench, Mock(), clock)
+    assert distances.round_trip("b") is None
+    response = distances.measure("b", Deferred())
+    clock.advance(2.0)
+    response.callback(None)
+    assert distances.round_trip("b") == 0.1
