@@ -261,6 +261,21 @@ class Monitor:
     def answered(self, server_id: str, request: Request, response: Response) -> None:
         self._show(self.observer.answered, server_id, request, response)
 
+    def expect_read_index(self, follower_id: str) -> Callable[[int], int]:
+        """Return a check for the answer to a question that a follower asks now."""
+        committed = max(self.observer.committed, default=0)
+
+        def check(index: int) -> int:
+            self._show(
+                require,
+                index >= committed,
+                f"{follower_id} is told to read at entry {index}, but entry "
+                f"{committed} was committed when it asked",
+            )
+            return index
+
+        return check
+
     # The state machines.
 
     def applied(self, server_id: str, index: int, store: KeyValueStore) -> None:
