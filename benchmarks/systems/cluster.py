@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import shutil
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from benchmarks.asking import until
 from benchmarks.processes import Child, free_port, run
@@ -20,7 +20,17 @@ if TYPE_CHECKING:
     from benchmarks.requests import Kind, Request
     from benchmarks.wrk import Result
 
-__all__ = ["DELAYED_SYNCS", "Cluster", "Node", "System", "why_no_delay"]
+__all__ = [
+    "DELAYED_SYNCS",
+    "SYNC_CALLS",
+    "Cluster",
+    "Node",
+    "Route",
+    "System",
+    "why_no_delay",
+]
+
+SYNC_CALLS = "fsync,fdatasync,msync,sync_file_range"
 
 #: Lets each sync of a file take 5 ms longer, whoever asks for it and how: tracing also
 #: reaches what makes its system calls without the C library, as Go does. The filter
@@ -28,8 +38,8 @@ __all__ = ["DELAYED_SYNCS", "Cluster", "Node", "System", "why_no_delay"]
 #: traces, so that signals and the figures of /proc are those of the server.
 DELAYED_SYNCS = (
     *("strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null"),
-    *("-e", "trace=fsync,fdatasync,msync,sync_file_range"),
-    *("-e", "inject=fsync,fdatasync,msync,sync_file_range:delay_enter=5000"),
+    *("-e", f"trace={SYNC_CALLS}"),
+    *("-e", f"inject={SYNC_CALLS}:delay_enter=5000"),
 )
 
 
@@ -46,6 +56,14 @@ def why_no_delay() -> str | None:
     if "traced" not in run(*DELAYED_SYNCS, "echo", "traced"):
         return "a slow disk needs strace 5.3 or later, and leave to trace processes"
     return None
+
+
+@frozen
+class Route:
+    """The port on which a node listens for its peers, and the port that they dial."""
+
+    listen: int
+    advertised: int
 
 
 @define(eq=False)
@@ -65,6 +83,17 @@ class Cluster:
     #: Words before the command line of each of its nodes.
     prefix: Sequence[str] = ()
     nodes: list[Node] = field(factory=list)
+    #: Extra command-line options for every node.
+    options: Sequence[str] = ()
+    #: The peer ports of the nodes, in order, if they are behind a relay.
+    routes: Sequence[Route] = ()
+
+    def route(self, number: int) -> Route:
+        """Return the peer ports for a new node; without a relay, one free port."""
+        if self.routes:
+            return self.routes[number]
+        port = free_port()
+        return Route(port, port)
 
     def add(self, name: str, http: int, *command: str) -> Node:
         """Name a node; it is still to be started."""
@@ -92,6 +121,22 @@ class Cluster:
         """Return the number of the last election; ``None`` where it is not told."""
         raise NotImplementedError
 
+    def has_key(self, node: Node, number: int) -> bool:
+        """
+        Return whether a node's own state has the key with this number.
+
+        :raises Unanswered: if the node does not respond, or responds with an error.
+        """
+        raise NotImplementedError
+
+    def compact_log(self) -> None:
+        """
+        Discard the log so far, so that a node that is down will need a snapshot.
+
+        The cluster must have been started with :attr:`System.SHORT_LOG_OPTIONS`.
+        """
+        raise NotImplementedError
+
     def until_led(self, seconds: float = 60.0) -> Node:
         """Wait for a leader among the nodes that run."""
         try:
@@ -110,11 +155,15 @@ class Cluster:
 
     def until_at_rest(self) -> None:
         """Wait until its processes are done with what they were asked for."""
+        running = [node.child for node in self.nodes if node.child.is_running]
+
+        def used() -> float:
+            return sum(child.cpu_seconds() for child in running)
 
         def is_at_rest() -> bool:
-            cpu, start = self.cpu_seconds(), time.monotonic()
+            cpu, start = used(), time.monotonic()
             time.sleep(_REST_SECONDS)
-            cpu, elapsed = self.cpu_seconds() - cpu, time.monotonic() - start
+            cpu, elapsed = used() - cpu, time.monotonic() - start
             return cpu < _REST_CORES * elapsed
 
         until(is_at_rest, "an idle cluster", 120.0)
@@ -127,6 +176,11 @@ class Cluster:
 @define(eq=False)
 class System:
     """Somebody who takes part."""
+
+    #: Options that make a follower forward writes to the leader.
+    FORWARDING_OPTIONS: ClassVar[Sequence[str]] = ()
+    #: Options that make a node keep little of its log after a snapshot.
+    SHORT_LOG_OPTIONS: ClassVar[Sequence[str]] = ()
 
     name: str
 

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define
 
-from benchmarks.asking import ask
+from benchmarks.asking import ask, fill
 from benchmarks.grpc import run_grpc, why_no_grpc
 from benchmarks.processes import free_port, run
-from benchmarks.requests import KEY, Kind, Request, value_of
+from benchmarks.requests import KEY, Kind, Request, key_name, value_of
 from benchmarks.systems.cluster import Cluster, Node, System
 
 if TYPE_CHECKING:
@@ -33,36 +33,43 @@ __all__ = ["Etcd", "GrpcEtcd"]
 
 _QUOTA = 16 << 30
 
+#: Entries that etcd keeps after a snapshot; no option changes this.
+_TRAILING_ENTRIES = 5000
+
+#: Entries between two snapshots when the log is to be short.
+_SNAPSHOT_COUNT = 500
+
 
 @define(eq=False)
 class EtcdCluster(Cluster):
     """Members that know each other from the beginning."""
 
     scheme: str = "http"
-    #: More words for the command line of each.
-    options: Sequence[str] = ()
 
     def start(self, size: int) -> None:
         """Start all at once."""
-        peers = {
-            f"etcd{number}": f"{self.scheme}://127.0.0.1:{free_port()}"
-            for number in range(size)
-        }
-        members = ",".join(f"{name}={url}" for name, url in peers.items())
-        for name, peer in peers.items():
+        routes = {f"etcd{number}": self.route(number) for number in range(size)}
+        members = ",".join(
+            f"{name}={self._url(route.advertised)}" for name, route in routes.items()
+        )
+        for name, route in routes.items():
             http = free_port()
-            client = f"{self.scheme}://127.0.0.1:{http}"
+            client = self._url(http)
             self.add(
                 name,
                 http,
                 *("etcd", "--name", name, "--data-dir", "data"),
                 *("--listen-client-urls", client, "--advertise-client-urls", client),
-                *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+                *("--listen-peer-urls", self._url(route.listen)),
+                *("--initial-advertise-peer-urls", self._url(route.advertised)),
                 *("--initial-cluster", members, "--initial-cluster-state", "new"),
                 *("--quota-backend-bytes", str(_QUOTA), "--log-level", "error"),
                 *self.options,
             ).child.start()
         self.until_led()
+
+    def _url(self, port: int) -> str:
+        return f"{self.scheme}://127.0.0.1:{port}"
 
     def _statuses(self) -> list[tuple[Node, dict[str, Any]]]:
         return [
@@ -84,10 +91,23 @@ class EtcdCluster(Cluster):
         """Return the highest that any of them knows."""
         return max(int(status["raftTerm"]) for _, status in self._statuses())
 
+    def has_key(self, node: Node, number: int) -> bool:
+        query = {"key": _encoded(key_name(number)), "serializable": True}
+        return "kvs" in ask(node.http, "POST", "/v3/kv/range", query)
+
+    def compact_log(self) -> None:
+        """Push the log out with deletes of empty ranges; etcd has no such command."""
+        item = f'{{"key": "{KEY}", "range_end": "{_encoded("a")}"}}'
+        delete = Request("POST", "/v3/kv/deleterange", "", item, "", True)
+        entries = _TRAILING_ENTRIES + 2 * _SNAPSHOT_COUNT
+        fill(self.until_led().http, delete.pattern(), entries)
+
 
 @define(eq=False)
 class Etcd(System):
     """The store that most would take."""
+
+    SHORT_LOG_OPTIONS = ("--snapshot-count", str(_SNAPSHOT_COUNT))
 
     name: str = "etcd"
 

@@ -10,7 +10,7 @@ from attrs import define, field
 from benchmarks.asking import ask, until
 from benchmarks.machine import checkout_version
 from benchmarks.processes import ROOT, free_port
-from benchmarks.requests import KEY, Kind, Request
+from benchmarks.requests import KEY, Kind, Request, key_name
 from benchmarks.systems.cluster import Cluster, Node, System
 
 if TYPE_CHECKING:
@@ -31,13 +31,15 @@ class HraftdCluster(Cluster):
     def prepare(self, *join: str) -> Node:
         """Name one more node."""
         name = f"node{len(self.nodes)}"
-        http, raft = free_port(), free_port()
-        self.raft.append(raft)
+        http, route = free_port(), self.route(len(self.nodes))
+        self.raft.append(route.listen)
         return self.add(
             name,
             http,
             *(self.python, "-m", "hraftd", "--id", name),
-            *("--haddr", f"localhost:{http}", "--raddr", f"localhost:{raft}"),
+            *("--haddr", f"localhost:{http}", "--raddr", f"localhost:{route.listen}"),
+            *("--radv", f"localhost:{route.advertised}"),
+            *self.options,
             *join,
             "./data",
         )
@@ -79,10 +81,27 @@ class HraftdCluster(Cluster):
         """Return the highest that any of them knows."""
         return max(status["term"] for _, status in self._statuses())
 
+    def has_key(self, node: Node, number: int) -> bool:
+        key = key_name(number)
+        return bool(ask(node.http, "GET", f"/key/{key}?level=none").get(key))
+
+    def compact_log(self) -> None:
+        for node in self.nodes:
+            if node.child.is_running:
+                applied = ask(node.http, "GET", "/status")["last_applied"]
+                # The response may describe a snapshot that was already under way.
+                while (
+                    ask(node.http, "POST", "/snapshot", timeout=60)["index"] < applied
+                ):
+                    pass
+
 
 @define(eq=False)
 class Hraftd(System):
     """The project that these benchmarks belong to."""
+
+    FORWARDING_OPTIONS = ("--on-follower", "forward")
+    SHORT_LOG_OPTIONS = ("--snapshot-trailing", "1")
 
     name: str = "hraftd"
     #: The checkout whose nodes run.
