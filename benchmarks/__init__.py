@@ -8,6 +8,8 @@ is a test, and no test depends on how fast anything is.
 
 - :mod:`benchmarks.systems`: who takes part, and how each is started, asked and ended;
 - :mod:`benchmarks.loads`: what is measured, in one list;
+- :mod:`benchmarks.slow_disks` and :mod:`benchmarks.distance`: scenarios with slow disks
+  and with a slow network;
 - :mod:`benchmarks.runner`: rounds, in which each system has its turn at each load;
 - :mod:`benchmarks.targets`: what hraftd wants to reach, as ratios within a run;
 - :mod:`benchmarks.report`: tables and plots of the raw figures.

@@ -5,7 +5,8 @@ Without names everything is measured and docs/benchmarks is written anew; a run 
 part, or a quick one, goes to build/benchmarks unless --output says something else.
 
 With --beside, the named loads run on this checkout and on another one by turns, to tell
-what a change costs or gains.
+what a change costs or gains. For slow-disks and distance, the other checkout becomes a
+further column.
 """
 
 from __future__ import annotations
@@ -18,14 +19,17 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from benchmarks.load import Load
-from benchmarks.loads import GROUPS, MEASUREMENTS
+from benchmarks.loads import GROUPS, MEASUREMENTS, SCENARIOS
 from benchmarks.measurements import Trial
 from benchmarks.pair import Pair
 from benchmarks.processes import ROOT, allow_many_files
 from benchmarks.report import as_text, write_report
 from benchmarks.results import Results
 from benchmarks.runner import Plan, carry_out, what_is_missing
+from benchmarks.scenario import Scenario
 from benchmarks.systems import SYSTEMS
 from benchmarks.systems.hraftd import Hraftd
 
@@ -97,8 +101,19 @@ def _list() -> str:
     return "\n".join(lines)
 
 
+def _names(given: argparse.Namespace) -> list[str]:
+    """Return the names on the command line, with groups of scenarios expanded."""
+    names = []
+    for name in (*given.names, *given.only):
+        if name in SCENARIOS:
+            names += [scenario.name for scenario in SCENARIOS[name]]
+        else:
+            names.append(name)
+    return names
+
+
 def _plan(given: argparse.Namespace) -> Plan:
-    names = [*given.names, *given.only] or list(MEASUREMENTS)
+    names = _names(given) or list(MEASUREMENTS)
     systems = given.systems or list(SYSTEMS)
     _check("measurements", names, MEASUREMENTS)
     _check("systems", systems, SYSTEMS)
@@ -116,21 +131,35 @@ def _plan(given: argparse.Namespace) -> Plan:
     )
 
 
+def _other_checkout(root: Path) -> Hraftd:
+    if not (root / "venv" / "bin" / "hraftd").is_file():
+        sys.exit(
+            f"benchmarks: --beside {root} is no checkout of hraftd with a venv "
+            "that it is installed in"
+        )
+    return Hraftd("other checkout", root=root.resolve())
+
+
+def _with_system(plan: Plan, system: Hraftd) -> Plan:
+    """Return a plan in which one more system takes part in every measurement."""
+    measurements = tuple(
+        evolve(each, systems=(*each.systems, system.name)) for each in plan.measurements
+    )
+    return evolve(plan, measurements=measurements, systems=(*plan.systems, system))
+
+
 def _plan_beside(given: argparse.Namespace) -> Plan:
-    """Return the named loads, each on this checkout and on another one."""
+    """Return the named loads or scenarios, each on this checkout and on another one."""
+    names = _names(given)
+    if names and all(isinstance(MEASUREMENTS.get(name), Scenario) for name in names):
+        return _with_system(_plan(given), _other_checkout(given.beside))
     loads = {
         name: each for name, each in MEASUREMENTS.items() if isinstance(each, Load)
     }
-    names = [*given.names, *given.only]
     _check("loads that --beside can run", names, loads)
     if not names:
         sys.exit("benchmarks: name the loads to run on both checkouts; see --list")
-    if not (given.beside / "venv" / "bin" / "hraftd").is_file():
-        sys.exit(
-            f"benchmarks: --beside {given.beside} is no checkout of hraftd with a venv "
-            "that it is installed in"
-        )
-    other = Hraftd("other checkout", root=given.beside.resolve())
+    other = _other_checkout(given.beside)
     pairs = tuple(
         Pair(name, load.title, (other.name,), load=load, other=load)
         for name, load in loads.items()
@@ -205,7 +234,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         print(f"\nended early; all turns until then are in {file}")
         return 130
-    if given.beside is not None:
+    if given.beside is not None and isinstance(plan.measurements[0], Pair):
         print(f"\n{_ratios(Results(record), plan)}")
         return 0
     write_report(Results(record), folder)

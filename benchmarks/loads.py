@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+from benchmarks.distance import CatchUp, LargeWrites, Latency
 from benchmarks.failover import Failover
 from benchmarks.load import Load
 from benchmarks.measurements import Measurement, Setting
 from benchmarks.overload import Overload
 from benchmarks.pair import Pair
 from benchmarks.recovery import Recovery
+from benchmarks.relay_server import Link
 from benchmarks.requests import Kind
+from benchmarks.slow_disks import HungLeader, SlowFailover, SlowLeader
 from benchmarks.systems.secure import SecureHraftd
 from benchmarks.user_checks import UserChecks
 
-__all__ = ["GROUPS", "MEASUREMENTS"]
+if TYPE_CHECKING:
+    from benchmarks.scenario import Scenario
+
+__all__ = ["GROUPS", "MEASUREMENTS", "SCENARIOS"]
 
 _STORES = ("hraftd", "etcd", "pysyncobj")
 
@@ -161,6 +169,75 @@ def _grpc_pair(name: str) -> Pair:
     return Pair(f"grpc-{name}", title, ("etcd through gRPC",), load=load, other=load)
 
 
+_DURABLE = ("hraftd", "etcd")
+
+#: Groups of scenarios; the name of a group selects all of them on the command line.
+SCENARIOS: dict[str, tuple[Scenario, ...]] = {
+    "slow-disks": (
+        HungLeader("disk-hung", "leader's disk hangs", _DURABLE),
+        SlowLeader("disk-slow", "leader's syncs take 0.3 s", _DURABLE),
+        SlowFailover("disk-failover", "all syncs take 0.6 s, leader killed", _DURABLE),
+    ),
+    "distance": (
+        Latency(
+            "wan-writes-2",
+            "1,000 writes/s, 2 ms",
+            _DURABLE,
+            Link(2),
+            Kind.WRITE,
+            rate=1000,
+        ),
+        Latency(
+            "wan-writes-20",
+            "100 writes/s, 20 ms",
+            _DURABLE,
+            Link(20),
+            Kind.WRITE,
+            rate=100,
+        ),
+        Latency(
+            "wan-leader-reads",
+            "200 reads/s at the leader, 20 ms",
+            _DURABLE,
+            Link(20),
+            Kind.LINEARIZABLE_READ,
+            rate=200,
+        ),
+        Latency(
+            "wan-follower-reads",
+            "200 reads/s at a follower, 20 ms",
+            _DURABLE,
+            Link(20),
+            Kind.LINEARIZABLE_READ,
+            rate=200,
+            at_follower=True,
+        ),
+        CatchUp(
+            "wan-snapshot",
+            "snapshot of 100 MB, 80 ms",
+            _DURABLE,
+            Link(80),
+            backlog_bytes=100_000_000,
+            limit=60,
+            by_snapshot=True,
+        ),
+        LargeWrites(
+            "wan-large-writes",
+            "8 values of 1 MiB, 10 Mbit/s",
+            _DURABLE,
+            Link(20, mbit_per_second=10),
+        ),
+        CatchUp(
+            "wan-backlog",
+            "1.5 MB of log, 1 Mbit/s",
+            _DURABLE,
+            Link(20, mbit_per_second=1),
+            backlog_bytes=1_500_000,
+            limit=30,
+        ),
+    ),
+}
+
 #: Everything, below headings.
 GROUPS: dict[str, tuple[Measurement, ...]] = {
     "Side by side": (
@@ -199,6 +276,7 @@ GROUPS: dict[str, tuple[Measurement, ...]] = {
         Recovery("recovery", "start with 1,000,000 entries", ("hraftd",)),
         Overload("overload", "2,000 connections of writes", ("hraftd", "etcd")),
     ),
+    **SCENARIOS,
 }
 
 MEASUREMENTS: dict[str, Measurement] = {

@@ -22,12 +22,15 @@ from benchmarks.systems.cluster import DELAYED_SYNCS, Cluster, System
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["MIB", "Figures", "Measurement", "Setting", "Trial"]
+__all__ = ["MIB", "NEVER", "Figures", "Measurement", "Setting", "Trial"]
 
 #: Names of figures, with numbers, or lists of numbers over time.
 Figures = dict[str, Any]
 
 MIB = 1 << 20
+
+#: Replaces a time in the figures if the event did not happen within its limit.
+NEVER = "never"
 
 #: Keys in one body where a cluster is filled; etcd takes 128 at most.
 _FILL_KEYS = 100
@@ -99,6 +102,11 @@ class Measurement:
     #: Names of the systems that it is made with.
     systems: tuple[str, ...]
     setting: Setting = field(factory=Setting, kw_only=True)
+
+    @property
+    def delays_syncs(self) -> bool:
+        """Whether it needs strace to slow down a disk."""
+        return self.setting.is_slow
 
     def measure(self, system: System, trial: Trial) -> Figures:
         """Make it once."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from statistics import median
 from typing import TYPE_CHECKING, Any, Self
 
 from attrs import frozen
+
+from benchmarks.measurements import NEVER
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -93,6 +96,8 @@ class Results:
                     values += several
                 case list(several):
                     values.append(max(several))
+                case value if value == NEVER:
+                    values.append(math.inf)
                 case value:
                     values.append(value)
         return Middle.of(values)

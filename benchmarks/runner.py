@@ -69,9 +69,9 @@ def what_is_missing(
         measurements = tuple(
             each for each in measurements if not isinstance(each, Load | Pair)
         )
-    if any(each.setting.is_slow for each in measurements) and (why := why_no_delay()):
+    if any(each.delays_syncs for each in measurements) and (why := why_no_delay()):
         lines.append(f"without slow disks: {why}")
-        measurements = tuple(each for each in measurements if not each.setting.is_slow)
+        measurements = tuple(each for each in measurements if not each.delays_syncs)
     return Plan(measurements, tuple(systems), plan.rounds, plan.trial), lines
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import math
 from collections import Counter
 from io import StringIO
 from statistics import median
@@ -12,7 +13,8 @@ from typing import TYPE_CHECKING, Any
 from attrs import frozen
 
 from benchmarks.load import Load
-from benchmarks.loads import GROUPS
+from benchmarks.loads import GROUPS, SCENARIOS
+from benchmarks.measurements import NEVER
 from benchmarks.overload import PHASES
 from benchmarks.targets import outcomes
 
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from benchmarks.results import Middle, Results
+    from benchmarks.scenario import Scenario
 
 __all__ = ["Table", "failover", "number", "tables"]
 
@@ -54,9 +57,13 @@ class Table:
 
 
 def number(value: float | None) -> str:
-    """Return three digits of a number, or a dash."""
+    """Return a count in full, three digits of any other number, or a dash."""
     if value is None:
         return "-"
+    if math.isinf(value):
+        return NEVER
+    if isinstance(value, int):
+        return f"{value:,}"
     for digits in (0, 1, 2):
         if abs(value) >= 100 / 10**digits:
             return f"{value:,.{digits}f}"
@@ -129,7 +136,7 @@ def _targets(results: Results) -> Table:
         target = outcome.target
         measured = _range(outcome.value)
         if outcome.value is not None and target.unit != "elections":
-            measured = f"{measured} {target.unit}"
+            measured = measured if measured == NEVER else f"{measured} {target.unit}"
         rows.append((target.title, target.wanted, measured, outcome.verdict))
     return Table("Targets", rows)
 
@@ -204,6 +211,22 @@ def _overload(results: Results) -> Table | None:
     return Table(title, rows) if len(rows) > 1 else None
 
 
+def _scenarios(
+    results: Results, title: str, scenarios: Sequence[Scenario]
+) -> Table | None:
+    """Return a row for each figure that was measured, and a column for each system."""
+    measured = [each for each in scenarios if results.systems(each.name)]
+    systems = dict.fromkeys(
+        system for each in measured for system in results.systems(each.name)
+    )
+    rows = [["scenario", "figure", *systems]]
+    for scenario in measured:
+        for name, label in scenario.LABELS.items():
+            middles = (results.middle(scenario.name, each, name) for each in systems)
+            rows.append([scenario.title, label, *map(_range, middles)])
+    return Table(title, rows) if measured else None
+
+
 def tables(results: Results) -> list[Table]:
     """Return all tables of which anything was measured, the targets first."""
     found: list[Table | None] = [_targets(results)]
@@ -222,4 +245,5 @@ def tables(results: Results) -> list[Table]:
         )
     )
     found.append(_overload(results))
+    found += [_scenarios(results, name, group) for name, group in SCENARIOS.items()]
     return [table for table in found if table is not None]

@@ -89,6 +89,11 @@ def _grpc(load: str) -> Callable[[Results], Middle | None]:
     )
 
 
+def _figure(scenario: str, name: str) -> Callable[[Results], Middle | None]:
+    """Return a function that looks up one of hraftd's figures."""
+    return lambda results: results.middle(scenario, "hraftd", name)
+
+
 def _has_many_keys(results: Results, measurement: str) -> bool:
     figures = results.figures(measurement, "hraftd")
     return bool(figures) and all(each["keys"] >= _MANY for each in figures)
@@ -247,6 +252,31 @@ TARGETS: Sequence[Target] = (
         "Memory of any node with 1,000,000 keys of 100 B", 500, False, "MB", _memory
     ),
     Target("Start with 1,000,000 entries", 8, False, "s", _recovery),
+    *(
+        Target(title, limit, False, unit, _figure(scenario, name))
+        for title, limit, unit, scenario, name in (
+            ("Outage when the leader's disk hangs", 3, "s", "disk-hung", "outage_s"),
+            (
+                "Writes with a slow leader, against before",
+                3,
+                "times",
+                "disk-slow",
+                "slowdown",
+            ),
+            ("Writes at an RTT of 2 ms", 1.5, "RTT", "wan-writes-2", "p50_rtt"),
+            ("Writes at an RTT of 20 ms", 1.5, "RTT", "wan-writes-20", "p50_rtt"),
+            ("Reads at a distant leader", 1.1, "RTT", "wan-leader-reads", "p50_rtt"),
+            (
+                "Reads at a distant follower",
+                1.1,
+                "RTT",
+                "wan-follower-reads",
+                "p50_rtt",
+            ),
+            ("Snapshot of 100 MB at 80 ms", 4, "s", "wan-snapshot", "catch_up_s"),
+            ("Elections at 10 Mbit/s", 1, "elections", "wan-large-writes", "elections"),
+        )
+    ),
 )
 
 

@@ -1,0 +1,59 @@
+"""
+Slow down the syncs of a running node by attaching strace to it.
+
+Tracing treats all systems alike, whereas ``LD_PRELOAD`` misses Go's raw system calls.
+strace cannot add a seccomp filter to a running process, so the node also stops briefly
+at every other system call. That is negligible beside delays of 0.3 s and more.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from benchmarks.asking import until
+from benchmarks.processes import Child
+from benchmarks.systems.cluster import SYNC_CALLS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from benchmarks.systems.cluster import Node
+
+__all__ = ["delayed_syncs"]
+
+
+@contextmanager
+def delayed_syncs(node: Node, seconds: float) -> Iterator[Child]:
+    """
+    Delay each of the node's syncs; waiting syncs continue when the block ends.
+
+    :return: the strace process.
+    :raises OSError: if strace may not attach to the node.
+    """
+    tracer = Child(
+        node.child.directory / "strace",
+        line=[
+            *("strace", "-f", "-qq", "-o", "/dev/null", "-p", str(node.child.pid)),
+            *("-e", f"trace={SYNC_CALLS}"),
+            *("-e", f"inject={SYNC_CALLS}:delay_enter={round(seconds * 1e6)}"),
+        ],
+    )
+
+    def is_attached() -> bool:
+        if not tracer.is_running:
+            raise OSError(f"cannot trace {node.name}: {tracer.log.strip()}")
+        threads = Path(f"/proc/{node.child.pid}/task").glob("*/status")
+        # A thread may end while the list is being read.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            traced = f"TracerPid:\t{tracer.pid}\n"
+            return all(traced in status.read_text() for status in threads)
+        return False
+
+    tracer.start()
+    try:
+        until(is_attached, f"strace to attach to {node.name}", 10, 0.005)
+        yield tracer
+    finally:
+        tracer.kill()

@@ -1,0 +1,134 @@
+"""The arithmetic and the reporting of the slow-disk and distance scenarios."""
+
+from __future__ import annotations
+
+import json
+import math
+import sys
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if not sys.platform.startswith("linux"):
+    pytest.skip("the benchmarks need Linux", allow_module_level=True)
+
+from benchmarks import __main__ as command_line
+from benchmarks.loads import SCENARIOS
+from benchmarks.measurements import Trial
+from benchmarks.open_loop import Sample, longest_gap, percentile, poisson_schedule
+from benchmarks.relay_server import Link, Shaper
+from benchmarks.runner import Plan, what_is_missing
+from benchmarks.scenario import Scenario
+from benchmarks.systems import SYSTEMS
+from benchmarks.tables import tables
+from tests.benchmarks.test_report import results, turn, verdicts
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from benchmarks.systems.cluster import System
+
+FAILED = math.inf
+
+
+def test_the_schedule_is_repeatable_and_has_the_requested_rate() -> None:
+    schedule = poisson_schedule(1000, 4)
+    assert schedule == poisson_schedule(1000, 4) == sorted(schedule)
+    assert len(schedule) == pytest.approx(4000, rel=0.05)
+    assert schedule[-1] < 4
+
+
+def test_failed_requests_count_as_the_slowest() -> None:
+    samples = [Sample(0, latency) for latency in (FAILED, FAILED, *range(1, 99))]
+    assert percentile(samples, 50) == 50
+    assert percentile(samples, 98) == 98
+    assert percentile(samples, 99) == math.inf
+
+
+@pytest.mark.parametrize(
+    ("requests", "gap"),
+    [
+        pytest.param([(0, 1), (1, FAILED), (4, 1), (5, 1)], 4, id="in the middle"),
+        pytest.param([(0, FAILED), (2, 1), (3, 1)], 3, id="at the start"),
+        pytest.param([(0, 4), (1, 1)], 2, id="responses out of order"),
+        pytest.param([(0, 3), (4, FAILED)], 3, id="only the last request fails"),
+        pytest.param([(0, 1), (9, FAILED)], math.inf, id="writes never resume"),
+        pytest.param([(1, FAILED)], math.inf, id="nothing succeeds"),
+    ],
+)
+def test_longest_gap(requests: list[tuple[float, float]], gap: float) -> None:
+    assert longest_gap([Sample(*request) for request in requests]) == gap
+
+
+def test_an_unlimited_link_delays_data_by_half_a_round_trip() -> None:
+    data = bytes(100_000)
+    assert list(Shaper().schedule(Link(500), data, 7)) == [(7.25, data)]
+
+
+def test_a_limited_link_queues_data_and_saves_no_credit_while_idle() -> None:
+    shaper, link = Shaper(), Link(500, mbit_per_second=1)
+    one_second = bytes(range(250)) * 500
+
+    packets = list(shaper.schedule(link, one_second, 0))
+    assert b"".join(packet for _, packet in packets) == one_second
+    assert packets[0][0] < 0.3
+
+    def last_delivery(data: bytes, now: float) -> float:
+        return max(due for due, _ in shaper.schedule(link, data, now))
+
+    assert last_delivery(one_second, 0.5) == pytest.approx(2.25)
+    assert last_delivery(b"", 0.5) == pytest.approx(2.25)
+    assert last_delivery(one_second, 10) == pytest.approx(11.25)
+
+
+def test_an_exceeded_limit_is_stored_as_valid_json(tmp_path: Path) -> None:
+    class Endless(Scenario):
+        def run(self, system: System, trial: Trial) -> dict[str, float]:
+            return {"outage_s": math.inf, "elections": 2}
+
+    figures = Endless("", "", ()).measure(SYSTEMS["hraftd"], Trial(1, tmp_path))
+    assert json.dumps(figures) == '{"outage_s": "never", "elections": 2}'
+
+
+def test_each_system_has_a_column_and_never_misses_the_target() -> None:
+    found = results(
+        turn("disk-hung", "hraftd", outage_s="never"),
+        turn("disk-hung", "etcd", 1, outage_s=1.5),
+        turn("disk-hung", "etcd", 2, outage_s="never"),
+        turn("disk-hung", "etcd", 3, outage_s=2.5),
+    )
+    head, row = tables(found)[-1].rows
+    assert list(head[2:]) == ["hraftd", "etcd"]
+    assert list(row[2:]) == ["never", "2.50 (1.50 to never)"]
+    assert verdicts(found)["Outage when the leader's disk hangs"][1] == "**no**"
+
+
+def test_disk_scenarios_are_skipped_without_strace(tmp_path: Path) -> None:
+    scenarios = (*SCENARIOS["slow-disks"], *SCENARIOS["distance"])
+    plan = Plan(scenarios, (SYSTEMS["hraftd"],), 1, Trial(1, tmp_path))
+    left, _ = what_is_missing(plan, False, lambda: "install strace")
+    assert left.measurements == SCENARIOS["distance"]
+
+
+def test_another_checkout_joins_every_scenario_of_a_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "venv" / "bin" / "hraftd"
+    program.parent.mkdir(parents=True)
+    program.touch()
+    turns: list[tuple[str, str]] = []
+
+    def record_plan(plan: Plan, *_: Any) -> None:
+        turns.extend((each.name, system.name) for _, each, system in plan.turns())
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(command_line, "carry_out", record_plan)
+    for name in ("allow_many_files", "signal.signal"):
+        monkeypatch.setattr(f"benchmarks.__main__.{name}", lambda *_: None)
+    options = ["--rounds", "1", "--systems", "hraftd", "--beside", str(tmp_path)]
+    command_line.main(["distance", *options])
+    assert turns == [
+        (scenario.name, system)
+        for scenario in SCENARIOS["distance"]
+        for system in ("hraftd", "other checkout")
+    ]
