@@ -245,10 +245,13 @@ def _troubles(members: Iterable[Mapping[str, Any]]) -> list[str]:
 def _why_none_may_fail(leader: Mapping[str, Any]) -> str:
     """Return who is missing, according to the status of the leader."""
     voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
+    hung = [
+        one["id"] for one in leader.get("slow", ()) if one["problem"] == "hung_disk"
+    ]
     silent = [
         one["id"]
         for one in voters
-        if one["id"] != leader["me"]["id"]
+        if one["id"] not in (leader["me"]["id"], *hung)
         and (one["last_contact_ms"] is None or one["last_contact_ms"] >= _SILENT)
     ]
     if silent:

@@ -232,6 +232,21 @@ def test_how_many_may_fail(
     assert document["failures_tolerated"] == tolerated
 
 
+def test_a_member_whose_disk_hangs_is_not_called_silent() -> None:
+    shell = Shell()
+    status = json.loads(shell.run("status --json").out)["members"][0]["status"]
+    status["failures_tolerated"], status["members"][1]["last_contact_ms"] = 0, 3000
+    status["slow"] = [
+        {"part": "disk", "id": "node1", "problem": "hung_disk", "message": "it hangs"}
+    ]
+    shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
+    site.timeOut = None
+    assert shell.run("status").out.splitlines()[-2:] == [
+        "it can lose no more, since not all voters keep up with the log",
+        "slow disk: it hangs",
+    ]
+
+
 def test_slow_parts_are_named() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
