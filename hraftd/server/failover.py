@@ -108,7 +108,12 @@ class Failover:
         if not any(progress.is_stuck for progress in leader.progress.values()):
             return False
         others = self._others(leader)
-        stuck = {one for one in others if leader.progress[one].is_stuck}
+        # If a follower reports a slow disk, its link is not to blame.
+        stuck = {
+            one
+            for one in others
+            if leader.progress[one].is_stuck and leader.progress[one].sync_ms is None
+        }
         can_commit = configuration.is_majority(others - stuck | {core.server_id})
         if can_commit or not configuration.is_majority(others):
             return False

@@ -33,14 +33,17 @@ SLOW_SYNC_SECONDS = 0.1
 SLOW_SYNCS = 3
 LONG_SYNC_SECONDS = 1.0
 
-#: Saves of more bytes take long on a healthy disk too, and are not judged.
-_LARGE_SAVE_BYTES = 256 << 10
+#: A large save may take longer: a second more for this many bytes.
+_BYTES_PER_SECOND = 5_000_000
 
 #: Seconds after which the syncs of an idle disk say nothing about it any more.
 _REMEMBERED_SECONDS = 60.0
 
 #: A link is reported when it has held a member back for this many seconds.
 LINK_SECONDS = 3.0
+
+#: A leader counts as heard if its last request is at most this many seconds old.
+_HEARD_SECONDS = 1.0
 
 #: A round trip should take less than this share of the election timeout.
 _ROUND_TRIP_SHARE = 0.25
@@ -122,7 +125,10 @@ class SlowParts:
         """Record how long this server's disk took for a save."""
         if seconds < SLOW_SYNC_SECONDS:
             self._slow_syncs.clear()
-        elif not ready.pieces and sum(map(size_of, ready.entries)) < _LARGE_SAVE_BYTES:
+            return
+        size = sum(map(size_of, ready.entries))
+        size += sum(len(piece.data) for piece in ready.pieces)
+        if seconds >= SLOW_SYNC_SECONDS + size / _BYTES_PER_SECOND:
             self._slow_syncs.append(seconds)
             self._synced_at = self._core.now
 
@@ -273,7 +279,15 @@ class SlowParts:
     def _link_to_leader(self) -> Iterator[SlowPart]:
         core = self._core
         leader = core.configuration.get(core.leader_id or "")
-        if leader is None or core.led_term is not None or self._is_linked(leader.id):
+        silence = core.ticks_since_leader
+        # With a long election timeout, a dead leader is still known for a while.
+        is_heard = silence is not None and silence * TICK < _HEARD_SECONDS
+        if (
+            leader is None
+            or not is_heard
+            or core.led_term is not None
+            or self._is_linked(leader.id)
+        ):
             self._unlinked_since = None
             return
         if self._unlinked_since is None:
@@ -299,10 +313,10 @@ class SlowParts:
             self._logged[which] = problems | {slow.problem}, core.now
             if slow.problem not in problems:
                 self._log.warn("slow {part}: {what}", part=which[0], what=slow.message)
-        for (part, server_id), (_, seen_at) in list(self._logged.items()):
+        for (part, server_id), (problems, seen_at) in list(self._logged.items()):
             if self._since(seen_at) >= RECOVERED_SECONDS:
                 del self._logged[part, server_id]
-                if self._can_see(part, server_id):
+                if self._can_see(server_id, problems):
                     self._log.info(
                         "the {part} {id} is no longer slow",
                         part="disk of" if part == "disk" else "link to",
@@ -318,12 +332,12 @@ class SlowParts:
                 index=index,
             )
 
-    def _can_see(self, part: str, server_id: str) -> bool:
-        """Whether a part would be found if it were still slow."""
+    def _can_see(self, server_id: str, problems: set[Problem]) -> bool:
+        """Whether these problems would be found if they were still there."""
         core = self._core
         if server_id == core.server_id:
             return True
         silence = core.ticks_since_contact(server_id)
         if silence is not None:
             return silence < core.timing.election_timeout
-        return part == "link" and server_id == core.leader_id
+        return problems == {Problem.ONE_WAY_LINK} and server_id == core.leader_id

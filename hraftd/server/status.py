@@ -180,6 +180,7 @@ class StatusLog:
         self._counts = counts
         #: The term that the server led at the last :meth:`update`, if it did.
         self.led_term = core.led_term
+        self._leader: Leader | None = None
         self._was_member = core.configuration.get(core.server_id) is not None
         #: Term, role and leader of the last log line.
         self._logged = core.current_term, core.role.__class__, core.leader_id
@@ -203,6 +204,12 @@ class StatusLog:
                 counts.elections_started += 1
             if core.leader_id is not None:
                 counts.leader_changes += 1
+            if not is_new_term and self._lost_majority():
+                self._log.warn(
+                    "{id} steps down: no majority has answered for {seconds:g} s",
+                    id=core.server_id,
+                    seconds=core.timing.election_timeout * TICK,
+                )
             self._logged = now
             self._log.info(
                 "{server_id} {what}", server_id=core.server_id, what=describe(core)
@@ -211,9 +218,14 @@ class StatusLog:
         if core.led_term == self.led_term:
             return False
         self.led_term = core.led_term
+        self._leader = core.role if isinstance(core.role, Leader) else None
         if core.led_term is not None:
             counts.elections_won += 1
         return True
+
+    def _lost_majority(self) -> bool:
+        """Whether the leader of the last update has ended for lack of answers."""
+        return self._leader is not None and not self._leader.has_majority()
 
     def tell(self) -> None:
         """Call the listeners: role, term, leader or another member may differ."""

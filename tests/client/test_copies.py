@@ -26,6 +26,14 @@ def serving(what: Any) -> Any:
     return answer
 
 
+def test_a_backup_avoids_a_node_whose_disk_hangs() -> None:
+    world = World(A, B)
+    hung = {"me": {"id": "a"}, "slow": [{"problem": "hung_disk", "id": "a"}]}
+    world[A].otherwise = Said(200, hung)
+    world[B].otherwise = serving(HEAD + chunk(b"one") + END)
+    assert world.result_of(world.client.backup(lambda piece: None)) == 3
+
+
 def test_a_slow_taker_is_waited_for() -> None:
     """No piece comes before the last one is done with, not even the end."""
     world = World(A)

@@ -41,7 +41,9 @@ def test_play(new_page: Callable[..., Any], tmp_path: Path) -> None:
     while "leads term" not in page.locator("#headline").inner_text():
         film.press("PageDown")
     at = pace.inner_text()
-    film.press("ArrowLeft")
+    # Where much happens, a step is less than the millisecond that is shown.
+    while pace.inner_text() == at:
+        film.press("ArrowLeft")
     assert float(pace.inner_text().split()[0]) < float(at.split()[0])
     film.press("End")
     # In the end all is well again, and all logs are the same.

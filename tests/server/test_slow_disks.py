@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.errors import SnapshotImpossible
 from hraftd.interfaces import Assurance
 from hraftd.raft.ready import Timing
 from hraftd.server.slow_parts import RECOVERED_SECONDS
@@ -85,6 +86,38 @@ def test_the_leader_names_a_followers_slow_disk() -> None:
     assert slow_parts(group.servers["a"]) == [("slow_disk", "c")]
     assert slow_parts(group.servers["c"]) == [("slow_disk", "c")]
     assert group.leader().status().failures_tolerated == 1
+
+
+@pytest.mark.parametrize(("seconds", "expected"), [(0.15, []), (0.5, ["slow_disk"])])
+def test_large_saves_get_more_time(seconds: float, expected: list[str]) -> None:
+    group = cluster()
+    slow_down(group, "abc", seconds)
+    for _ in range(4):
+        write(group, "x" * 500_000)
+    group.ticks(20)
+    assert [problem for problem, _ in slow_parts(group.servers["b"])] == expected
+
+
+def test_hung_followers_are_not_taken_for_broken_links(logged) -> None:
+    group = cluster()
+    leader = group.leader()
+    for name in "bc":
+        group.disk(name).hold()
+    leader.propose(set_command("k", "v")).addErrback(lambda _: None)
+    group.until(lambda: not leader.leads)
+    assert "a steps down: no majority has answered for 0.5 s" in logged()
+    assert leader.counts.leaderships_given_up == 0
+
+
+def test_a_server_whose_disk_hangs_refuses_snapshots() -> None:
+    group = cluster()
+    group.disk("c").hold("save", "snapshot")
+    keep_writing(group, 1)
+    errors = []
+    group.servers["c"].take_snapshot().addErrback(errors.append)
+    keep_writing(group, 5)
+    group.servers["c"].read_snapshot().addErrback(errors.append)
+    assert [error.type for error in errors] == [SnapshotImpossible] * 2
 
 
 def test_one_long_sync_does_not_move_leadership() -> None:

@@ -102,6 +102,14 @@ def test_a_follower_names_a_leader_that_it_cannot_connect_to() -> None:
     assert slow_parts(group.servers["b"]) == [("one_way_link", "a")]
 
 
+def test_a_dead_leader_is_not_taken_for_a_firewall() -> None:
+    group = cluster(timing=Timing(election_timeout=400))
+    group.kill("a")
+    group.ticks(300)
+    assert group.servers["b"].status().leader.id == "a"
+    assert slow_parts(group.servers["b"]) == []
+
+
 @pytest.mark.parametrize(("ticks", "problems"), [(20, ["long_link"] * 2), (40, [])])
 def test_a_long_round_trip_needs_a_longer_timeout(
     ticks: int, problems: list[str]

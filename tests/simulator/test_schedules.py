@@ -185,7 +185,7 @@ def test_an_answer_that_the_injected_check_dislikes() -> None:
 def test_clocks_that_differ_by_more_than_leaders_assume() -> None:
     """Then a read by lease is stale in the end, and otherwise none is."""
     only = ("isolate leader", "transfer")
-    Schedule(18, seconds=5.0, servers=3, only=only, drift=0.05).run()
+    Schedule(113, seconds=5.0, servers=3, only=only, drift=0.05).run()
     # Most schedules show nothing, so this begins with one that did.
     stale = r"<ReadLevel\.LEASE.* is older than"
-    _run_until_one_fails(stale, range(18, 18 + TRIES), only=only, drift=3.0)
+    _run_until_one_fails(stale, range(113, 113 + TRIES), only=only, drift=3.0)
