@@ -8,6 +8,8 @@ That HTTP clients are answered as they would be one by one is shown in
 from __future__ import annotations
 
 import gc
+from itertools import permutations
+from random import Random
 
 from attrs import define, field
 from twisted.internet.error import TimeoutError
@@ -96,16 +98,24 @@ class WriteGroupsTests(SynchronousTestCase):
         values = [self.value(f"key{n}") for n in range(100)]
         assert values == [str(n) for n in range(100)]
 
-    def test_writes_do_not_wait_for_a_distant_majority(self) -> None:
-        for name in "bc":
-            path = self.group.network.path("a", name)
-            path.fastest = path.slowest = 0.004
+    def test_a_write_takes_one_round_trip_between_zones(self) -> None:
+        """That is in virtual time, at 2 ms and with 1,000 writes a second."""
+        for pair in permutations("abc", 2):
+            path = self.group.network.path(*pair)
+            path.fastest = path.slowest = 0.001
         self.group.ticks(100)
-        before = self.last_index()
-        for number in range(3):
+        world, clock = self.group.world, self.group.machines["a"].running.clock
+        seconds: list[float] = []
+        self.writes.tell = lambda writes, _: seconds.extend(
+            clock.seconds() - write.began for write in writes
+        )
+        rng = Random(1)
+        for number in range(200):
             self.send((f"key{number}", "v"))
-            self.group.clock.advance(0.001)
-        assert (self.last_index(), self.outcomes()) == (before + 3, [])
+            world.run_until(world.now + rng.expovariate(1000))
+        world.run_until(world.now + 0.01)
+        assert len(seconds) == 200
+        assert max(seconds) < 1.1 * 0.002
 
     def test_never_one_key_twice(self) -> None:
         """The index that a client is told stands for its own value alone."""
