@@ -37,6 +37,13 @@ def test_nothing_goes_wrong_whatever_does(number: int) -> None:
     Schedule(SEED + number, check=must_be_linearizable).run()
 
 
+def test_a_founder_that_lost_its_unsaved_first_entry_may_begin_again() -> None:
+    """Here its disk hangs, and it comes back at another address."""
+    schedule = Schedule(1712)
+    schedule.run()
+    assert schedule.transcript.seen["founded"] == 2
+
+
 def test_a_paused_candidate_wins_an_old_term() -> None:
     """That does not end the lease of the leader of a later one."""
     schedule = Schedule(

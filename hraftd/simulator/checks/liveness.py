@@ -52,8 +52,14 @@ class DegradedMinority:
         :raises InvariantViolated: if a write does not succeed in time.
         """
         cluster, world = self._cluster, self._cluster.world
-        if not self._wait_for_links():
-            # The leader has moved, so that the others cannot forward writes to it.
+        for machine in cluster.running:
+            assert machine.running is not None
+            # A crash may still be waiting for this server's next write.
+            machine.running.storage.on_write = None
+        is_stopping = any(machine.is_stopping for machine in cluster.running)
+        if is_stopping or not self._wait_for_links():
+            # A server is about to end, or the leader has moved so that the others
+            # cannot forward writes to it. Then the majority may not be healthy.
             return
         leader = cluster.leader()
         assert leader is not None

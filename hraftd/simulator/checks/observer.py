@@ -135,6 +135,14 @@ class Observer(ObservedDisks):
             ),
         )
         disk.received.clear()
+        if (
+            life is not None
+            and life.entries
+            and not any(one.entries or one.snapshot for one in self._disks.values())
+        ):
+            # It began a cluster, and ended before any disk had the first entry. That
+            # entry was never sent, so the next attempt may differ from it.
+            self._entries.clear()
         held = {
             index: entry
             for index, entry in disk.entries.items()
