@@ -78,7 +78,7 @@ class MemberStatus:
     #: The voter whose vote this member waits for: it has caught up, and that voter does
     #: not answer. ``None`` unless this server leads.
     waits_for: str | None = None
-    #: Seconds since the leader's log ended where this member's does; ``None`` unless
+    #: Seconds since this member last had the leader's whole log; ``None`` unless
     #: this server leads and knows that.
     lag: float | None = None
     #: The shortest recent round trip to it in seconds; ``None`` unless this server
