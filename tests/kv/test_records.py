@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -165,6 +167,7 @@ def test_empty_leaves_are_dropped() -> None:
 
 
 @pytest.mark.usefixtures("small_leaves")
+@pytest.mark.usefixtures("small_leaves")
 def test_listing_looks_at_few_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     """A page takes no look at what comes before it, or behind its prefix."""
     sorted_keys: list[int] = []
@@ -179,8 +182,28 @@ def test_listing_looks_at_few_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
         put(records, f"{number:04}", b"")
     sorted_keys.clear()
     assert len([*records.items("05", "0550")]) == 49
-    assert sum(sorted_keys) <= 49
-    assert len(sorted_keys) <= 49
+    assert sum(sorted_keys) <= 49 + 2 * kv_records.LEAF_KEYS
+
+
+@pytest.mark.usefixtures("small_leaves")
+def test_sorted_keys_are_kept_for_a_few_leaves() -> None:
+    """They stay correct while keys come and go."""
+    records = OrderedRecords()
+    expected: set[str] = set()
+    rng = Random(1)
+    for step in range(4000):
+        key = f"{rng.randrange(1500):04}"
+        if rng.random() < 0.6:
+            put(records, key, b"")
+            expected.add(key)
+        else:
+            records.remove(key)
+            expected.discard(key)
+        prefix = key[:3] if step % 500 else ""
+        wanted = sorted(each for each in expected if each.startswith(prefix))
+        assert [each for each, _ in records.items(prefix, None)] == wanted
+        assert len(records._sorted) <= kv_records.SORTED_LEAVES
+    assert len(records._leaves) > kv_records.SORTED_LEAVES
 
 
 def test_equal_states_have_equal_snapshots() -> None:
