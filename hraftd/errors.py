@@ -14,6 +14,7 @@ __all__ = [
     "LeadershipLost",
     "NoSuchServer",
     "NotReached",
+    "OutdatedServer",
     "Overloaded",
     "SnapshotImpossible",
     "Stopped",
@@ -29,7 +30,12 @@ class LeadershipLost(Exception):
 
 
 class Overloaded(Exception):
-    """There is no room for a request, in memory or on disk. Nothing was proposed."""
+    """
+    A request cannot be accepted for now. Nothing was proposed.
+
+    Usually there is no room for it, in memory or on disk; or a member is too old for
+    it.
+    """
 
     def __init__(
         self, sentence: str = "too many requests wait already; try again"
@@ -51,6 +57,10 @@ class WrongCluster(Exception):
 
 class UnreachableServer(Exception):
     """No server with this id answers at this address. The text is a sentence."""
+
+
+class OutdatedServer(Exception):
+    """A server speaks an older wire version than the cluster requires. A sentence."""
 
 
 class NoSuchServer(Exception):

@@ -12,6 +12,7 @@ reads::
     TooLarge     {"too_large": 8388608}
     Done         {"first": 42, "result": ...}
     TokenReused  {"reused": 42}
+    Skipped      {"skipped": 1048576}
     PieceTaken   {"keys": 1000}
     Unusable     {"unusable": "a sentence"}
 """
@@ -23,6 +24,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from hraftd.encoding.entries import CodecError
+from hraftd.encoding.values import encode_value
 from hraftd.kv.records import Versioned
 
 if TYPE_CHECKING:
@@ -70,6 +72,13 @@ class TokenReused(msgspec.Struct, frozen=True, rename={"index": "reused"}):
     index: int
 
 
+class Skipped(msgspec.Struct, frozen=True, rename={"limit": "skipped"}):
+    """A write in a batch was not applied, and needs an entry of its own."""
+
+    #: Bytes of values that all results of the batch may have, and would have exceeded.
+    limit: int
+
+
 class PieceTaken(msgspec.Struct, frozen=True):
     """A piece of a backup was staged, or the complete backup was restored."""
 
@@ -85,18 +94,30 @@ class Unusable(msgspec.Struct, frozen=True, rename={"reason": "unusable"}):
 
 
 WriteResult: TypeAlias = bool | Ran | TooLarge | None
-Result: TypeAlias = WriteResult | Done | TokenReused | PieceTaken | Unusable
+Result: TypeAlias = WriteResult | Done | TokenReused | Skipped | PieceTaken | Unusable
 
 #: By the names in its object: each class.
 _FORMS = {
     frozenset(form.__struct_encode_fields__): form
-    for form in (Ran, TooLarge, Done, TokenReused, PieceTaken, Unusable)
+    for form in (Ran, TooLarge, Done, TokenReused, Skipped, PieceTaken, Unusable)
 }
 
 
-def plain(result: Result) -> PlainValue:
+def plain(result: Result | list[Result]) -> PlainValue:
     value: PlainValue = msgspec.to_builtins(result)
     return value
+
+
+#: The byte forms of the results that most writes have.
+_ENCODED: dict[WriteResult, bytes] = {
+    result: encode_value(plain(result))
+    for result in (None, True, False, Ran(True, (None,)), Ran(True, (True,)))
+}
+
+
+def encode_result(result: WriteResult) -> bytes:
+    """Return a result in the byte form of :mod:`hraftd.encoding.values`."""
+    return _ENCODED.get(result) or encode_value(plain(result))
 
 
 def result_of(value: object) -> Result:
@@ -123,6 +144,6 @@ def result_of(value: object) -> Result:
 def write_result_of(value: object) -> WriteResult:
     """Return the result of a :data:`.Write`, as :func:`result_of` does."""
     result = result_of(value)
-    if isinstance(result, Done | TokenReused | PieceTaken | Unusable):
+    if isinstance(result, Done | TokenReused | Skipped | PieceTaken | Unusable):
         raise CodecError("this is the result of no write")
     return result

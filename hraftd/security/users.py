@@ -52,12 +52,6 @@ class User:
     is_admin: bool = False
     #: Whether the password is so short that the number of guesses has to be limited.
     is_guessable: bool = False
-    #: The same as ``write``, in UTF-8.
-    write_utf8: tuple[bytes, ...] = field(init=False, eq=False, repr=False)
-
-    @write_utf8.default
-    def _encode(self) -> tuple[bytes, ...]:
-        return tuple(prefix.encode("utf-8") for prefix in self.write)
 
     @property
     def is_known(self) -> bool:

@@ -32,6 +32,7 @@ from zope.interface import implementer
 from hraftd.errors import (
     LeadershipLost,
     NoSuchServer,
+    OutdatedServer,
     Stopped,
     TransferFailed,
     UnreachableServer,
@@ -151,6 +152,9 @@ class MembershipChanges:
         except CancelledError:
             # The client has given up. That says nothing about the server.
             raise
+        except OutdatedServer as error:
+            # Unlike an unreachable server, this one should not try again.
+            raise MembershipConflict(str(error)) from error
         except Exception as error:
             if self._stopped:
                 raise Stopped("this server is not running") from error

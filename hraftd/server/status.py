@@ -25,7 +25,7 @@ from hraftd.raft.roles import Candidate, Follower, PreCandidate
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Sequence
+    from collections.abc import Callable, Collection, Iterable
 
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
@@ -364,10 +364,6 @@ class Durations:
     def note(self, seconds: float) -> None:
         self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.total += seconds
-
-    def note_all(self, seconds: Sequence[float]) -> None:
-        for each in seconds:
-            self.note(each)
 
     def note_shortest(self, count: int) -> None:
         """Add this many durations of about zero."""

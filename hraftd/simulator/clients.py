@@ -6,6 +6,10 @@ Each client has one request at a time, at any server, through
 is written twice. If a request times out or its server ends, the client sends it again
 to another server if it is a write with a token. Otherwise the client goes on under a
 new name, since the old request may still be carried out.
+
+Usually each write has an entry of its own, so that a history is easy to read. In a
+*crowd*, the clients send their requests at the same moment to the same server, which
+batches their writes.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ from hraftd.interfaces import Applied
 from hraftd.kv.commands import Delete, Get, Set, Transaction
 from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.results import Ran
+from hraftd.raft.invariants import require
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.checks.histories import Operation, Read
 
@@ -94,11 +99,15 @@ class Clients:
     value_length: int
     #: The keys that may expire; none in most worlds.
     expiring: Collection[str] = ()
+    #: Whether they are a crowd. ``pause`` is then the exact time between its rounds.
+    is_crowd: bool = False
     operations: list[Operation] = field(factory=list)
     #: Whether they begin no more requests.
     are_done: bool = False
     _clients: list[_Client] = field(factory=list)
     _moments: int = 0
+    #: The number of the crowd's latest round, and the machine that was chosen for it.
+    _round: tuple[int, Machine] | None = None
 
     def start(self) -> None:
         self.cluster.on_end = self._ended
@@ -151,17 +160,24 @@ class Clients:
         """Pause, and choose a server: often the same as before, often the leader."""
         while True:
             pause: Deferred[None] = Deferred()
+            world = self.cluster.world
             seconds = self.rng.expovariate(1 / self.pause)
-            self.cluster.world.after(seconds, None, pause.callback, None)
+            next_round = round(world.now / self.pause) + 1
+            if self.is_crowd:
+                seconds = next_round * self.pause - world.now
+            world.after(seconds, None, pause.callback, None)
             await pause
             chance = self.rng.random()
             machine = client.machine if chance < 0.4 else None
+            if self.is_crowd and self._round and self._round[0] == next_round:
+                machine = self._round[1]
             if machine is None and chance < 0.7:
                 machine = self.cluster.leader()
             if machine is None and self.cluster.running:
                 machine = self.rng.choice(self.cluster.running)
             if machine is not None and machine.running is not None:
                 client.machine = machine
+                self._round = next_round, machine
                 return machine.running
 
     def _new_request(self, client: _Client, running: Running) -> Operation:
@@ -182,7 +198,9 @@ class Clients:
             case _:
                 seen = client.seen.get(key)
                 condition = Absent(key) if seen is None else HasValue(key, seen)
-                request = Transaction((condition,), (write,), (Get(key),))
+                # In a crowd it also reads a key that another client may be changing.
+                other = (Get(self.rng.choice(self.keys)),) if self.is_crowd else ()
+                request = Transaction((condition,), (write, *other), (Get(key),))
         token = None
         if not isinstance(request, ReadLevel) and self.rng.random() < self.with_token:
             token = f"token-{number}"
@@ -228,6 +246,10 @@ class Clients:
             told = await answer
         except Refusal as refusal:
             told = refusal
+            require(
+                refusal.code != 422,
+                lambda: f"the retry of {operation} was taken for another request",
+            )
         client.running = None
         operation.is_unsure = operation.is_unsure or _is_unknown(told)
         if told is not None:
@@ -241,7 +263,12 @@ class Clients:
             return running.requests.read(operation.key, level).addCallback(Read)
         forwards = self.rng.random() < self.forwarded
         on_follower = OnFollower.FORWARD if forwards else OnFollower.ERROR
-        return running.requests.write(operation.command, on_follower)
+        if not self.is_crowd:
+            return running.requests.write(operation.command, on_follower)
+        assert not isinstance(operation.request, ReadLevel)
+        return running.requests.write_batched(
+            operation.request, operation.token, self.value_length, on_follower
+        ).as_deferred()
 
     def _note(
         self, client: _Client, operation: Operation, running: Running, told: object
@@ -268,7 +295,9 @@ class Clients:
                 client.seen[key] = pairs[0][1]
             case Applied(), Delete():
                 client.seen[key] = None
-            case Applied(result=Ran(succeeded=True)), Transaction(then=(Set(pairs),)):
+            case Applied(result=Ran(succeeded=True)), Transaction(
+                then=(Set(pairs), *_)
+            ):
                 client.seen[key] = pairs[0][1]
             case Applied(result=Ran(succeeded=False, results=(found,))), Transaction():
                 assert not isinstance(found, bool)

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import gc
 import shlex
-from collections import Counter
 from itertools import permutations
 from random import Random
 from traceback import format_exception
@@ -26,6 +25,7 @@ from attrs import define, field
 from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogPublisher
 from zope.interface import implementer
 
+from hraftd.gateway.batching import RESULT_BYTES
 from hraftd.gateway.reads import ReadLevel
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import InvariantViolated, require
@@ -64,6 +64,9 @@ _CALM = 0.5
 #: Election timeouts and heartbeat intervals in ticks: the usual ones, short ones, and
 #: some for slow networks.
 _TIMINGS = ((20, 4), (20, 4), (12, 3), (30, 5), (40, 8), (40, 16), (60, 12))
+
+#: The fraction of worlds whose clients are a crowd.
+_CROWDS = 0.25
 
 #: Worlds with one of these faults end with a trial of a slow minority.
 _DEGRADING = {"hung disk", "thin link"}
@@ -173,6 +176,7 @@ class Schedule:
             value_length=rng.choice((0, 0, 0, 3000)),
             expiring=rng.choice(((), (), keys, keys[::2])),
         )
+        self._choose_crowd()
         some = rng.choice((0.15, 0.3, 0.5))
         self.faults = Faults(
             self.cluster,
@@ -210,6 +214,19 @@ class Schedule:
         self._names = names
         self._slowest_disk = rng.choice((FAST, FAST, 0.01, 0.1))
         self.world.happened = self._happened
+
+    def _choose_crowd(self) -> None:
+        """Make the clients of some worlds a crowd, whose writes are batched."""
+        rng = Random(f"{self.seed} crowd")
+        if rng.random() >= _CROWDS:
+            return
+        clients = self.clients
+        keys = [f"k{number}" for number in range(rng.choice((3, 8)))]
+        clients.is_crowd, clients.count, clients.pause = True, 8, 0.2
+        clients.keys, clients.weights = keys, (2, 1, 1, 3)
+        clients.expiring = rng.choice(((), keys[::2]))
+        # With so little room, some transactions have to be sent again by themselves.
+        self.cluster.batch_result_bytes = rng.choice((RESULT_BYTES, 25))
 
     def _set_clocks(self) -> None:
         """Choose by how much clocks differ, and what the servers assume of that."""
@@ -410,9 +427,8 @@ class Schedule:
                 f"{expected}",
             )
         operations, committed = self.clients.operations, self.monitor.observer.committed
-        expired = check_history(
+        self.transcript.seen += check_history(
             operations, committed, self.clients.keys, self.cluster.stamps
         )
-        self.transcript.seen += Counter({"keys expired": expired})
         if self.check is not None:
             self.check(operations)

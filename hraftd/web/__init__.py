@@ -20,7 +20,7 @@ Some routes need more than one method: :mod:`~hraftd.web.watchers` sends changes
 clients that watch keys, :mod:`~hraftd.web.traffic` and :mod:`~hraftd.web.metrics` count
 for Prometheus, and :mod:`~hraftd.web.openapi` describes the API for programs.
 
-Read :mod:`~hraftd.web.fast_lane` last. It answers the most frequent requests without
-twisted.web, several times as fast and with the same bytes. ``HttpSite(...,
-fast_lane=False)`` does without it.
+Read :mod:`~hraftd.web.fast_lane` last. It takes plain requests for keys to the same
+routes without twisted.web, several times as fast and with the same answers.
+``HttpSite(..., fast_lane=False)`` does without it.
 """

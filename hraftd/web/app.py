@@ -2,20 +2,37 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from klein import Klein
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from hraftd.web.answers import failed, refuse
+from hraftd.web.answers import Later, failed, refuse
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.python.failure import Failure
 
 
-def new_app() -> Klein:
+_Handler = TypeVar("_Handler")
+
+
+class App(Klein):
+    """A Klein application whose routes may also return a :class:`.Later`."""
+
+    route: Callable[..., Callable[[_Handler], _Handler]]
+
+    def execute_endpoint(
+        self, endpoint: str, request: Any, *args: Any, **kwargs: Any
+    ) -> Any:
+        body: object = super().execute_endpoint(endpoint, request, *args, **kwargs)
+        return body.as_deferred(request) if isinstance(body, Later) else body
+
+
+def new_app() -> App:
     """Return a Klein application without routes whose errors are JSON."""
-    app = Klein()
+    app = App()
 
     @app.handle_errors(NotFound)
     def not_found(self: object, request: Any, failure: Failure) -> bytes:

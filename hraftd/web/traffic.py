@@ -51,11 +51,6 @@ class Tally:
         if code is not None:
             self._durations.note(seconds)
 
-    def note_all(self, code: int, seconds: list[float]) -> None:
-        """Count requests that were answered together after so many seconds each."""
-        self._codes[code] = self._codes.get(code, 0) + len(seconds)
-        self._durations.note_all(seconds)
-
     @property
     def codes(self) -> Mapping[int | None, int]:
         """The number of requests by status; ``None`` if the client was gone before."""

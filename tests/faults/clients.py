@@ -159,7 +159,7 @@ class Clients:
         # Not a flood: what counts is what is asked while something breaks, and what
         # is asked has to be checked.
         try:
-            while not self._stopping.wait(rng.expovariate(1 / PAUSE)):
+            while not self._stopping.wait(_pause(rng)):
                 client.act()
         except Exception:
             self.blame(format_exc())
@@ -179,6 +179,13 @@ class Clients:
         self.history.append(
             Operation(client, key, action, outcome, began, ended, index=index)
         )
+
+
+def _pause(rng: Random) -> float:
+    """Return seconds to wait; often until others act too, so that writes meet."""
+    if rng.random() < 0.5:
+        return rng.expovariate(1 / PAUSE)
+    return 2 * PAUSE - time.monotonic() % (2 * PAUSE)
 
 
 class _Client:

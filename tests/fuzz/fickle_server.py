@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import Assurance
     from hraftd.raft.configuration import Server
-    from hraftd.server.proposals import Proposer
 
 _ERRORS = [error for error, _, _ in REFUSED]
 #: Those that a read, or a write of keys, may fail with.
@@ -37,10 +36,6 @@ class FickleServer(ScriptedServer):
     def propose(self, command: bytes) -> Deferred:
         self._choose(Applied(1, KeyValueStore().apply(1, command)), _OF_KEYS)
         return super().propose(command)
-
-    def propose_for(self, proposer: Proposer, command: bytes) -> None:
-        self._choose(Applied(1, None), _OF_KEYS)
-        super().propose_for(proposer, command)
 
     def add_server(self, newcomer: Server) -> Deferred:
         self._choose(7)

@@ -7,6 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.clock import Deadline
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.gateway.reads import MAX_QUESTIONS, Consistency, ReadGroup, ReadLevel
 from hraftd.interfaces import ReadIndex
@@ -36,7 +37,14 @@ class ReadGroupTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.turns, self.clock = Turns(), Clock()
         self.questions: list[Deferred] = []
-        self.group = ReadGroup(self.turns, self.clock, self.ask, lambda: False)
+        self.group = ReadGroup(
+            self.turns,
+            self.clock,
+            Deadline(self.clock, 10.0),
+            lambda: Refusal(503, "too late"),
+            self.ask,
+            lambda: False,
+        )
 
     def ask(self) -> Deferred:
         question: Deferred = Deferred()
@@ -45,10 +53,21 @@ class ReadGroupTests(SynchronousTestCase):
 
     def add(self, count: int) -> list[Deferred]:
         """Let so many reads wait."""
-        reads = [Deferred(self.group.give_up) for _ in range(count)]
-        for read in reads:
-            self.group.add(read)
-        return reads
+        return [self.group.wait().as_deferred() for _ in range(count)]
+
+    def test_each_read_has_its_own_timeout(self) -> None:
+        """The time for which it has waited for the question before counts too."""
+        [first] = self.add(1)
+        self.turns.take()
+        self.clock.advance(4)
+        [second] = self.add(1)
+        self.clock.advance(6)
+        self.failureResultOf(first, Refusal)
+        self.turns.take()
+        self.assertNoResult(second)
+        self.clock.advance(4)
+        self.failureResultOf(second, Refusal)
+        assert [question.called for question in self.questions] == [True, True]
 
     def test_questions_to_a_distant_leader_are_only_a_gap_apart(self) -> None:
         self.turns.batch_gap = 0.002

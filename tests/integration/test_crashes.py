@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from tests.faults.counters import Counters
 from tests.nodes import leader_among, write
 from tests.processes import until
 
@@ -51,3 +52,15 @@ def test_five_bear_two_failures(processes: Processes) -> None:
 
     followers[0].start()
     write(nodes[2:], alive="three again")
+
+
+def test_batched_writes_survive_the_death_of_leaders(processes: Processes) -> None:
+    """None is lost, and none is applied twice when its client retries it."""
+    nodes = processes.cluster(3)
+    with Counters(nodes) as counters:
+        for _ in range(3):
+            counters.until_batched()
+            leader = leader_among(nodes)
+            leader.kill()
+            counters.until_batched()
+            leader.start()

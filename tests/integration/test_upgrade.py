@@ -14,6 +14,7 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
+from tests.faults.counters import Counters
 from tests.faults.run import judge
 from tests.integration.test_starting import first_answers
 from tests.nodes import ask_leader, leader_among, write
@@ -198,7 +199,10 @@ def test_under_load(processes: Processes, released: Path) -> None:
     first, second = (node for node in nodes if node is not last)
     writes = Writes(nodes)
     # Version 0.1.0 does not know the level "lease".
-    with Clients(nodes, seed=23, levels=LEVELS[1:]) as clients:
+    with (
+        Clients(nodes, seed=23, levels=LEVELS[1:]) as clients,
+        Counters(nodes, 4) as counters,
+    ):
         writes.write("old")
         upgrade(first)
         let_lead(first, nodes)
@@ -207,7 +211,9 @@ def test_under_load(processes: Processes, released: Path) -> None:
         clients.until_more(50, 60)
         let_lead(last, nodes)
         writes.write("old-leads-new")
+        assert counters.shared_indexes == 0
         upgrade(last)
+        counters.until_batched()
         writes.write("new")
         newcomer = replace(first, nodes, processes)
         clients.until_more(50, 60)
@@ -219,6 +225,34 @@ def test_under_load(processes: Processes, released: Path) -> None:
     assert clients.longest_gap() < ONE_ELECTION
     for node in nodes:
         assert "Traceback" not in node.log
+
+
+def test_old_nodes_are_refused_once_writes_were_batched(
+    processes: Processes, released: Path
+) -> None:
+    """That is so for one that joins and for one that returns, also after a restart."""
+    old_version = [sys.executable, str(released)]
+    nodes = processes.cluster(3)
+    returning = next(node for node in nodes if node is not leader_among(nodes))
+    returning.kill()
+    others = [node for node in nodes if node is not returning]
+    with Counters(others) as counters:
+        counters.until_batched()
+    for node in others:
+        assert node.ask("POST", "/snapshot").status == 200
+        node.kill()
+        node.start()
+    leader = leader_among(others)
+    joining = processes.prepare("node3", join=[leader.http], prefix=old_version)
+    joining.launch()
+    until(lambda: "node3 is too old for this cluster" in joining.log, "it is told why")
+    assert len(leader.status()["members"]) == 3
+    returning.prefix = old_version
+    returning.launch()
+    reason = f"{returning.id} is too old for this cluster"
+    until(lambda: reason in returning.log and reason in leader.log, "both say why")
+    upgrade(returning)
+    until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
 
 def test_a_start_among_old_nodes(processes: Processes, released: Path) -> None:
@@ -290,7 +324,11 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 def test_programs_of_both_versions_share_a_lock(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
-    """An old one that waits has its turns beside new ones, and is alone then."""
+    """
+    An old one that waits has its turns beside new ones, and is alone then.
+
+    Other writes are batched with theirs meanwhile.
+    """
     node = processes.start("node0", options=["--inmem"])
     old = Program(tmp_path / "old", environment={"PYTHONPATH": str(released.parent)})
     programs = [old, *(Program(tmp_path / f"new{number}") for number in range(5))]
@@ -299,7 +337,9 @@ def test_programs_of_both_versions_share_a_lock(
         program.line = [sys.executable, "-c", TAKES_LOCKS, node.http, times]
         program.launch()
     try:
-        assert old.ended() == 0, old.log
+        with Counters([node]) as counters:
+            counters.until_batched()
+            assert old.ended() == 0, old.log
         node.set(stop="now")
         for program in programs:
             assert program.ended() == 0, program.log

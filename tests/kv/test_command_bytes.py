@@ -13,7 +13,6 @@ from hraftd.kv.command_bytes import (
     decode_command,
     decode_pairs,
     encode_command,
-    encode_pairs,
     stamped,
 )
 from hraftd.kv.commands import (
@@ -98,7 +97,8 @@ def pair(key: bytes, value: bytes) -> bytes:
 def in_lines(command: Command) -> bytes:
     assert isinstance(command, Set)
     keys, values = zip(*command.pairs, strict=True)
-    return encode_pairs([key.encode() for key in keys], [v.encode() for v in values])
+    columns = ["\n".join(texts).encode() for texts in (keys, values)]
+    return b"P" + struct.pack(">II", *map(len, columns)) + b"".join(columns)
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
@@ -138,23 +138,6 @@ def test_many_pairs(key: str, value: str, kind: bytes) -> None:
     assert decode_command(encoded) == command
     with pytest.raises(CodecError, match="not Unicode"):
         encode_command(Set((*command.pairs, ("\ud800", "x"))))
-
-
-@pytest.mark.parametrize(
-    ("keys", "values"),
-    [
-        ([], []),
-        ([b"a\n"], [b""]),
-        ([b"a"], [b"\n"]),
-        ([b"a"], []),
-        ([b"a"], [b"b", b"c"]),
-        ([b"a", b"b"], [b"c\nd"]),
-    ],
-)
-def test_no_lines(keys: list[bytes], values: list[bytes]) -> None:
-    """What could not be read as it was is not written in lines."""
-    with pytest.raises(CodecError, match="one line each"):
-        encode_pairs(keys, values)
 
 
 def test_layout() -> None:

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from hraftd.encoding.values import encode_value
 from hraftd.kv import tokens
 from hraftd.kv.command_bytes import encode_command
 from hraftd.kv.commands import Get, Once, Set, Transaction, Write
@@ -37,23 +38,23 @@ def test_oldest_is_forgotten_first() -> None:
     """There are never too many; the oldest go first, by the log."""
     table = Tokens()
     for index in range(1, MAX_TOKENS + 1):
-        table.remember(f"t{index}", index, bytes(16), None)
+        table.remember(f"t{index}", index, bytes(16), encode_value(None))
     assert len(table) == MAX_TOKENS
     first = table.find("t1")
     assert first is not None
     assert first.index == 1
-    table.remember("one more", MAX_TOKENS + 1, bytes(16), None)
+    table.remember("one more", MAX_TOKENS + 1, bytes(16), encode_value(None))
     assert len(table) == MAX_TOKENS - CHUNK_TOKENS + 1
     assert table.find("t1") is None
     assert table.find(f"t{CHUNK_TOKENS}") is None
     assert table.find(f"t{CHUNK_TOKENS + 1}") is not None
-    table.remember("t1", MAX_TOKENS + 2, bytes(16), True)
+    table.remember("t1", MAX_TOKENS + 2, bytes(16), encode_value(True))
     again = table.find("t1")
     assert again is not None
     assert again.index == MAX_TOKENS + 2
     # What is taken out of the map later is not the new one.
     for index in range(MAX_TOKENS + 3, MAX_TOKENS + 4 * CHUNK_TOKENS):
-        table.remember(f"t{index}", index, bytes(16), None)
+        table.remember(f"t{index}", index, bytes(16), encode_value(None))
     assert table.find("t1") == again
 
 
@@ -65,10 +66,10 @@ def test_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     table = Tokens()
     for index in range(1, 401):
-        table.remember(f"{index:>8}", index, bytes(16), None)
+        table.remember(f"{index:>8}", index, bytes(16), encode_value(None))
     assert len(table) == 400
     for index in range(401, 500):
-        table.remember(f"{index:>8}", index, bytes(16), "x" * 5_000)
+        table.remember(f"{index:>8}", index, bytes(16), encode_value("x" * 5_000))
         assert table._bytes <= 20_000
         kept = sum(
             len(token) + len(record)
@@ -86,7 +87,7 @@ def test_chunks_are_small() -> None:
     """A chunk is full at so many bytes as well, so little goes at once."""
     table = Tokens()
     for index in range(1, 50):
-        table.remember(str(index), index, bytes(16), "x" * 100_000)
+        table.remember(str(index), index, bytes(16), encode_value("x" * 100_000))
     sizes = [sum(map(len, chunk.values())) for chunk in table.view()]
     assert max(sizes) < CHUNK_BYTES + 101_000
     assert len(sizes) == 5

@@ -30,6 +30,7 @@ class Mutant:
     agrees: bool | None = None
 
 
+_BATCHING = "hraftd.gateway.batching"
 _CONSENSUS = "hraftd.raft.consensus"
 _LEADER = "hraftd.raft.leader"
 _LEASES = "hraftd.server.leases"
@@ -497,6 +498,73 @@ MUTANTS = (
         "until_applied(applied.index).addCallback(lambda _: applied)\n",
         "hraftd",
         ("stop", "slow disk"),
+    ),
+    # Batches of writes.
+    Mutant(
+        "two writes of one key share an entry",
+        _BATCHING,
+        "                and batch.changed.isdisjoint(changed)\n",
+        "",
+        "hraftd",
+    ),
+    Mutant(
+        "a write changes a key that an earlier one of its batch reads",
+        _BATCHING,
+        "            and self.read.isdisjoint(changed)\n",
+        "",
+        "hraftd",
+    ),
+    Mutant(
+        "a write reads a key that an earlier one of its batch changes",
+        _BATCHING,
+        "            and self.changed.isdisjoint(read)\n",
+        "",
+        "hraftd",
+    ),
+    Mutant(
+        "a batch with a key that expires lacks the time",
+        "hraftd.kv.commands",
+        "            return any(needs_time(each.write) for each in writes)\n",
+        "            return False\n",
+        "hraftd",
+    ),
+    Mutant(
+        "a batch with an unknown outcome is sent again write by write",
+        _BATCHING,
+        "if len(writes) > 1 and isinstance(error, Overloaded | CodecError):",
+        "if len(writes) > 1:",
+        "hraftd",
+        ("reset", "isolate leader"),
+    ),
+    Mutant(
+        "a skipped write is acknowledged",
+        _BATCHING,
+        "            if isinstance(outcome.result, Skipped):\n",
+        "            if False:\n",
+        "hraftd",
+    ),
+    Mutant(
+        "a retry in a batch is applied again",
+        "hraftd.kv.batches",
+        "        if replayed is not None:\n",
+        "        if False:\n",
+        "hraftd",
+        ("reset", "isolate leader"),
+    ),
+    Mutant(
+        "a batched write has another digest than its retry",
+        _BATCHING,
+        "digest_of(encode_command(Once(token, write)))",
+        "digest_of(encode_command(write))",
+        "hraftd",
+        ("reset", "isolate leader"),
+    ),
+    Mutant(
+        "a snapshot after a batch has the old format",
+        "hraftd.kv.store",
+        "                self._contents.version = max(self.version, BATCH_VERSION)\n",
+        "",
+        "hraftd",
     ),
     # Votes of members that do not answer.
     Mutant(

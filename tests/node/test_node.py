@@ -276,7 +276,7 @@ def test_answers_before_it_has_imported_everything() -> None:
     imported = set(done.stdout.split())
     assert "hraftd.web.fast_lane.lane" in imported
     unused = {
-        *("klein", "werkzeug", "prometheus_client", "twisted.web.server", "treq"),
+        *("prometheus_client", "treq", "hraftd.web.root"),
         *("cryptography", "service_identity", "hraftd.client.client"),
     }
     assert not unused & imported

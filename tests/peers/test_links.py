@@ -16,6 +16,7 @@ from twisted.protocols import amp
 from zope.interface import directlyProvides, providedBy
 from zope.interface.verify import verifyObject
 
+from hraftd.errors import OutdatedServer
 from hraftd.interfaces import IPeers
 from hraftd.peers.arguments import MAX_PACKED
 from hraftd.peers.boxes import MAX_FIRST_BOX
@@ -101,6 +102,32 @@ class VersionTests(LinksTestCase):
         self.network.advance(5, step=0.1)
         assert links.is_linked("n2")
         assert links.all_current()
+        assert (links.version_of("n2"), links.version_of("n9")) == (4, None)
+
+    def test_a_peer_that_is_too_old_is_told_why(self) -> None:
+        self.factory.versions = lambda: Versions(oldest=4)
+        links = self.links()
+        links._versions = lambda: Versions(newest=3)
+        links.configure(CLUSTER, servers(n2=12002))
+        self.network.advance(0.5, step=0.1)
+        assert not links.is_linked("n2")
+        assert any("n1 is too old" in line for line in self.logged())
+
+    def test_no_link_to_a_peer_that_is_too_old(self) -> None:
+        self.factory.versions = lambda: Versions(newest=3)
+        links = self.links()
+        links._versions = lambda: Versions(oldest=4)
+        [old] = servers(n2=12002)
+        links.configure(CLUSTER, [old])
+        probe = links.probe(old)
+        self.network.advance(0.5, step=0.1)
+        assert not links.is_linked("n2")
+        reason = str(self.failureResultOf(probe, OutdatedServer).value)
+        assert reason == (
+            "n2 is too old for this cluster, whose data needs wire version 4; it "
+            "speaks only up to 3, so upgrade it to hraftd 0.4.0 or later"
+        )
+        assert f"no link to n2: {reason}" in self.logged()
 
 
 class CallTests(LinksTestCase):
@@ -363,7 +390,7 @@ class ReconnectTests(LinksTestCase):
             (answer_box(), "gave a wrong answer"),
             (answer_box(**GOOD_HELLO | {"version": b"x"}), "gave a wrong answer"),
             (answer_box(**GOOD_HELLO | {"server": b"n3"}), "is n3, not n2"),
-            (answer_box(**GOOD_HELLO | {"version": b"5", "oldest": b"4"}), "n1 speaks"),
+            (answer_box(**GOOD_HELLO | {"version": b"6", "oldest": b"5"}), "n1 speaks"),
             (hello + hello, "answered what was not asked"),
             ({amp.ANSWER: b"2"}, "answered what was not asked"),
             ({amp.ERROR: b"1"}, "a box that is no answer"),

@@ -62,9 +62,9 @@ def _action(operation: Operation) -> single.Action:
             return single.Write(value)
         case Delete():
             return single.Delete()
-        case Transaction((HasValue(value=expected),), (Set(((_, value),)),)):
+        case Transaction((HasValue(value=expected),), (Set(((_, value),)), *_)):
             return single.CompareAndSet(expected, value)
-        case Transaction((Absent(),), (Set(((_, value),)),)):
+        case Transaction((Absent(),), (Set(((_, value),)), *_)):
             return single.CompareAndSet(None, value)
         case _:
             return single.Read()

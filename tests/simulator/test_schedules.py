@@ -95,6 +95,20 @@ def test_each_kind_of_trouble_happens_and_has_consequences(
     raise AssertionError(f"{what} was not seen")
 
 
+def test_crowds_have_writes_of_every_kind_batched() -> None:
+    missing = {f"batched {kind}" for kind in ("set", "delete", "transaction", "retry")}
+    missing.add("skipped in a batch")
+    for seed in range(20 * TRIES):
+        schedule = Schedule(seed, seconds=3.0, servers=3, only=["reset"])
+        if schedule.clients.is_crowd:
+            schedule.check = must_be_linearizable
+            schedule.run()
+            missing -= {kind for kind in missing if schedule.transcript.seen[kind]}
+            if not missing:
+                return
+    raise AssertionError(f"not seen: {missing}")
+
+
 def test_a_cluster_that_waits_for_a_hung_disk_is_not_live(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from hraftd.gateway.limits import Limits
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.web.answers import Refusal
-from hraftd.web.fast_lane.request_patterns import plain_pairs
 from hraftd.web.parsing import bodies, documents
 from hraftd.web.parsing.bodies import (
     json_object,
@@ -325,17 +324,17 @@ _PIECES = [
 @example('{"abcd": "x"}')
 @example('{"a": "abcdef"}')
 def test_plain_pairs(text: str) -> None:
-    """The fast function finds the same pairs as the careful one."""
-    body = text.encode()
+    """The shortcut finds the same pairs, or the same error, as the careful way."""
     limits = Limits(max_key_bytes=3, max_value_bytes=5, max_pairs=3)
-    plain = plain_pairs(body, limits)
-    if plain is not None:
-        keys, values = ([one.decode() for one in each] for each in plain)
-        assert pairs(body, limits) == tuple(zip(keys, values, strict=True))
 
+    def outcome() -> object:
+        try:
+            return pairs(text.encode(), limits)
+        except Refusal as refusal:
+            return refusal.code, refusal.sentence
 
-def test_most_bodies_are_plain() -> None:
-    """The fast function takes what curl, wrk and Python clients send."""
-    limits = Limits()
-    assert plain_pairs(b'{"a": "b"}', limits) == ([b"a"], [b"b"])
-    assert plain_pairs(b'{"a":"b","c":""}', limits) == ([b"a", b"c"], [b"b", b""])
+    quick = outcome()
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (bodies, documents):
+            patch.setattr(module, "plain_document", lambda *_: None)
+        assert quick == outcome()

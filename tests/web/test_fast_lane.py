@@ -8,8 +8,10 @@ that it is there at all, where it should be and nowhere else.
 from __future__ import annotations
 
 import json
+from urllib.parse import quote
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
@@ -17,9 +19,10 @@ from twisted.python.failure import Failure
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
+from hraftd.web.answers import answer as respond
+from hraftd.web.app import new_app
 from hraftd.web.channel import BUFFER_BYTES
 from hraftd.web.fast_lane.lane import MAX_CACHED, MAX_CACHED_BYTES
-from hraftd.web.key_answers import pair_as_json
 from hraftd.web.request import Request
 from hraftd.web.site import CLOSE_SECONDS, TIMEOUT, HttpSite
 from tests.servers import set_command
@@ -79,21 +82,29 @@ FAST = [
     b"Host: localhost:11000\r\n\r\nbar",
     post(b'{"foo": "bar"}', b"Idempotency-Key: 0a1b"),
     b"PUT /key/%C3%A9 HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n\xc3\xa9",
-    # What is wrong only with the body is told here too.
-    post(b"[]"),
-    post(b'{"foo": 1}'),
+    b"PUT /key/foo?ttl=1&forward HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx",
+    b"PUT /key/foo HTTP/1.1\r\nHost: x\r\nIf-None-Match: *\r\n\r\n",
+    b'DELETE /key/foo HTTP/1.1\r\nHost: x\r\nIf-Match: "7"\r\n\r\n',
+    b"GET /key?prefix=f&limit=10&level=linearizable HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET /key/foo?freshness=1s HTTP/1.1\r\nHost: x\r\n\r\n",
+    post(b'{"foo": "bar"}', b'Idempotency-Key: "x"'),
+    post(b'{"then": [{"get": "foo"}]}').replace(b"/key", b"/txn"),
 ]
 
-#: One for each reason; :mod:`tests.web.test_request_patterns` has more.
+#: One for each reason; :mod:`tests.web.test_reading` has more.
 OTHERS = [
     STATUS,
-    b"PUT /key/foo?ttl=1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx",
+    post(b"[]"),
+    b"GET /key/foo HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx",
+    b"HEAD /key/foo HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET /key/ HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET /keys HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"PUT /key HTTP/1.1\r\nHost: x\r\n\r\n",
     b"PUT /key/foo HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n\xff",
     b"GET /key/%ff HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/" + b"x" * 1025 + b" HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/foo?level=odd HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/foo HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
-    post(b'{"foo": "bar"}', b'Idempotency-Key: "x"'),
     post(b'{"foo": "bar"}', b"Expect: 100-continue"),
     post(b""),
 ]
@@ -126,15 +137,16 @@ def test_others_do_not(request_: bytes) -> None:
 
 
 @pytest.mark.parametrize("request_", [GET, SET])
-def test_requests_in_pieces_do_not(request_: bytes) -> None:
-    """They go to twisted.web; the next request does not."""
+def test_requests_in_pieces(request_: bytes) -> None:
+    """Only a head in pieces goes to twisted.web, and the next request does not."""
+    head = request_.index(b"\r\n\r\n") + 4
     for end in range(1, len(request_)):
         clock = Clock()
         visitor = Visitor(OneNode(clock).site)
         for data in (request_[:end], request_[end:], request_):
             visitor.ask(data)
             clock.pump([0.0, 0.025, 0.025])
-        assert visitor.seen == 1
+        assert visitor.seen == (end < head)
         assert len(visitor.told()) == 2
 
 
@@ -150,7 +162,7 @@ def test_reads_without_waiting_for_answers() -> None:
     assert visitor.seen == 0
     # What turns out to be for twisted.web comes there whole.
     visitor.ask(GET + b"GET /key")
-    visitor.ask(b"?limit=1 HTTP/1.1\r\nHost: x\r\n\r\n" + GET)
+    visitor.ask(b"?limit=0 HTTP/1.1\r\nHost: x\r\n\r\n" + GET)
     assert len(visitor.told()) == 3
     assert visitor.seen >= 1
 
@@ -168,11 +180,9 @@ def test_together() -> None:
     written: list[bytes] = []
     visitor.transport.write = written.append
     none = b"GET /key/none HTTP/1.1\r\nHost: x\r\n\r\n"
-    visitor.ask(GET + none + post(b"{}") + GET)
+    visitor.ask(GET + none + GET.replace(b"/key/foo", b"/key") + GET)
     [answers] = written
-    assert answers.count(b"HTTP/1.1 404") == 3
-    assert answers.count(b"HTTP/1.1 400") == 1
-    assert answers.index(b"400") > answers.rindex(b"404", 0, answers.index(b"400"))
+    assert [answer.code for answer in received(answers)] == [404, 404, 200, 404]
     assert visitor.seen == 0
 
 
@@ -310,7 +320,7 @@ class UnforeseenTests(Wire):
         self.server.outcome = None
         self.send(SET)
         self.server.proposed[-1][1].errback(ZeroDivisionError())
-        self.server.propose_for = lambda proposer, command: 1 / 0
+        self.server.propose = lambda command: 1 / 0
         self.send(SET)
         assert self.codes == [500, 500, 500]
         assert len(self.flushLoggedErrors(ZeroDivisionError)) == 3
@@ -377,7 +387,7 @@ def test_who_does_not_read_is_not_answered(fast_lane: bool, request_: bytes) -> 
     assert [answer.code for answer in received(line.received)] == [200] * sent
     # And it is served as ever.
     channel.dataReceived(GET)
-    assert line.drain().endswith(pair_as_json("foo", "x" * 30_000))
+    assert line.drain().endswith(b'"%b"}\n' % (b"x" * 30_000))
     channel.connectionLost(Failure(ConnectionLost()))
     line.close()
 
@@ -437,5 +447,35 @@ def test_known_answers_are_bounded() -> None:
 )
 def test_pair_as_json(text: str) -> None:
     """The body of a read, in both lanes, is the JSON that anybody would write."""
-    expected = json.dumps({text: text}, ensure_ascii=False).encode() + b"\n"
-    assert pair_as_json(text, text) == expected
+    node, key = OneNode(Clock()), f"k{text}"
+    node.store.apply(9, set_command(key, text))
+    visitor = Visitor(node.site)
+    visitor.ask(GET.replace(b"foo", quote(key).encode()))
+    [answer] = received(visitor.transport.value())
+    assert answer.body == json.dumps({key: text}, ensure_ascii=False).encode() + b"\n"
+
+
+def test_a_new_route_is_fast_without_code_in_the_lane() -> None:
+    """It may answer at once, or with a Deferred."""
+    later: Deferred[bytes] = Deferred()
+
+    class API:
+        app = new_app()
+
+        @app.route("/echo/<segment>", methods=["GET"])
+        def echo(self, request, segment):
+            return respond(request, 200, {"echo": segment})
+
+        @app.route("/later", methods=["POST"])
+        def wait(self, request):
+            return later.addCallback(lambda _: respond(request, 200, {}))
+
+    site = OneNode(Clock()).site
+    site.key_api = API()
+    visitor = Visitor(site)
+    visitor.ask(b"GET /echo/a HTTP/1.1\r\nHost: x\r\n\r\n")
+    visitor.ask(b"POST /later HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert visitor.told() == [(200, {"echo": "a"})]
+    later.callback(b"")
+    assert visitor.told() == [(200, {})]
+    assert visitor.seen == 0

@@ -433,7 +433,7 @@ def test_thousands_of_wrong_passwords() -> None:
     connection = nodes.connect()[0]
     read = request("GET /key/app/x", "app")
     connection.send(read)
-    known = dict(connection.channel.lane._patterns._known)
+    known = dict(connection.channel.lane._blocks)
     with capturedLogs() as events:
         for number in range(3000):
             connection.channel.dataReceived(request("GET /key/app/x", f"app:{number}"))
@@ -441,7 +441,7 @@ def test_thousands_of_wrong_passwords() -> None:
     answers = connection.transport.value()
     assert answers.count(b"HTTP/1.1 401 ") == FIRST
     assert answers.count(b"HTTP/1.1 429 ") == 3000 - FIRST
-    assert connection.channel.lane._patterns._known.keys() <= known.keys()
+    assert connection.channel.lane._blocks.keys() <= known.keys()
 
 
 def test_guesses() -> None:

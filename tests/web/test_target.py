@@ -26,7 +26,7 @@ from hraftd.web.parsing.target import (
 
 
 def parameters(text: str, *known: str) -> dict[str, str]:
-    return query(SimpleNamespace(uri=b"/key?" + text.encode()), known)
+    return query(SimpleNamespace(query=text.encode()), known)
 
 
 @pytest.mark.parametrize(

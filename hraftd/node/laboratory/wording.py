@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, assert_never
 
 from hraftd.kv.command_bytes import decode_command
-from hraftd.kv.commands import Once, Set, Stamped, Transaction
+from hraftd.kv.commands import Batch, Once, Set, Stamped, Transaction
 from hraftd.raft.leader import Leader
 from hraftd.raft.messages import (
     AppendEntries,
@@ -72,10 +72,13 @@ def _pairs(payload: bytes) -> Iterator[tuple[str, str]]:
     command: Command | None = decode_command(payload)
     while isinstance(command, Stamped | Once):
         command = command.command
-    operations = command.then if isinstance(command, Transaction) else (command,)
-    for one in operations:
-        if isinstance(one, Set):
-            yield from one.pairs
+    writes: list[Command | None] = [command]
+    if isinstance(command, Batch):
+        writes = [each.write for each in command.writes]
+    for write in writes:
+        for one in write.then if isinstance(write, Transaction) else (write,):
+            if isinstance(one, Set):
+                yield from one.pairs
 
 
 def request_in_words(request: Request) -> tuple[str, str]:

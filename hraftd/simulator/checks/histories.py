@@ -15,7 +15,8 @@ is in the log, a declined one is not, and none is applied twice.
 from __future__ import annotations
 
 from bisect import bisect_right
-from itertools import pairwise
+from collections import Counter
+from itertools import pairwise, permutations
 from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -23,10 +24,19 @@ from attrs import define, field, frozen
 
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.command_bytes import STAMP_BYTES, decode_command, encode_command
-from hraftd.kv.commands import BackupPiece, Delete, Get, Once, Set, Stamped, Transaction
+from hraftd.kv.command_bytes import decode_command, encode_command
+from hraftd.kv.commands import (
+    Batch,
+    Delete,
+    Get,
+    Once,
+    Set,
+    Stamped,
+    Transaction,
+    needs_time,
+)
 from hraftd.kv.conditions import Absent, HasValue
-from hraftd.kv.records import Versioned
+from hraftd.kv.records import INDEX_BYTES, Versioned
 from hraftd.kv.results import Ran
 from hraftd.kv.store import EXPIRED_AT_ONCE
 from hraftd.raft.invariants import InvariantViolated, require
@@ -113,17 +123,19 @@ class _Order:
     changes: _Changes = field(factory=dict)
     #: How often which command was committed.
     times: dict[bytes, int] = field(factory=dict)
-    #: The correct result of the command at each index.
-    results: dict[int, object] = field(factory=dict)
-    #: The first entry with each token.
-    tokens: dict[str, int] = field(factory=dict)
+    #: The index and the bytes of each write in the log, retries included.
+    places: set[tuple[int, bytes]] = field(factory=set)
+    #: The correct result of each write that had an effect, by its index and its bytes.
+    results: dict[tuple[int, bytes], object] = field(factory=dict)
+    #: The result of the first write with each token.
+    tokens: dict[str, object] = field(factory=dict)
     #: The latest time in the log, and by key the time at which it expires.
     clock: int = 0
     deadlines: dict[str, int] = field(factory=dict)
     #: Each time in the log, and the command that has it.
     told: list[tuple[int, bytes]] = field(factory=list)
-    #: How many keys have expired.
-    expired: int = 0
+    #: How many keys have expired, and what batches have held.
+    seen: Counter[str] = field(factory=Counter)
 
     def read_log(self, keys: Sequence[str]) -> None:
         for key in keys:
@@ -133,23 +145,51 @@ class _Order:
             if not isinstance(payload, bytes):
                 continue
             command = decode_command(payload)
-            if isinstance(command, Stamped):
-                self.clock = max(self.clock, command.now)
-                self.told.append((command.now, payload))
-                if command.command is None:
-                    self._expire(index)
-                    continue
-                command = command.command
-                payload = payload[STAMP_BYTES:]
-            self.times[payload] = self.times.get(payload, 0) + 1
-            if isinstance(command, Once):
-                if self.tokens.setdefault(command.token, index) != index:
-                    # A retry: it has no effect.
-                    continue
-                command = command.command
-            # No simulated client restores a backup.
-            assert not isinstance(command, BackupPiece)
-            self.results[index] = self._carry_out(index, command)
+            if not isinstance(command, Stamped):
+                require(
+                    not any(needs_time(write) for _, write in _writes_in(command)),
+                    f"entry {index} sets a key that expires, and lacks the time",
+                )
+                self._read_writes(index, command)
+                continue
+            self.clock = max(self.clock, command.now)
+            self.told.append((command.now, payload))
+            if command.command is None:
+                self._expire(index)
+            else:
+                self._read_writes(index, command.command)
+
+    def _read_writes(self, index: int, command: Command) -> None:
+        """Carry out the writes of one entry, one after the other."""
+        writes = _writes_in(command)
+        _check_independent(index, [write for _, write in writes])
+        room = command.result_bytes if isinstance(command, Batch) else inf
+        for token, write in writes:
+            is_retry = token in self.tokens
+            if len(writes) > 1:
+                kind = "retry" if is_retry else type(write).__name__.lower()
+                self.seen[f"batched {kind}"] += 1
+            result = self.tokens[token] if token in self.tokens else self._try(write)
+            if _size_of(result) > room:
+                self.seen["skipped in a batch"] += 1
+                continue
+            room -= _size_of(result)
+            encoded = encode_command(write if token is None else Once(token, write))
+            self.times[encoded] = self.times.get(encoded, 0) + 1
+            self.places.add((index, encoded))
+            if not is_retry:
+                result = self.results[index, encoded] = self._carry_out(index, write)
+                if token is not None:
+                    self.tokens[token] = result
+
+    def _try(self, write: Write) -> object:
+        """Return the result that a transaction would have, without changing a key."""
+        if not isinstance(write, Transaction):
+            return None
+        trial = _Order({})
+        for key, (indexes, values) in self.changes.items():
+            trial.changes[key] = indexes[-1:], values[-1:]
+        return trial._carry_out(0, write)
 
     def _carry_out(self, index: int, command: Write | Get) -> object:
         match command:
@@ -202,7 +242,7 @@ class _Order:
         )
         for key in due:
             self._changed(key, index, None)
-        self.expired += len(due)
+        self.seen["keys expired"] += len(due)
 
     def seen_by(self, operation: Operation, since: int) -> int:
         """
@@ -233,6 +273,57 @@ class _Order:
             lambda: f"{operation} is older than entry {since}, which was known before",
         )
         return since
+
+
+def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
+    """Return the writes of clients in a command, each with its token."""
+    match command:
+        case Batch(writes):
+            return [(each.token, each.write) for each in writes]
+        case Once(token, write):
+            return [(token, write)]
+        case Set(pairs, ttl):
+            # A simulated client sets one key at a time.
+            return [(None, Set((pair,), ttl)) for pair in pairs]
+        case Delete() | Transaction():
+            return [(None, command)]
+        case _:
+            raise TypeError(f"no simulated client sends {command}")
+
+
+def _check_independent(index: int, writes: Sequence[Write]) -> None:
+    """Check that no write of an entry changes a key that another one names."""
+    for one, other in permutations(writes, 2):
+        shared = _named(one, changed_only=True) & _named(other, changed_only=False)
+        if shared:
+            raise InvariantViolated(
+                f"one write in entry {index} changes {min(shared)}, which another one "
+                "changes or reads"
+            )
+
+
+def _named(part: Write | Get, *, changed_only: bool) -> set[str]:
+    """Return the keys in a write, without the function that the batcher relies on."""
+    match part:
+        case Set(pairs):
+            return {key for key, _ in pairs}
+        case Delete(key):
+            return {key}
+        case Get(key):
+            return set() if changed_only else {key}
+        case Transaction(conditions, then, otherwise):
+            keys = set() if changed_only else {each.key for each in conditions}
+            for operation in (*then, *otherwise):
+                keys |= _named(operation, changed_only=changed_only)
+            return keys
+
+
+def _size_of(result: object) -> int:
+    """Return the bytes of the values in a result; they are ASCII."""
+    found = result.results if isinstance(result, Ran) else ()
+    return sum(
+        INDEX_BYTES + len(each.value) for each in found if isinstance(each, Versioned)
+    )
 
 
 @define(eq=False)
@@ -300,11 +391,11 @@ def check_history(
     committed: Mapping[int, Entry],
     keys: Sequence[str],
     stamps: Stamps | None = None,
-) -> int:
+) -> Counter[str]:
     """
     Compare the answers to clients with the log, which is given by index.
 
-    :return: how many keys have expired.
+    :return: how many keys have expired, and how many writes of each kind were batched.
     """
     order = _Order(committed)
     order.read_log(keys)
@@ -337,7 +428,7 @@ def check_history(
                 seen = order.seen_by(operation, known_before[operation])
                 if operation.is_fresh_read:
                     known = max(known, seen)
-    return order.expired
+    return order.seen
 
 
 def _check_write(operation: Operation, command: Command, order: _Order) -> None:
@@ -350,26 +441,22 @@ def _check_write(operation: Operation, command: Command, order: _Order) -> None:
     )
     match operation.outcome:
         case Applied(index=index, result=result):
-            entry = order.committed.get(index)
-            # The leader may have put the time in front.
             require(
-                entry is not None
-                and isinstance(entry.payload, bytes)
-                and encoded in (entry.payload, entry.payload[STAMP_BYTES:]),
+                (index, encoded) in order.places,
                 lambda: f"{operation} is acknowledged, and is not in the log",
             )
             require(
-                index in order.results,
+                (index, encoded) in order.results,
                 lambda: (
                     f"{operation} is acknowledged where it was not done: the token "
                     "has come before"
                 ),
             )
             require(
-                result == order.results[index],
+                result == order.results[index, encoded],
                 lambda: (
                     f"{operation} was answered with the wrong result, and should "
-                    f"have been with {order.results[index]}"
+                    f"have been with {order.results[index, encoded]}"
                 ),
             )
         case Refusal(is_unknown=False):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, evolve, field, frozen
 
+from hraftd.gateway.batching import RESULT_BYTES
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.gateway.expiry import Expiry
 from hraftd.kv.records import MANY_KEYS
@@ -75,6 +76,8 @@ class SimulatedCluster:
     #: The election timeouts, in ticks, of which a server chooses one at each start; by
     #: default all have that of ``timing``.
     election_timeouts: Sequence[int] = ()
+    #: Bytes of values in the results of one batch of writes.
+    batch_result_bytes: int = RESULT_BYTES
     machines: dict[str, Machine] = field(factory=dict)
     #: The cluster that new servers expect to join.
     cluster_id: str | None = None
@@ -235,6 +238,7 @@ class Machine:
             read_timeout=CLIENT_SECONDS,
             snapshot_timeout=CLIENT_SECONDS,
         )
+        requests.batcher.result_bytes = cluster.batch_result_bytes
         expiry = Expiry(server, store, clock)
         server.stamp_with(cluster.stamps.recorded(process, expiry.stamp))
         self.running = Running(

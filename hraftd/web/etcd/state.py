@@ -62,7 +62,7 @@ class State:
         """Return the record of a key, or what it will be when all is applied here."""
         if expected and name in (proposed := self._expected()):
             return proposed[name]
-        return self._requests.record(name)
+        return self._requests.store.record(name)
 
     async def range(self, span: Span, *, expected: bool = False) -> dict[str, bytes]:
         """Return the records of a range in their order, all as they are at the end."""

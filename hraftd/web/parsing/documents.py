@@ -2,11 +2,11 @@
 Reads one JSON object from a body, however long that is.
 
 *No body may take long*, since all other requests wait meanwhile. Python's own module
-for JSON reads small bodies, as it can say best what is wrong. It needs seconds for some
-large ones, so :mod:`msgspec` reads those. That stops at the first value that does not
-have the declared type, and the number of strings in a body is checked before
-(:class:`Shape`). No step takes more than 30 ms for 8 MB, and other requests are served
-in between.
+for JSON reads small bodies that look wrong, as it can say best why. It needs seconds
+for some large ones, so only :mod:`msgspec` reads those. That stops at the first value
+that does not have the declared type, and the number of strings in a body is checked
+before (:class:`Shape`). No step takes more than 30 ms for 8 MB, and other requests are
+served in between.
 """
 
 from __future__ import annotations
@@ -61,7 +61,21 @@ def document(
     """
     if len(body) > LARGE_BYTES:
         return (yield from _large_document(body, shape, most_strings, too_many))
-    return small_document(body)
+    return plain_document(body, shape) or small_document(body)
+
+
+def plain_document(body: bytes, shape: Shape) -> Members | None:
+    """
+    Return the members of a small body of the expected shape, several times as fast.
+
+    :return: ``None`` if it may be wrong; :func:`small_document` can tell.
+    """
+    try:
+        members = shape.decoder.decode(body)
+    except ValueError:
+        return None
+    # With more quotes than that, a name may come twice.
+    return members if body.count(b'"') == 2 * shape.count_strings(members) else None
 
 
 def small_document(body: bytes) -> Members:

@@ -1,0 +1,86 @@
+"""
+Keeps new kinds of commands out of the log until every member can apply them.
+
+A server that meets a command it does not know has to stop, since skipping it would make
+its data differ. So each command has the oldest wire version whose servers understand it
+(:func:`hraftd.kv.command_bytes.version_of`), and there are two rules:
+
+1. The leader accepts a command only if every member has been seen to speak its version.
+   The node that creates the command checks that too, and uses older commands meanwhile.
+2. From then on the cluster *requires* that version, and refuses older servers. The
+   requirement is part of the replicated state, so it survives restarts and snapshots,
+   and a member that is down no longer holds anything back.
+
+The requirement rises when a new command is first needed, not when the last node is
+upgraded. ``docs/contributing.rst`` has the steps for adding a command.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from hraftd.errors import Overloaded
+from hraftd.kv.command_bytes import version_of
+from hraftd.kv.commands import FIRST_VERSION
+from hraftd.kv.staged_backup import AHEAD_VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.server.raft_server import RaftServer
+
+
+@define(eq=False)
+class VersionGate:
+    """Decides which commands one server may use, and which peers it accepts."""
+
+    _server: RaftServer
+    _store: KeyValueStore
+    #: Returns the wire version of the latest link to a member; ``None`` without one.
+    _version_of_peer: Callable[[str], int | None]
+    #: The newest version among the commands that this server has accepted as leader.
+    #: They are sent to peers before they are applied.
+    _accepted: int = field(default=FIRST_VERSION, init=False)
+
+    @property
+    def required(self) -> int:
+        """The oldest wire version that a peer may speak."""
+        # Earlier servers would judge conditions by other indexes.
+        for_indexes = AHEAD_VERSION if self._store.ahead else FIRST_VERSION
+        return max(self._store.version, self._accepted, for_indexes)
+
+    def allows(self, version: int) -> bool:
+        """Return whether commands of a wire version may be used now."""
+        return version <= self._store.version or not self.too_old_for(version)
+
+    def too_old_for(self, version: int) -> list[str]:
+        """Return the members that are not known to speak a wire version."""
+        return [
+            member.id
+            for member in self._server.configuration.servers
+            if member.id != self._server.server_id
+            and (self._version_of_peer(member.id) or FIRST_VERSION) < version
+        ]
+
+    def check(self, command: bytes) -> int:
+        """
+        Check that an encoded command may be used now, and return its wire version.
+
+        :raises Overloaded: if not; that is the error after which nothing has happened,
+            and the client may try again.
+        """
+        version = version_of(command)
+        if not self.allows(version):
+            members = ", ".join(self.too_old_for(version))
+            raise Overloaded(
+                f"this needs wire version {version} on every member; upgrade or start "
+                f"{members}, and try again"
+            )
+        return version
+
+    def accept(self, command: bytes) -> None:
+        """Check a command that is about to enter this leader's log."""
+        self._accepted = max(self._accepted, self.check(command))

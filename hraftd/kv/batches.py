@@ -1,0 +1,86 @@
+"""
+Applies a :class:`~hraftd.kv.commands.Batch`: several clients' writes at one index.
+
+No write depends on another, so all of them are evaluated against the state before the
+entry, and their changes are then made together.
+
+The results travel to a forwarding follower in one message, so they share a size limit.
+A write that would exceed it is skipped: it changes nothing, its token stays unused, and
+the node that batched it submits it again by itself. One client's large result therefore
+never makes another client's write fail.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.kv.commands import Delete, Set
+from hraftd.kv.contents import run
+from hraftd.kv.records import INDEX_BYTES, Versioned, written_index
+from hraftd.kv.results import (
+    MAX_RESULT_BYTES,
+    Done,
+    Ran,
+    Skipped,
+    TooLarge,
+    encode_result,
+)
+
+if TYPE_CHECKING:
+    from hraftd.kv.commands import Batch
+    from hraftd.kv.contents import Changes, Contents
+    from hraftd.kv.results import Result, WriteResult
+
+
+def apply_batch(contents: Contents, index: int, batch: Batch) -> list[Result]:
+    """
+    Apply a batch, and return the result of each write.
+
+    Only the result of a retry is a ``Done``. Any other write has the entry's index.
+    """
+    tokens, look_up = contents.tokens, contents.records.get
+    record_prefix = written_index(index)
+    room = min(batch.result_bytes, MAX_RESULT_BYTES)
+    skipped = Skipped(room)
+    changes: Changes = {}
+    results: list[Result] = []
+    for each in batch.writes:
+        write, token = each.write, each.token
+        replayed = None if token is None else tokens.replay(token, each.digest)
+        if replayed is not None:
+            size = _value_bytes(replayed.result) if isinstance(replayed, Done) else 0
+            if size > room:
+                results.append(skipped)
+            else:
+                results.append(replayed)
+                room -= size
+            continue
+        result: WriteResult = None
+        if isinstance(write, Set):
+            for key, value in write.pairs:
+                changes[key] = record_prefix + value.encode(), write.ttl
+        elif isinstance(write, Delete):
+            result = look_up(write.key) is not None
+            changes[write.key] = None
+        else:
+            result, its_changes = run(write, index, look_up, room)
+            if isinstance(result, TooLarge):
+                results.append(skipped)
+                continue
+            changes.update(its_changes)
+            room -= _value_bytes(result)
+        if token is not None:
+            tokens.remember(token, index, each.digest, encode_result(result))
+        results.append(result)
+    contents.change(index, changes.items())
+    return results
+
+
+def _value_bytes(result: WriteResult) -> int:
+    """Return the size of the values in a result, as :func:`.run` counts it."""
+    size = 0
+    if isinstance(result, Ran):
+        for found in result.results:
+            if isinstance(found, Versioned):
+                size += INDEX_BYTES + len(found.value.encode())
+    return size

@@ -1,0 +1,83 @@
+"""The header of a snapshot, in each of its formats (:mod:`hraftd.kv.snapshot`)."""
+
+from __future__ import annotations
+
+import struct
+from struct import Struct
+
+import msgspec
+
+from hraftd.encoding.entries import CodecError
+from hraftd.kv.commands import BATCH_VERSION, FIRST_VERSION, NEWEST_VERSION
+from hraftd.kv.lifetimes import MAX_MILLISECONDS
+
+#: The first byte of the first piece. Format 3 is that of hraftd 0.1.0, the first
+#: release: it is read for ever. A layout that older servers cannot read gets another
+#: number.
+FORMAT = 3
+VERSIONED_FORMAT = 4
+
+_HEADER = Struct(">BQQQQ")
+_VERSIONED_HEADER = Struct(">BQQQQI")
+_HEADERS = {FORMAT: _HEADER, VERSIONED_FORMAT: _VERSIONED_HEADER}
+
+
+class Header(msgspec.Struct, frozen=True):
+    """The counts of items in all pieces together, the clock and the version."""
+
+    keys: int
+    tokens: int = 0
+    deadlines: int = 0
+    clock: int = 0
+    #: The oldest wire version whose servers can hold the state.
+    version: int = FIRST_VERSION
+
+
+def encode_header(header: Header) -> bytes:
+    """Return a header in the oldest format that can hold it."""
+    numbers = header.keys, header.tokens, header.deadlines, header.clock
+    if header.version == FIRST_VERSION:
+        return _HEADER.pack(FORMAT, *numbers)
+    return _VERSIONED_HEADER.pack(VERSIONED_FORMAT, *numbers, header.version)
+
+
+def version_of_snapshot(first_piece: bytes) -> int:
+    """Return the oldest wire version whose servers can hold the state in a snapshot."""
+    try:
+        return read_header(first_piece)[0].version
+    except CodecError:
+        # Every server refuses it.
+        return FIRST_VERSION
+
+
+def read_header(piece: bytes) -> tuple[Header, int]:
+    """
+    Return the header in the first piece of a snapshot, and where it ends.
+
+    :raises CodecError: if it is malformed, or of a format that this version lacks.
+    """
+    if not piece:
+        raise CodecError("the snapshot lacks its format byte")
+    if piece[0] not in _HEADERS:
+        reason = (
+            f"the snapshot is of format {piece[0]}, this version reads {FORMAT} and "
+            f"{VERSIONED_FORMAT}"
+        )
+        if 0 < piece[0] < FORMAT:
+            # From before the first release, which still reads it.
+            reason += "; start hraftd 0.1.0 and make a backup, which has format 3"
+        raise CodecError(reason)
+    try:
+        header = Header(*_HEADERS[piece[0]].unpack_from(piece)[1:])
+    except struct.error as error:
+        raise CodecError("the snapshot breaks off in its header") from error
+    if header.clock > MAX_MILLISECONDS:
+        raise CodecError(f"no clock can be at {header.clock}")
+    if piece[0] == VERSIONED_FORMAT and header.version < BATCH_VERSION:
+        raise CodecError(f"a snapshot of format 4 cannot have version {header.version}")
+    if header.version > NEWEST_VERSION:
+        raise CodecError(
+            f"the snapshot needs wire version {header.version}, and this version of "
+            f"hraftd speaks only up to {NEWEST_VERSION}; upgrade it"
+        )
+    return header, _HEADERS[piece[0]].size

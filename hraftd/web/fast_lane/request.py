@@ -1,0 +1,175 @@
+"""A request of the fast lane, from its route to the bytes of its answer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from attrs import define
+from twisted.python.failure import Failure
+from twisted.web.http import RESPONSES, datetimeToString
+
+from hraftd.web.answers import PHRASES, REVALIDATE, failed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.defer import Deferred
+
+    from hraftd.security.users import User
+    from hraftd.web.answers import Dependency, Later
+    from hraftd.web.channel import Channel
+    from hraftd.web.fast_lane.reading import Headers
+    from hraftd.web.traffic import Tally
+
+#: Seconds between two looks at the time of day. ``Date`` counts whole seconds.
+DATE_SECONDS = 0.1
+
+_STATUS = {
+    code: b"%d %b" % (code, text) for code, text in (RESPONSES | PHRASES).items()
+}
+
+#: An answer as twisted.web would write it.
+_ANSWER = b"HTTP/1.1 %b\r\nServer: hraftd\r\nDate: %b\r\n%b\r\n%b"
+_WITHOUT_BODY = b"Cache-Control: %b\r\n" % REVALIDATE
+_WITH_BODY = _WITHOUT_BODY + b"Content-Type: %b\r\nContent-Length: %d\r\n"
+
+
+class Route(msgspec.Struct, frozen=True):
+    """One method of one of Klein's rules."""
+
+    method: bytes
+    #: The path up to its parameter, and its first part.
+    path: bytes
+    first_part: bytes
+    has_parameter: bool
+    #: The longest body that the lane accepts, in bytes.
+    max_length: int
+    handler: Callable[..., bytes | Later | Deferred[bytes]]
+    tally: Tally
+
+
+@define(eq=False)
+class Context:
+    """What all requests of one lane need in order to finish."""
+
+    #: Returns the time by the reactor's clock.
+    seconds: Callable[[], float]
+    #: Called with each request that has ended, and its status.
+    record: Callable[[Any, int | None], object] | None
+    on_new_date: Callable[[], object]
+    #: The value of the header ``Date``, and when it has to be checked again.
+    date: bytes = b""
+    date_until: float = -1.0
+
+    def update_date(self, now: float) -> None:
+        self.date_until = now + DATE_SECONDS
+        date = datetimeToString()
+        if date != self.date:
+            self.date = date
+            self.on_new_date()
+
+
+class LightRequest(msgspec.Struct, eq=False):
+    """As much of :class:`hraftd.web.request.Request` as the routes for keys use."""
+
+    context: Context
+    channel: Channel
+    route: Route
+    #: When it arrived, by the reactor's clock.
+    began: float
+    #: The parameter in its path, percent-encoded, and its query if it has one.
+    parameter: bytes
+    raw_query: bytes | None
+    query: bytes
+    body: bytes
+    requestHeaders: Headers
+    as_user: User | None
+    is_insecure: bool = False
+    #: For the audit log: the pairs or the transaction, and the answer's first bytes.
+    target: object = None
+    answer_begins: bytes = b""
+    #: Set by a route whose answer may be cached.
+    depends_on: Dependency | None = None
+    #: The status and the headers of the answer.
+    code: int = 200
+    _head: bytes = b""
+    #: What the answer waits for.
+    _later: Later | None = None
+
+    only_reads = False
+
+    @property
+    def method(self) -> bytes:
+        return self.route.method
+
+    @property
+    def path(self) -> bytes:
+        return self.route.path + self.parameter
+
+    @property
+    def uri(self) -> bytes:
+        return self.path if self.raw_query is None else self.path + b"?" + self.query
+
+    @property
+    def address(self) -> str:
+        # A request that names another address is left to twisted.web.
+        return self.channel.address
+
+    def isSecure(self) -> bool:
+        return self.channel.isSecure()
+
+    def note_target(self, target: object) -> None:
+        self.target = target
+
+    def setHeader(self, name: bytes, value: bytes) -> None:
+        self._head += b"%b: %b\r\n" % (name, value)
+
+    def describe(self, code: int, kind: bytes | None, length: int) -> None:
+        self.code = code
+        self._head += _WITHOUT_BODY if kind is None else _WITH_BODY % (kind, length)
+
+    def finish(self, body: bytes) -> bytes:
+        """Count the request, and return all bytes of its answer."""
+        context = self.context
+        now = context.seconds()
+        if now >= context.date_until:
+            context.update_date(now)
+        self.route.tally.note(self.code, now - self.began)
+        if context.record is not None:
+            self.answer_begins = body
+            context.record(self, self.code)
+        return _ANSWER % (_STATUS[self.code], context.date, self._head, body)
+
+    # A request that is not answered at once. Its connection reads no other meanwhile.
+
+    def wait(self, later: Later) -> bytes | None:
+        """Return the body if it is known already; otherwise send the answer later."""
+        self._later = later
+        pending = later.pending
+        if pending.is_done:
+            return self._render(pending.outcome)
+        pending.listener = self._resolved
+        return None
+
+    def _resolved(self, outcome: object) -> None:
+        self.channel.answered(self.finish(self._render(outcome)))
+
+    def _render(self, outcome: Any) -> bytes:
+        later, self._later = self._later, None
+        assert later is not None
+        if isinstance(outcome, Failure):
+            return failed(self, outcome)
+        try:
+            return later.render(self, outcome)
+        except Exception:
+            return failed(self, Failure())
+
+    def give_up(self) -> None:
+        """Count the request as one whose client is gone, and cancel it."""
+        self.route.tally.note(None, 0.0)
+        if self.context.record is not None:
+            self.context.record(self, None)
+        later, self._later = self._later, None
+        if later is not None:
+            later.pending.cancel()

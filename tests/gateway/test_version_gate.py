@@ -1,0 +1,108 @@
+"""New commands wait until every member knows them, and then old servers stay out."""
+
+from __future__ import annotations
+
+from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.version_gate import VersionGate
+from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupPiece, Delete
+from hraftd.kv.store import KeyValueStore
+from hraftd.peers.hello import RELEASES, WIRE_VERSION
+from hraftd.server.refusals import Refusal
+from tests.gateway.test_batching import Cluster, put
+from tests.kv.test_batches import batch
+
+
+def test_every_command_has_a_wire_version_and_a_release() -> None:
+    assert NEWEST_VERSION <= WIRE_VERSION
+    assert list(RELEASES) == list(range(1, WIRE_VERSION + 1))
+
+
+class GateTests(Cluster):
+    def setUp(self) -> None:
+        #: What each node knows of the others' wire versions.
+        self.seen = {name: dict.fromkeys("abc", BATCH_VERSION) for name in "abc"}
+        self.gates: dict[str, VersionGate] = {}
+        super().setUp()
+
+    def serve(self, name: str) -> ClientRequests:
+        running = self.group.machines[name].running
+        server, store = running.server, running.store
+        gate = self.gates[name] = VersionGate(server, store, self.seen[name].get)
+        return ClientRequests(server, store, running.clock, gate=gate)
+
+    def entries_for_two_deletes(self, at: str = "a") -> int:
+        for key in "kl":
+            self.submit(Delete(key), at=at)
+        return len({outcome.index for outcome in self.finish()})
+
+    def required(self) -> list[int]:
+        self.group.ticks(8)
+        return [gate.required for gate in self.gates.values()]
+
+    def test_no_batch_while_a_member_is_old_or_was_never_reached(self) -> None:
+        for version in (3, None):
+            self.seen["a"]["c"] = version
+            assert self.entries_for_two_deletes() == 2
+        assert self.required() == [1, 1, 1]
+        self.seen["a"]["c"] = 4
+        assert self.entries_for_two_deletes() == 1
+        assert self.required() == [4, 4, 4]
+
+    def test_plain_sets_are_batched_for_old_members_too(self) -> None:
+        self.seen["a"]["c"] = self.seen["b"]["c"] = 1
+        for at in "ab":
+            for key in "kl":
+                self.submit(put(key), at=at)
+            assert len({outcome.index for outcome in self.finish()}) == 1
+        assert self.required() == [1, 1, 1]
+
+    def test_the_leader_overrules_a_follower(self) -> None:
+        """The clients do not notice."""
+        self.seen["a"]["c"] = 3
+        assert self.entries_for_two_deletes(at="b") == 2
+        assert self.required() == [1, 1, 1]
+
+    def test_a_member_counts_from_the_moment_it_is_in_the_log(self) -> None:
+        self.group.join("d")
+        assert self.entries_for_two_deletes() == 2
+
+    def test_the_leader_requires_the_version_before_the_batch_is_committed(
+        self,
+    ) -> None:
+        self.group.holds = lambda _: True
+        for key in "kl":
+            self.submit(Delete(key))
+        self.group.turn()
+        assert self.group.stores["a"].version == 1
+        assert self.gates["a"].required == 4
+
+    def test_the_requirement_outlives_snapshots_and_restarts(self) -> None:
+        """So a member that is down no longer keeps the others from batching."""
+        self.entries_for_two_deletes()
+        self.group.ticks(8)
+        self.successResultOf(
+            self.group.settled(self.group.servers["b"].take_snapshot())
+        )
+        self.group.kill("b")
+        self.group.start("b")
+        self.seen["b"].clear()
+        self.requests["b"] = self.serve("b")
+        assert self.gates["b"].required == 4
+        self.group.ticks(80)
+        assert self.entries_for_two_deletes(at="b") == 1
+
+    def test_a_new_backup_is_not_restored_among_old_members(self) -> None:
+        """They would refuse its pieces while the others took them."""
+        source = KeyValueStore()
+        source.apply(1, batch((Delete("k"), "1"), (Delete("l"), "2")))
+        piece = BackupPiece("name", 0, next(source.snapshot()))
+        self.seen["a"]["c"] = 3
+        refusal = self.failureResultOf(self.requests["a"].write(piece), Refusal).value
+        assert (refusal.code, refusal.sentence) == (
+            503,
+            "this needs wire version 4 on every member; upgrade or start c, and try "
+            "again",
+        )
+        self.seen["a"]["c"] = 4
+        self.successResultOf(self.group.settled(self.requests["a"].write(piece)))
+        assert self.required() == [4, 4, 4]

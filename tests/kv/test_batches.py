@@ -1,0 +1,173 @@
+"""Batches: their bytes, their effect, and the tokens and snapshots after them."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from hraftd.encoding.entries import CodecError
+from hraftd.kv import tokens
+from hraftd.kv.command_bytes import decode_command, encode_command, version_of
+from hraftd.kv.commands import (
+    BackupPiece,
+    Batch,
+    BatchedWrite,
+    Delete,
+    Get,
+    Once,
+    Set,
+    Stamped,
+    Transaction,
+    keys_of,
+)
+from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.results import Done, Skipped, result_of
+from hraftd.kv.store import KeyValueStore
+from hraftd.kv.tokens import digest_of
+from tests.kv.stores import COMMANDS, WRITES, restored
+
+
+def batch(*writes, result_bytes=1 << 20) -> bytes:
+    """Return the bytes of a batch of these writes, each with its token or ``None``."""
+    batched = tuple(
+        BatchedWrite(write, token, digest_of(encode_command(Once(token, write))))
+        if token
+        else BatchedWrite(write)
+        for write, token in writes
+    )
+    return encode_command(Batch(batched, result_bytes))
+
+
+def test_layout() -> None:
+    """It is in logs, so no class may change its tag or the order of its fields."""
+    conditions = (
+        *(Exists("a"), Absent("b"), HasValue("c", "1")),
+        *(ChangedAt("d", (2,)), NotChangedAt("e", (3,))),
+    )
+    write = Transaction(conditions, (Set((("f", "4"),), 5), Delete("g")), (Get("h"),))
+    command = Batch((BatchedWrite(write, "t", bytes(16)), BatchedWrite(Delete("i"))), 6)
+    encoded = encode_command(command)
+    assert encoded[:1] == b"B"
+    assert msgspec.msgpack.decode(encoded[1:]) == [
+        [
+            [
+                [
+                    "T",
+                    [
+                        *(["E", "a"], ["A", "b"], ["V", "c", "1"]),
+                        *(["I", "d", [2]], ["N", "e", [3]]),
+                    ],
+                    [["S", [["f", "4"]], 5], ["D", "g"]],
+                    [["G", "h"]],
+                ],
+                "t",
+                bytes(16),
+            ],
+            [["D", "i"], None, b""],
+        ],
+        6,
+    ]
+    assert decode_command(encoded) == command
+    assert version_of(encoded) == version_of(encode_command(Stamped(1, command))) == 4
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        [["S", [["k", "v"]], 0]],
+        [["S", [["k", "v"]], 2**63]],
+        [["G", "k"]],
+        [["Z", "k"]],
+        [["D", b"k"]],
+        [["D", "k"], "a b", bytes(16)],
+        [["D", "k"], "a\n", bytes(16)],
+        [["D", "k"], "", bytes(16)],
+        [["D", "k"], "t", bytes(15)],
+        [["D", "k"], "t"],
+    ],
+)
+def test_malformed_write(write: list) -> None:
+    with pytest.raises(CodecError, match="the batch is malformed"):
+        decode_command(b"B" + msgspec.msgpack.encode([[write], 0]))
+
+
+def test_truncated_or_extended() -> None:
+    encoded = batch((Delete("é"), "t"))
+    broken = [encoded[:end] for end in range(len(encoded))]
+    for data in (*broken, encoded + b"\0", encoded.replace(b"\xa9", b"\xff", 1)):
+        with pytest.raises(CodecError):
+            decode_command(data)
+
+
+@given(st.lists(COMMANDS, max_size=6), st.lists(st.tuples(WRITES, st.booleans())))
+@settings(max_examples=150, deadline=None)
+def test_each_write_has_the_outcome_that_it_would_have_alone(before, candidates):
+    writes, changed, read = [], set(), set()
+    for number, (write, has_token) in enumerate(candidates):
+        changes, reads = keys_of(write)
+        if changed.isdisjoint(changes + reads) and read.isdisjoint(changes):
+            writes.append((write, f"t{number}" if has_token else None))
+            changed.update(changes)
+            read.update(reads)
+    together, alone = KeyValueStore(), KeyValueStore()
+    for index, command in enumerate(before, 1):
+        assert version_of(encode_command(command)) == 1
+        for store in together, alone:
+            store.apply(index, encode_command(command))
+    results = together.apply(10, batch(*writes))
+    assert results == [alone.apply(10, encode_command(write)) for write, _ in writes]
+    assert together.page("", None, 99) == alone.page("", None, 99)
+    assert (together.deadlines, together.next_due) == (alone.deadlines, alone.next_due)
+    copy = restored(together.snapshot())
+    for (write, token), result in zip(writes, results, strict=True):
+        if token:
+            retry = copy.apply(11, encode_command(Once(token, write)))
+            assert result_of(retry) == Done(10, result_of(result))
+
+
+def test_a_skipped_write_changes_nothing_and_keeps_its_token() -> None:
+    store = KeyValueStore()
+    store.apply(1, encode_command(Set((("large", "x" * 92),))))
+    writes = [
+        (Transaction((), (Set(((key, ""),)), Get("large"))), key) for key in "abc"
+    ]
+    results = store.apply(2, batch(*writes, (Delete("d"), None), result_bytes=200))
+    assert result_of(results[2]) == Skipped(200)
+    assert results[3] is False
+    assert [key for key in "abc" if store.get(key)] == ["a", "b"]
+    assert [key for key in "abc" if store.knows_token(key)] == ["a", "b"]
+    # The results of retries count too.
+    results = store.apply(3, batch(*writes, result_bytes=199))
+    assert [type(result_of(each)) for each in results] == [Done, Skipped, Skipped]
+
+
+def test_tokens_of_one_entry_are_forgotten_together(monkeypatch) -> None:
+    """Otherwise a node that has read a snapshot would know other ones."""
+    monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
+    monkeypatch.setattr(tokens, "MAX_TOKENS", 16)
+    store, names = KeyValueStore(), []
+    for index in range(1, 30):
+        new = [f"{index}.{number}" for number in range(1 + index % 5)]
+        names += new
+        store.apply(index, batch(*((Delete(name), name) for name in new)))
+        copy = restored(store.snapshot())
+        known = [name for name in names if store.knows_token(name)]
+        assert known == [name for name in names if copy.knows_token(name)]
+        assert len(known) == store.tokens <= 16
+
+
+def test_snapshots_keep_the_old_format_until_the_first_batch() -> None:
+    store = KeyValueStore()
+    store.apply(1, encode_command(Once("t", Delete("k"))))
+    old = list(store.snapshot())
+    assert (old[0][0], restored(old).version) == (3, 1)
+    store.apply(2, batch((Delete("k"), None)))
+    new = list(store.snapshot())
+    assert (new[0][0], restored(new).version) == (4, 4)
+    # An old backup does not lower the version: the batch is still in the log.
+    for number, piece in enumerate([*old, b""]):
+        store.apply(3 + number, encode_command(BackupPiece("name", number, piece)))
+    assert store.knows_token("t")
+    assert store.version == 4
