@@ -19,7 +19,7 @@ from benchmarks.measurements import MIB
 from benchmarks.open_loop import percentile, poisson_schedule, send_requests
 from benchmarks.relay import running_relay
 from benchmarks.requests import Kind
-from benchmarks.scenario import Scenario, current_term, pattern_for, roles, three_nodes
+from benchmarks.scenario import Scenario, pattern_for, roles, three_nodes
 
 if TYPE_CHECKING:
     from benchmarks.measurements import Trial
@@ -94,10 +94,10 @@ class LargeWrites(Scenario):
             three_nodes(system, trial, relay.routes) as cluster,
         ):
             relay.set_link(self.link)
-            term = current_term(cluster)
+            term = cluster.term()
             samples = send_requests(cluster.until_led().http, write, schedule)
             return {
-                "elections": current_term(cluster) - term,
+                "elections": cluster.term() - term,
                 "failed": sum(not sample.succeeded for sample in samples),
             }
 

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from benchmarks.asking import Unanswered, ask_raw
-from benchmarks.measurements import Figures, Measurement, Trial
-from benchmarks.requests import Kind, value_of
+from benchmarks.measurements import Setting, Trial
+from benchmarks.requests import Kind
+from benchmarks.scenario import Scenario, pattern_for
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -57,18 +58,18 @@ def first_write(nodes: Sequence[Node], request: bytes) -> float:
 
 
 @frozen
-class Failover(Measurement):
+class Failover(Scenario):
     """Kill the leader, wait for a write elsewhere, start it again; several times."""
+
+    LABELS = {"failover_s": "until a write succeeds, s"}
 
     times: int = 5
 
-    def measure(self, system: System, trial: Trial) -> Figures:
-        """Return the seconds of each time."""
-        request = system.request(Kind.WRITE, value_of(100))
-        assert request is not None
-        with self.setting.cluster(system, trial) as cluster:
+    def run(self, system: System, trial: Trial) -> dict[str, list[float]]:
+        write = pattern_for(system, Kind.WRITE)
+        with Setting().cluster(system, trial) as cluster:
             taken = [
-                self._once(cluster, request.pattern().with_keys([number]))
+                self._once(cluster, write.with_keys([number]))
                 for number in range(self.times)
             ]
         return {"failover_s": taken}

@@ -1,8 +1,7 @@
-// Clients that ask etcd through gRPC, as most programs do, and one line of figures.
+// The load generator for etcd's gRPC API.
 //
-// They share a few connections. Each of them sends a request, waits for the answer and
-// sends the next one, with the keys and values that wrk.lua sends. grpc.py compiles this,
-// and writes the settings to its standard input.
+// Its clients share a few connections, and each waits for a response before it sends its
+// next request. grpc.py compiles this file, and writes the settings to standard input.
 
 package main
 
@@ -22,47 +21,103 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// What is used here of etcd's messages; each field has the number that it has in etcd's
-// rpc.proto and kv.proto. What else an answer holds is skipped.
+// The parts of etcd's messages that are used here, with the field numbers of its
+// rpc.proto. Other fields of a response are skipped.
 
 type putRequest struct {
 	Key   []byte `protobuf:"bytes,1,opt,name=key,proto3"`
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3"`
+	Lease int64  `protobuf:"varint,3,opt,name=lease,proto3"`
 }
 
 type putResponse struct{}
 
 type rangeRequest struct {
 	Key          []byte `protobuf:"bytes,1,opt,name=key,proto3"`
+	RangeEnd     []byte `protobuf:"bytes,2,opt,name=rangeend,proto3"`
+	Limit        int64  `protobuf:"varint,3,opt,name=limit,proto3"`
 	Serializable bool   `protobuf:"varint,7,opt,name=serializable,proto3"`
 }
 
 type rangeResponse struct {
-	Kvs []*keyValue `protobuf:"bytes,2,rep,name=kvs,proto3"`
+	Kvs [][]byte `protobuf:"bytes,2,rep,name=kvs,proto3"`
 }
 
-type keyValue struct {
-	Key   []byte `protobuf:"bytes,1,opt,name=key,proto3"`
-	Value []byte `protobuf:"bytes,5,opt,name=value,proto3"`
+type deleteRequest struct {
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3"`
 }
 
-func (m *putRequest) Reset()    { *m = putRequest{} }
-func (m *putResponse) Reset()   { *m = putResponse{} }
-func (m *rangeRequest) Reset()  { *m = rangeRequest{} }
-func (m *rangeResponse) Reset() { *m = rangeResponse{} }
-func (m *keyValue) Reset()      { *m = keyValue{} }
+type deleteResponse struct {
+	Deleted int64 `protobuf:"varint,2,opt,name=deleted,proto3"`
+}
 
-func (m *putRequest) String() string    { return "PutRequest" }
-func (m *putResponse) String() string   { return "PutResponse" }
-func (m *rangeRequest) String() string  { return "RangeRequest" }
-func (m *rangeResponse) String() string { return "RangeResponse" }
-func (m *keyValue) String() string      { return "KeyValue" }
+type compare struct {
+	Result int32  `protobuf:"varint,1,opt,name=result,proto3"`
+	Target int32  `protobuf:"varint,2,opt,name=target,proto3"`
+	Key    []byte `protobuf:"bytes,3,opt,name=key,proto3"`
+}
 
-func (*putRequest) ProtoMessage()    {}
-func (*putResponse) ProtoMessage()   {}
-func (*rangeRequest) ProtoMessage()  {}
-func (*rangeResponse) ProtoMessage() {}
-func (*keyValue) ProtoMessage()      {}
+type operation struct {
+	Put *putRequest `protobuf:"bytes,2,opt,name=put,proto3"`
+}
+
+type txnRequest struct {
+	Compare []*compare   `protobuf:"bytes,1,rep,name=compare,proto3"`
+	Success []*operation `protobuf:"bytes,2,rep,name=success,proto3"`
+}
+
+type txnResponse struct {
+	Succeeded bool `protobuf:"varint,2,opt,name=succeeded,proto3"`
+}
+
+type leaseRequest struct {
+	TTL int64 `protobuf:"varint,1,opt,name=ttl,proto3"`
+}
+
+type leaseResponse struct {
+	ID int64 `protobuf:"varint,2,opt,name=id,proto3"`
+}
+
+// The methods of proto.Message.
+
+func (m *putRequest) Reset()     { *m = putRequest{} }
+func (m *putResponse) Reset()    { *m = putResponse{} }
+func (m *rangeRequest) Reset()   { *m = rangeRequest{} }
+func (m *rangeResponse) Reset()  { *m = rangeResponse{} }
+func (m *deleteRequest) Reset()  { *m = deleteRequest{} }
+func (m *deleteResponse) Reset() { *m = deleteResponse{} }
+func (m *compare) Reset()        { *m = compare{} }
+func (m *operation) Reset()      { *m = operation{} }
+func (m *txnRequest) Reset()     { *m = txnRequest{} }
+func (m *txnResponse) Reset()    { *m = txnResponse{} }
+func (m *leaseRequest) Reset()   { *m = leaseRequest{} }
+func (m *leaseResponse) Reset()  { *m = leaseResponse{} }
+
+func (*putRequest) String() string     { return "putRequest" }
+func (*putResponse) String() string    { return "putResponse" }
+func (*rangeRequest) String() string   { return "rangeRequest" }
+func (*rangeResponse) String() string  { return "rangeResponse" }
+func (*deleteRequest) String() string  { return "deleteRequest" }
+func (*deleteResponse) String() string { return "deleteResponse" }
+func (*compare) String() string        { return "compare" }
+func (*operation) String() string      { return "operation" }
+func (*txnRequest) String() string     { return "txnRequest" }
+func (*txnResponse) String() string    { return "txnResponse" }
+func (*leaseRequest) String() string   { return "leaseRequest" }
+func (*leaseResponse) String() string  { return "leaseResponse" }
+
+func (*putRequest) ProtoMessage()     {}
+func (*putResponse) ProtoMessage()    {}
+func (*rangeRequest) ProtoMessage()   {}
+func (*rangeResponse) ProtoMessage()  {}
+func (*deleteRequest) ProtoMessage()  {}
+func (*deleteResponse) ProtoMessage() {}
+func (*compare) ProtoMessage()        {}
+func (*operation) ProtoMessage()      {}
+func (*txnRequest) ProtoMessage()     {}
+func (*txnResponse) ProtoMessage()    {}
+func (*leaseRequest) ProtoMessage()   {}
+func (*leaseResponse) ProtoMessage()  {}
 
 type settings struct {
 	Port        int
@@ -71,10 +126,16 @@ type settings struct {
 	Seconds     float64
 	// Seconds after which an answer counts as late.
 	Timeout float64
-	Keys    uint64
-	Value   string
-	// Sent in turn; the names are those of requests.py.
-	Kinds []string
+	// A value of Kind in requests.py.
+	Kind string
+	// As Keys in requests.py.
+	Keys     struct{ Count, First, Stride uint64 }
+	Value    string
+	PageKeys int64
+	TTL      int64
+
+	// The lease that all keys with a TTL share.
+	lease int64
 }
 
 // What one client has seen.
@@ -83,30 +144,85 @@ type outcome struct {
 	bad, broken, late int
 }
 
-// As in wrk.lua: a prime, so that all keys have their turn.
-const stride = 7919
+// The values of Compare.CompareResult and Compare.CompareTarget. The operand of a
+// comparison is left out, which etcd reads as zero.
+const (
+	equal, greater          = 0, 1
+	version, createRevision = 0, 1
+)
 
-func ask(ctx context.Context, connection *grpc.ClientConn, kind, key, value string) error {
-	if kind == "write" {
-		request := &putRequest{Key: []byte(key), Value: []byte(value)}
-		return connection.Invoke(ctx, "/etcdserverpb.KV/Put", request, &putResponse{})
-	}
-	request := &rangeRequest{Key: []byte(key), Serializable: kind == "local read"}
-	response := &rangeResponse{}
-	err := connection.Invoke(ctx, "/etcdserverpb.KV/Range", request, response)
-	if err == nil && len(response.Kvs) == 0 {
-		return status.Error(codes.NotFound, key)
+// expect turns a response without the intended effect into an error.
+func expect(err error, isGood bool) error {
+	if err == nil && !isGood {
+		return status.Error(codes.FailedPrecondition, "unexpected response")
 	}
 	return err
+}
+
+func send(ctx context.Context, connection *grpc.ClientConn, given *settings, key []byte) error {
+	put := func() *putRequest {
+		return &putRequest{Key: key, Value: []byte(given.Value), Lease: given.lease}
+	}
+	putIf := func(result, target int32) error {
+		request := &txnRequest{
+			Compare: []*compare{{Result: result, Target: target, Key: key}},
+			Success: []*operation{{Put: put()}},
+		}
+		response := &txnResponse{}
+		err := connection.Invoke(ctx, "/etcdserverpb.KV/Txn", request, response)
+		return expect(err, response.Succeeded)
+	}
+	read := func(request *rangeRequest, keys int64) error {
+		response := &rangeResponse{}
+		err := connection.Invoke(ctx, "/etcdserverpb.KV/Range", request, response)
+		return expect(err, int64(len(response.Kvs)) == keys)
+	}
+
+	switch given.Kind {
+	case "write", "put", "put with ttl":
+		return connection.Invoke(ctx, "/etcdserverpb.KV/Put", put(), &putResponse{})
+	case "create":
+		return putIf(equal, createRevision)
+	case "transaction":
+		return putIf(greater, version)
+	case "delete":
+		response := &deleteResponse{}
+		err := connection.Invoke(ctx, "/etcdserverpb.KV/DeleteRange", &deleteRequest{Key: key}, response)
+		return expect(err, response.Deleted == 1)
+	case "list":
+		// etcd counts all keys of a range whatever the limit, so the range is no larger
+		// than the page. The colon is the character after the digits.
+		prefix := string(key[:len(key)-1])
+		request := &rangeRequest{
+			Key: []byte(prefix), RangeEnd: []byte(prefix + ":"), Limit: given.PageKeys, Serializable: true,
+		}
+		return read(request, given.PageKeys)
+	case "local read":
+		return read(&rangeRequest{Key: key, Serializable: true}, 1)
+	case "linearizable read":
+		return read(&rangeRequest{Key: key}, 1)
+	}
+	panic("unknown kind of request: " + given.Kind)
+}
+
+func grantLease(connection *grpc.ClientConn, ttl int64) int64 {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	response := &leaseResponse{}
+	err := connection.Invoke(ctx, "/etcdserverpb.Lease/LeaseGrant", &leaseRequest{TTL: ttl}, response)
+	if err != nil {
+		log.Fatal("unable to get a lease: ", err)
+	}
+	return response.ID
 }
 
 func (seen *outcome) client(ctx context.Context, connection *grpc.ClientConn, given *settings, calls *uint64) {
 	timeout := time.Duration(given.Timeout * float64(time.Second))
 	for ctx.Err() == nil {
-		call := atomic.AddUint64(calls, 1)
-		key := fmt.Sprintf("key%09d", call*stride%given.Keys)
+		call := atomic.AddUint64(calls, 1) - 1
+		key := fmt.Sprintf("key%09d", given.Keys.First+call*given.Keys.Stride%given.Keys.Count)
 		start := time.Now()
-		err := ask(ctx, connection, given.Kinds[call%uint64(len(given.Kinds))], key, given.Value)
+		err := send(ctx, connection, given, []byte(key))
 		took := time.Since(start)
 		if took > timeout {
 			seen.late++
@@ -144,6 +260,9 @@ func main() {
 		}
 		connections[place] = connection
 	}
+	if given.Kind == "put with ttl" {
+		given.lease = grantLease(connections[0], given.TTL)
+	}
 
 	ctx, cancel := context.WithCancel(context.Background())
 	outcomes := make([]outcome, given.Clients)
@@ -174,7 +293,7 @@ func main() {
 	}
 	sort.Slice(all.took, func(one, other int) bool { return all.took[one] < all.took[other] })
 	fmt.Printf("figures {\"requests\": %d, \"seconds\": %.6f, \"p50_us\": %d, \"p99_us\": %d, "+
-		"\"max_us\": %d, \"bad\": %d, \"socket_errors\": %d, \"timeouts\": %d}\n",
+		"\"bad\": %d, \"socket_errors\": %d, \"timeouts\": %d}\n",
 		count, seconds, all.took[count/2].Microseconds(), all.took[count*99/100].Microseconds(),
-		all.took[len(all.took)-1].Microseconds(), all.bad, all.broken, all.late)
+		all.bad, all.broken, all.late)
 }

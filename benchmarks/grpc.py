@@ -1,9 +1,8 @@
 """
-Compiling and running clients that speak gRPC, which wrk does not.
+Compiling and running grpc.go, the load generator for etcd.
 
-They are written in Go, as etcd's own clients are, with the gRPC of that language: that
-is what most programs use. They do what wrk does, except that many of them share a few
-connections, as gRPC is made for, and print the same figures.
+It uses Go's gRPC library, as etcd's own client does. It sends the same keys and values
+as wrk and prints the same figures, but its clients share a few connections.
 """
 
 from __future__ import annotations
@@ -16,13 +15,14 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from attrs import asdict
+
 from benchmarks.processes import ROOT, run_clients
+from benchmarks.requests import PAGE_KEYS, TTL_SECONDS
 from benchmarks.wrk import TIMEOUT, Result, read_output
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from benchmarks.requests import Kind
+    from benchmarks.requests import Workload
 
 __all__ = ["CONNECTIONS", "INSTALL", "run_grpc", "why_no_grpc"]
 
@@ -65,30 +65,24 @@ def _program() -> Path:
     return program
 
 
-def run_grpc(
-    port: int,
-    clients: int,
-    seconds: float,
-    keys: int,
-    kinds: Sequence[Kind],
-    value: str,
-) -> Result:
+def run_grpc(port: int, workload: Workload) -> Result:
     """
     Load one member of etcd.
 
-    :param kinds: of requests, which are sent in turn.
-    :param value: is written.
-    :raises ValueError: if there are no figures, with what there is instead.
+    :raises ValueError: with the generator's output, if it fails.
     """
     settings = {
         "port": port,
-        "connections": min(clients, CONNECTIONS),
-        "clients": clients,
-        "seconds": seconds,
+        "connections": min(workload.clients, CONNECTIONS),
+        "clients": workload.clients,
+        "seconds": workload.seconds,
         "timeout": TIMEOUT,
-        "keys": keys,
-        "value": value,
-        "kinds": [kind.value for kind in kinds],
+        "kind": workload.kind.value,
+        "keys": asdict(workload.keys),
+        "value": workload.value,
+        "pageKeys": PAGE_KEYS,
+        "ttl": TTL_SECONDS,
     }
-    output = run_clients([str(_program())], seconds + 60, json.dumps(settings))
+    command = [str(_program())]
+    output = run_clients(command, workload.seconds + 60, json.dumps(settings))
     return read_output(output)

@@ -1,79 +1,177 @@
-"""A load on the leader of a cluster: most of what is measured."""
+"""
+The throughput of one kind of request, on several clusters that take turns.
+
+A shared machine can be twice as fast in one minute as in the next. So all clusters of a
+comparison run at the same time, and each is loaded briefly while the others are idle.
+Turns of the same round are disturbed alike, which keeps their ratio meaningful.
+"""
 
 from __future__ import annotations
 
-import time
+import shutil
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import define, evolve, field, frozen
 
-from benchmarks.measurements import MIB, Figures, Measurement, Trial
-from benchmarks.requests import Kind, Pattern, value_of
+from benchmarks.measurements import MIB, Figures, Measurement, Setting, Trial, Turn
+from benchmarks.requests import Keys, Kind, Workload, value_of
+from benchmarks.systems.hraftd import Features, Hraftd
+from benchmarks.wrk import INSTALL
 
 if TYPE_CHECKING:
-    from benchmarks.systems.cluster import System
+    from collections.abc import Iterator, Sequence
+
+    from benchmarks.systems.cluster import Cluster, Node, System
     from benchmarks.wrk import Result
 
-__all__ = ["Load"]
+__all__ = ["BASELINE", "Load"]
 
-#: Of a load's seconds, before anything counts: connections are made, code is warm.
-_WARM_UP = 0.2
+#: The contender that is hraftd under the load's baseline.
+BASELINE = "baseline"
+
+#: Keys to delete per second of a turn. A system that runs out of them reports errors.
+_DELETABLE_KEYS = 50_000
+
+#: The number of key names, which have nine digits.
+_ALL_KEYS = 10**9
 
 
-@frozen
+@frozen(kw_only=True)
 class Load(Measurement):
-    """Requests of one or two kinds by so many clients, each with one at a time."""
+    """Clients that each send one kind of request, as fast as it is answered."""
 
-    #: One for each client, where a system does not let clients share them.
-    connections: int
-    #: Sent in turn.
-    kinds: tuple[Kind, ...] = (Kind.WRITE,)
-    keys_per_body: int = 1
+    kind: Kind
+    clients: int = 64
+    has_idempotency_key: bool = False
+    at_follower: bool = False
+    setting: Setting = field(factory=Setting)
+    features: Features = field(factory=Features)
+    #: The number of requests to send before the first round.
+    warm_up_requests: int = 1
+    #: A load that another cluster of hraftd runs in the same rounds.
+    baseline: Load | None = None
+    #: The lowest acceptable throughput, as a share of the baseline's.
+    target: float | None = None
+    #: The same, as a share of an earlier version's. Only loads that have such a target
+    #: include the other checkout in a full run.
+    regression_target: float | None = None
 
-    def patterns(self, system: System) -> list[Pattern]:
-        """Return what is sent in turn."""
-        value = value_of(self.setting.value_bytes)
-        requests = [
-            system.request(kind, value)
-            if self.keys_per_body == 1
-            else system.body_of_many(value)
-            for kind in self.kinds
-        ]
-        return [
-            request.pattern(self.keys_per_body)
-            for request in requests
-            if request is not None
-        ]
+    def why_missing(self) -> str | None:
+        return None if shutil.which("wrk") else INSTALL
 
-    def run(self, system: System, port: int, seconds: float, trial: Trial) -> Result:
-        """Load the leader of a cluster that was made for this, for so many seconds."""
-        return system.run_load(self, port, seconds, trial.bounded(self.setting.keys))
-
-    def measure(self, system: System, trial: Trial) -> Figures:
-        """Load a new cluster for the trial's seconds."""
-        with self.setting.cluster(system, trial) as cluster:
-            filled = max(cluster.rss_bytes())
-            leader = cluster.until_led()
-            term = cluster.term()
-            self.run(system, leader.http, trial.seconds * _WARM_UP, trial)
-            cpu, start = cluster.cpu_seconds(), time.monotonic()
-            result = self.run(system, leader.http, trial.seconds, trial)
-            cpu, elapsed = cluster.cpu_seconds() - cpu, time.monotonic() - start
-            term_after = cluster.term()
-            return {
-                "keys": trial.bounded(self.setting.keys),
-                "rate": result.rate,
-                "keys_per_second": result.rate * self.keys_per_body,
-                "p50_ms": result.p50_us / 1000,
-                "p99_ms": result.p99_us / 1000,
-                "max_ms": result.max_us / 1000,
-                "good": result.good,
-                "bad": result.bad,
-                "socket_errors": result.socket_errors,
-                "timeouts": result.timeouts,
-                "cpu_us": cpu / result.good * 1e6 if result.good else None,
-                "cores": cpu / elapsed,
-                "filled_mb": filled / MIB,
-                "rss_mb": [rss / MIB for rss in cluster.rss_bytes()],
-                "elections": None if term is None else (term_after or 0) - term,
+    def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:
+        """Start a new cluster for each contender, and load them in turn."""
+        entries = [(system.name, self, system) for system in systems]
+        if self.baseline is not None:
+            entries.append((BASELINE, self.baseline, Hraftd()))
+        with ExitStack() as stack:
+            contenders = {
+                name: load._start(system, trial, stack)
+                for name, load, system in entries
             }
+            names = list(contenders)
+            for number in range(1, trial.rounds + 1):
+                for name in names:
+                    yield Turn(number, name, contenders[name].take_turn())
+                # No contender should always follow the same one.
+                names.reverse()
+
+    def _start(self, system: System, trial: Trial, stack: ExitStack) -> _Contender:
+        if isinstance(system, Hraftd):
+            system = evolve(system, features=self.features)
+        setting = self.setting
+        if self.kind is Kind.DELETE:
+            setting = evolve(setting, keys=_DELETABLE_KEYS * trial.seconds)
+        options = system.FORWARDING_OPTIONS if self.at_follower else ()
+        cluster = stack.enter_context(setting.cluster(system, trial, options))
+        contender = _Contender(evolve(self, setting=setting), system, cluster, trial)
+        contender.warm_up()
+        return contender
+
+
+@define
+class _Contender:
+    """A running cluster with its load."""
+
+    load: Load
+    system: System
+    cluster: Cluster
+    trial: Trial
+    #: How many keys earlier turns may have created.
+    _created: int = 0
+
+    def warm_up(self) -> None:
+        """
+        Run the load without measuring it.
+
+        :raises ValueError: if no request succeeds.
+        """
+        succeeded = 0
+        while succeeded < self.load.warm_up_requests:
+            result = self._run(self._node(), seconds=1)
+            if not result.good:
+                raise ValueError(f"no request to {self.system.name} succeeded")
+            succeeded += result.good
+            self._prepare_next_turn(result)
+
+    def take_turn(self) -> Figures:
+        node, term = self._node(), self.cluster.term()
+        node_cpu, cpu = node.child.cpu_seconds(), self.cluster.cpu_seconds()
+        result = self._run(node, self.trial.seconds)
+        node_cpu = node.child.cpu_seconds() - node_cpu
+        cpu = self.cluster.cpu_seconds() - cpu
+        served = max(1, result.good + result.warm_up_requests)
+        figures = {
+            "rate": result.rate,
+            "p50_ms": result.p50_us / 1000,
+            "p99_ms": result.p99_us / 1000,
+            "node_cpu_us": node_cpu / served * 1e6,
+            "cpu_us": cpu / served * 1e6,
+            "memory_mb": max(self.cluster.rss_bytes()) / MIB,
+            "errors": result.errors,
+            "elections": self.cluster.term() - term,
+        }
+        self._prepare_next_turn(result)
+        return figures
+
+    def _node(self) -> Node:
+        leader = self.cluster.until_led()
+        if self.load.at_follower:
+            return next(node for node in self.cluster.nodes if node is not leader)
+        return leader
+
+    def _keys(self) -> Keys:
+        stored = self.load.setting.keys
+        match self.load.kind:
+            case Kind.CREATE:
+                return Keys(_ALL_KEYS, first=stored + self._created, stride=1)
+            case Kind.DELETE:
+                return Keys(_ALL_KEYS, stride=1)
+            case _:
+                return Keys(stored)
+
+    def _run(self, node: Node, seconds: int) -> Result:
+        load = self.load
+        value = value_of(load.setting.value_bytes)
+        workload = Workload(
+            load.kind,
+            load.clients,
+            seconds,
+            self._keys(),
+            value,
+            load.has_idempotency_key,
+        )
+        return self.system.run_load(node.http, workload)
+
+    def _prepare_next_turn(self, result: Result) -> None:
+        """Make sure that the next turn's requests can succeed, on an idle machine."""
+        self.cluster.until_at_rest()
+        # Each client leaves a request in flight, and wrk builds one to inspect it.
+        unanswered = result.socket_errors + self.load.clients + 1
+        used = result.warm_up_requests + result.requests + unanswered
+        if self.load.kind is Kind.CREATE:
+            self._created += used
+        elif self.load.kind is Kind.DELETE:
+            setting = self.load.setting
+            setting.fill(self.system, self.cluster, min(used, setting.keys))

@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from benchmarks.asking import ask, until
-from benchmarks.measurements import MIB, Figures, Measurement, Trial
+from benchmarks.measurements import MIB, Trial
 from benchmarks.requests import key_name, value_of
+from benchmarks.scenario import Scenario
 from benchmarks.systems.hraftd import HraftdCluster
 from hraftd.kv.command_bytes import encode_command
 from hraftd.kv.commands import Set
@@ -65,15 +66,18 @@ def write_log(data_dir: Path, me: Server, entries: int) -> None:
 
 
 @frozen
-class Recovery(Measurement):
+class Recovery(Scenario):
     """Start a node with so many entries, and wait until it says that it is ready."""
+
+    LABELS = {"recovery_s": "until ready, s", "ready_mb": "memory, MB"}
 
     entries: int = 1_000_000
 
-    def measure(self, system: System, trial: Trial) -> Figures:
+    def run(self, system: System, trial: Trial) -> dict[str, float]:
         """Return the seconds from the start of the process, and its memory then."""
-        entries = trial.bounded(self.entries)
-        with trial.own_folder() as folder, HraftdCluster(folder) as cluster:
+        entries = self.entries
+        with trial.own_folder() as folder, system.cluster(folder) as cluster:
+            assert isinstance(cluster, HraftdCluster)
             node = cluster.prepare()
             me = Server(
                 node.name,
@@ -94,4 +98,4 @@ class Recovery(Measurement):
             if keys != entries:
                 raise ValueError(f"{keys} keys after {entries} entries")
             [rss] = cluster.rss_bytes()
-        return {"recovery_s": taken, "entries": entries, "ready_mb": rss / MIB}
+        return {"recovery_s": taken, "ready_mb": rss / MIB}

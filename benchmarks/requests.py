@@ -1,9 +1,8 @@
 """
-Requests as patterns: what a load asks, with places for keys.
+The requests that the benchmarks send, as templates with placeholders for keys.
 
-All keys are ``key`` and nine digits, which is twelve bytes and, where a system wants
-base64, sixteen letters: each request of a load has the same length, and its head is
-made once. What wrk sends and what fills a cluster before are made of the same pattern.
+Every key is ``key`` and nine digits, which is twelve bytes, or sixteen in base64. All
+requests of a load therefore have the same length, and their head is built only once.
 """
 
 from __future__ import annotations
@@ -18,10 +17,35 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["KEY", "Kind", "Pattern", "Request", "key_name", "value_of"]
+__all__ = [
+    "KEY",
+    "PAGE_KEYS",
+    "PREFIX",
+    "TOKEN",
+    "TTL_SECONDS",
+    "Keys",
+    "Kind",
+    "Pattern",
+    "Request",
+    "Workload",
+    "key_name",
+    "value_of",
+]
 
-#: Stands in a path or an item where the key belongs.
+#: The placeholder for a key, in a path or a body.
 KEY = "@KEY@"
+
+#: The placeholder for a key without its last digit, in a path.
+PREFIX = "@PREFIX@"
+
+#: The placeholder for an idempotency key that has not been used before.
+TOKEN = "@TOKEN@"
+
+#: The number of keys that share a :data:`PREFIX`, and the limit of a listing.
+PAGE_KEYS = 10
+
+#: Long enough that no key expires during a measurement.
+TTL_SECONDS = 3600
 
 _KEY_LENGTH = len("key000000000")
 
@@ -29,16 +53,23 @@ _LETTERS = "abcdefghijklmnopqrstuvwxyz0123456789"
 
 
 class Kind(Enum):
-    """What is asked of a system."""
+    """What a request does; each system translates it into its own API."""
 
+    #: The system's cheapest write.
     WRITE = "write"
-    #: Answered from the asked node's own state, however old.
+    #: The write of a single key, where that is a different request.
+    PUT = "put"
+    PUT_WITH_TTL = "put with ttl"
+    #: Sets a key on the condition that it does not exist.
+    CREATE = "create"
+    DELETE = "delete"
+    #: Sets a key in a transaction, on the condition that it exists.
+    TRANSACTION = "transaction"
+    #: Reads :data:`PAGE_KEYS` keys from the node's own state.
+    LIST = "list"
+    #: Reads a key from the node's own state, which may be stale.
     LOCAL_READ = "local read"
-    #: Misses nothing that was answered before.
     LINEARIZABLE_READ = "linearizable read"
-    #: The same, as long as clocks run as assumed: the leader need not ask the others.
-    #: A system that cannot do that makes a linearizable read of it.
-    LEASE_READ = "lease read"
 
 
 def key_name(number: int) -> str:
@@ -51,32 +82,61 @@ def value_of(length: int) -> str:
 
 
 @frozen
+class Keys:
+    """A sequence of keys: request ``n`` uses number ``first + n * stride % count``."""
+
+    count: int
+    first: int = 0
+    #: A prime by default, so that all keys are used, but neighbours at different times.
+    stride: int = 7919
+
+
+@frozen
+class Workload:
+    """What a load generator does in one turn."""
+
+    kind: Kind
+    #: Each of them waits for a response before it sends its next request.
+    clients: int
+    seconds: int
+    keys: Keys
+    value: str
+    #: Ignored by systems that have no idempotency keys.
+    has_idempotency_key: bool = False
+
+
+@frozen
 class Request:
-    """One kind of request to one system."""
+    """One kind of HTTP request to one system."""
 
     method: str
     path: str
-    #: What stands around the items of a body.
+    #: The body is ``opening``, the items separated by commas, and ``closing``.
     opening: str = ""
     item: str = ""
     closing: str = ""
     #: Whether the system wants keys in base64.
     is_base64: bool = False
-    #: The value of that header, where a system knows users.
-    authorization: str = ""
+    #: Additional header lines.
+    headers: tuple[str, ...] = ()
+    #: Text that the body of a good response has ``expected_count`` times. It is needed
+    #: where a request can have no effect and still get the status 200.
+    expected: str = ""
+    expected_count: int = 1
 
-    def pattern(self, count: int = 1) -> Pattern:
-        """Return the bytes around the keys of a request with so many items."""
+    def template(self, count: int = 1) -> str:
+        """Return the text of a request with ``count`` items, with its placeholders."""
         body = f"{self.opening}{','.join([self.item] * count)}{self.closing}"
         key_length = _KEY_LENGTH // 3 * 4 if self.is_base64 else _KEY_LENGTH
         length = len(body) + body.count(KEY) * (key_length - len(KEY))
-        head = [f"{self.method} {self.path} HTTP/1.1", "Host: localhost"]
-        if self.authorization:
-            head.append(f"Authorization: {self.authorization}")
+        head = [f"{self.method} {self.path} HTTP/1.1", "Host: localhost", *self.headers]
         if body:
             head += ["Content-Type: application/json", f"Content-Length: {length}"]
-        text = "\r\n".join([*head, "", body])
-        prefix, *between, suffix = text.split(KEY)
+        return "\r\n".join([*head, "", body])
+
+    def pattern(self, count: int = 1) -> Pattern:
+        """Return the text around the keys of a request with ``count`` items."""
+        prefix, *between, suffix = self.template(count).split(KEY)
         assert len(set(between)) <= 1, "items are alike"
         return Pattern(prefix, (between or [""])[0], suffix, count, self.is_base64)
 

@@ -20,8 +20,8 @@ from benchmarks.open_loop import (
     send_requests,
 )
 from benchmarks.requests import Kind
-from benchmarks.scenario import Scenario, current_term, pattern_for, roles, three_nodes
-from benchmarks.sync_delay import delayed_syncs
+from benchmarks.scenario import Scenario, pattern_for, roles, three_nodes
+from benchmarks.sync_delay import delayed_syncs, why_no_delay
 
 if TYPE_CHECKING:
     from benchmarks.measurements import Trial
@@ -43,9 +43,8 @@ _GRACE_PERIOD = 5.0
 class DiskScenario(Scenario):
     """A scenario that needs strace."""
 
-    @property
-    def delays_syncs(self) -> bool:
-        return True
+    def why_missing(self) -> str | None:
+        return why_no_delay()
 
 
 @frozen
@@ -84,11 +83,11 @@ class SlowLeader(DiskScenario):
         with three_nodes(system, trial) as cluster:
             leader, (follower, _) = roles(cluster)
             healthy = send_requests(follower.http, write, poisson_schedule(_RATE, 3))
-            term = current_term(cluster)
+            term = cluster.term()
             with delayed_syncs(leader, self.sync_seconds):
                 schedule = poisson_schedule(_RATE, _GRACE_PERIOD + 4)
                 samples = send_requests(follower.http, write, schedule)
-            elections = current_term(cluster) - term
+            elections = cluster.term() - term
         before = percentile(healthy, 50)
         if math.isinf(before):
             raise ValueError("most writes failed even before the disk became slow")

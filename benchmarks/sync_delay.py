@@ -8,20 +8,32 @@ at every other system call. That is negligible beside delays of 0.3 s and more.
 
 from __future__ import annotations
 
+import shutil
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from benchmarks.asking import until
-from benchmarks.processes import Child
-from benchmarks.systems.cluster import SYNC_CALLS
+from benchmarks.processes import Child, run
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from benchmarks.systems.cluster import Node
 
-__all__ = ["delayed_syncs"]
+__all__ = ["delayed_syncs", "why_no_delay"]
+
+_SYNC_CALLS = "fsync,fdatasync,msync,sync_file_range"
+
+
+def why_no_delay() -> str | None:
+    """Return why syncs cannot be delayed here, or ``None`` if they can."""
+    if shutil.which("strace") is None:
+        return "install strace (Debian: apt-get install strace)"
+    inject = f"inject={_SYNC_CALLS}:delay_enter=1"
+    if "traced" not in run("strace", "-o", "/dev/null", "-e", inject, "echo", "traced"):
+        return "strace is too old, or is not permitted to trace processes"
+    return None
 
 
 @contextmanager
@@ -36,8 +48,8 @@ def delayed_syncs(node: Node, seconds: float) -> Iterator[Child]:
         node.child.directory / "strace",
         line=[
             *("strace", "-f", "-qq", "-o", "/dev/null", "-p", str(node.child.pid)),
-            *("-e", f"trace={SYNC_CALLS}"),
-            *("-e", f"inject={SYNC_CALLS}:delay_enter={round(seconds * 1e6)}"),
+            *("-e", f"trace={_SYNC_CALLS}"),
+            *("-e", f"inject={_SYNC_CALLS}:delay_enter={round(seconds * 1e6)}"),
         ],
     )
 

@@ -1,35 +1,35 @@
-"""The figures of a run as tables of words, and these as text and reStructuredText."""
+"""The tables of a run, for a terminal and for the documentation."""
 
 from __future__ import annotations
 
 import csv
 import math
-from collections import Counter
 from io import StringIO
-from statistics import median
 from textwrap import indent
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from benchmarks.load import Load
-from benchmarks.loads import GROUPS, SCENARIOS
+from benchmarks.load import BASELINE
+from benchmarks.loads import LOADS, SCENARIOS
 from benchmarks.measurements import NEVER
-from benchmarks.overload import PHASES
-from benchmarks.targets import outcomes
+from benchmarks.systems.hraftd import OTHER_CHECKOUT
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
-    from benchmarks.results import Middle, Results
+    from benchmarks.load import Load
+    from benchmarks.results import Results, Summary
     from benchmarks.scenario import Scenario
 
-__all__ = ["Table", "failover", "number", "tables"]
+__all__ = ["Table", "details", "number", "tables"]
+
+_ALL_LOADS = [load for group in LOADS.values() for load in group]
 
 
 @frozen
 class Table:
-    """A heading and rows of words; the first row names the columns."""
+    """A title and rows of text; the first row names the columns."""
 
     title: str
     rows: Sequence[Sequence[str]]
@@ -56,194 +56,149 @@ class Table:
         return head + indent(text.getvalue(), "   ").rstrip()
 
 
-def number(value: float | None) -> str:
-    """Return a count in full, three digits of any other number, or a dash."""
-    if value is None:
-        return "-"
+def number(value: float) -> str:
+    """Format a count in full, and any other number with about three digits."""
     if math.isinf(value):
         return NEVER
     if isinstance(value, int):
         return f"{value:,}"
-    for digits in (0, 1, 2):
-        if abs(value) >= 100 / 10**digits:
-            return f"{value:,.{digits}f}"
-    return f"{value:.3g}"
+    if value >= 100:
+        return f"{float(f'{value:.3g}'):,.0f}"
+    return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-def _range(middle: Middle | None) -> str:
-    if middle is None:
+def _median(summary: Summary | None) -> str:
+    return "-" if summary is None else number(summary.median)
+
+
+def _range(summary: Summary | None) -> str:
+    if summary is None or summary.lowest == summary.highest:
+        return _median(summary)
+    return f"{_median(summary)} ({number(summary.lowest)} to {number(summary.highest)})"
+
+
+def _at_least(target: float | None, ratio: Summary | None) -> str:
+    if target is None or ratio is None:
         return "-"
-    if middle.least == middle.most:
-        return number(middle.median)
-    return f"{number(middle.median)} ({number(middle.least)} to {number(middle.most)})"
+    return _verdict(target, ratio.median >= target)
 
 
-def _median(middle: Middle | None) -> str:
-    return number(None if middle is None else middle.median)
+def _verdict(target: float, is_met: bool) -> str:
+    return f"{target:g}, {'met' if is_met else '**missed**'}"
 
 
-#: What went wrong in a load, and what the tables call it.
-_FAULTS = {
-    "bad": "answered with an error",
-    "socket_errors": "connections broken",
-    "timeouts": "later than 5 s",
-    "elections": "elections",
-}
+def _medians(results: Results, name: str, contender: str, *figures: str) -> list[str]:
+    return [_median(results.summary(name, contender, each)) for each in figures]
 
 
-def _faults(results: Results, measurement: str, system: str) -> str:
-    """Return what went wrong, in all rounds together."""
-    totals = {
-        words: results.total(measurement, system, name)
-        for name, words in _FAULTS.items()
-    }
-    found = [f"{total:,.0f} {words}" for words, total in totals.items() if total]
-    return ", ".join(found) or "nothing"
-
-
-def _loads(results: Results, title: str, loads: Sequence[Load]) -> Table | None:
-    are_bodies = any(load.keys_per_body > 1 for load in loads)
-    rate = "keys_per_second" if are_bodies else "rate"
-    rows = [
-        (
-            "load",
-            "system",
-            "keys a second" if are_bodies else "requests a second",
-            "p50 ms",
-            "p99 ms",
-            "CPU us a request",
-            "MB",
-            "went wrong",
-        )
-    ]
+def _compared(
+    results: Results, loads: Iterable[Load], other: str
+) -> Iterator[tuple[Load, Summary]]:
+    """Yield the loads that ``other`` ran too, with hraftd's share of its throughput."""
     for load in loads:
-        for system in results.systems(load.name):
-            cells = (
-                _range(results.middle(load.name, system, rate)),
-                *(
-                    _median(results.middle(load.name, system, name))
-                    for name in ("p50_ms", "p99_ms", "cpu_us", "rss_mb")
-                ),
-                _faults(results, load.name, system),
-            )
-            rows.append((load.title, system, *cells))
-    return Table(title, rows) if len(rows) > 1 else None
+        if (ratio := results.ratio(load.name, "hraftd", other)) is not None:
+            yield load, ratio
 
 
-def _targets(results: Results) -> Table:
-    rows = [("target", "wanted", "measured", "met")]
-    for outcome in outcomes(results):
-        target = outcome.target
-        measured = _range(outcome.value)
-        if outcome.value is not None and target.unit != "elections":
-            measured = measured if measured == NEVER else f"{measured} {target.unit}"
-        rows.append((target.title, target.wanted, measured, outcome.verdict))
-    return Table("Targets", rows)
-
-
-def _seconds(results: Results, name: str, figure: str, title: str) -> Table | None:
-    rows = [("system", "median s", "shortest s", "longest s")]
-    for system in results.systems(name):
-        middle = results.middle(name, system, figure)
-        if middle is not None:
-            values = (middle.median, middle.least, middle.most)
-            rows.append((system, *map(number, values)))
-    return Table(title, rows) if len(rows) > 1 else None
-
-
-def failover(results: Results) -> Table | None:
-    """Return how long a cluster takes no writes after its leader was killed."""
-    title = "From kill -9 of the leader to a write"
-    return _seconds(results, "failover", "failover_s", title)
-
-
-def _middle_of(values: Sequence[float | None]) -> str:
-    known = [value for value in values if value is not None]
-    return number(median(known) if known else None)
-
-
-def _phase(system: str, name: str, phases: Sequence[dict[str, Any]]) -> list[str]:
-    statuses: Counter[str] = Counter()
-    for phase in phases:
-        statuses.update(phase["statuses"])
-    told = sum(phase["with_retry_after"] for phase in phases)
-    words = [f"{count:,} with {status}" for status, count in sorted(statuses.items())]
-    if told:
-        words.append(f"{told:,} of them say when to try again")
-    if broken := sum(phase["broken"] for phase in phases):
-        words.append(f"{broken:,} connections broken")
-    if elections := sum(phase["elections"] or 0 for phase in phases):
-        words.append(f"{elections:,} elections")
-    most = max(most for phase in phases for _, most in phase["memory_mb"])
-    return [
-        name,
-        system,
-        *(
-            _middle_of([phase[figure] for phase in phases])
-            for figure in ("accepted_per_second", "p50_ms", "p99_ms", "max_ms")
-        ),
-        number(most),
-        _middle_of([phase["recovered_s"] for phase in phases]),
-        ", ".join(words) or "none",
+def _beside_etcd(results: Results) -> Table:
+    rows = [
+        ["Request", "hraftd/s", "p99, ms", "etcd/s", "p99, ms", "Ratio", "Faster"],
     ]
-
-
-def _overload(results: Results) -> Table | None:
-    rows: list[Sequence[str]] = [
-        (
-            "phase",
-            "system",
-            "accepted a second",
-            "p50 ms",
-            "p99 ms",
-            "longest ms",
-            "most MB",
-            "writes again after s",
-            "answers",
+    for load, ratio in _compared(results, _ALL_LOADS, "etcd"):
+        rows.append(
+            [
+                load.title,
+                *_medians(results, load.name, "hraftd", "rate", "p99_ms"),
+                *_medians(results, load.name, "etcd", "rate", "p99_ms"),
+                _range(ratio),
+                "hraftd" if ratio.median > 1 else "**etcd**",
+            ]
         )
-    ]
-    for name in PHASES:
-        for system in results.systems("overload"):
-            if figures := results.figures("overload", system):
-                phases = [each["phases"][name] for each in figures]
-                rows.append(_phase(system, name, phases))
-    title = "2,000 connections of writes, accepted and refused"
-    return Table(title, rows) if len(rows) > 1 else None
+    return Table("Requests, compared with etcd through gRPC", rows)
 
 
-def _scenarios(
-    results: Results, title: str, scenarios: Sequence[Scenario]
-) -> Table | None:
+def _beside_post(results: Results) -> Table:
+    rows = [["Request", "Requests/s", "Share of POST /key", "Target"]]
+    for load, ratio in _compared(results, LOADS["requests"], BASELINE):
+        rate = _medians(results, load.name, "hraftd", "rate")
+        rows.append([load.title, *rate, _range(ratio), _at_least(load.target, ratio)])
+    return Table("Requests, compared with a plain POST /key", rows)
+
+
+def _variants(results: Results) -> Table:
+    rows = [["Cluster", "Requests/s", "p99, ms", "Memory, MB", "Share of default"]]
+    for load, ratio in _compared(results, LOADS["variants"], BASELINE):
+        cells = _medians(results, load.name, "hraftd", "rate", "p99_ms", "memory_mb")
+        rows.append([load.title, *cells, _range(ratio)])
+    return Table("PUT * on other clusters, compared with the default one", rows)
+
+
+def _beside_other_checkout(results: Results) -> Table:
+    rows = [["Request", "This version/s", "That version/s", "Ratio", "Target"]]
+    for load, ratio in _compared(results, _ALL_LOADS, OTHER_CHECKOUT):
+        rows.append(
+            [
+                load.title,
+                *_medians(results, load.name, "hraftd", "rate"),
+                *_medians(results, load.name, OTHER_CHECKOUT, "rate"),
+                _range(ratio),
+                _at_least(load.regression_target, ratio),
+            ]
+        )
+    version = results.record["versions"].get(OTHER_CHECKOUT)
+    return Table(f"Requests, compared with hraftd {version}", rows)
+
+
+def _beside_pysyncobj(results: Results) -> Table:
+    rows = [["Request", "hraftd/s", "PySyncObj/s", "Ratio"]]
+    for load, ratio in _compared(results, _ALL_LOADS, "pysyncobj"):
+        ours = _medians(results, load.name, "hraftd", "rate")
+        theirs = _medians(results, load.name, "pysyncobj", "rate")
+        rows.append([load.title, *ours, *theirs, _range(ratio)])
+    return Table("Requests, compared with PySyncObj, which never syncs", rows)
+
+
+def _scenarios(results: Results, title: str, scenarios: Sequence[Scenario]) -> Table:
     """Return a row for each figure that was measured, and a column for each system."""
-    measured = [each for each in scenarios if results.systems(each.name)]
+    measured = [each for each in scenarios if results.contenders(each.name)]
     systems = dict.fromkeys(
-        system for each in measured for system in results.systems(each.name)
+        system for each in measured for system in results.contenders(each.name)
     )
-    rows = [["scenario", "figure", *systems]]
+    rows = [["Scenario", "Figure", *systems]]
     for scenario in measured:
         for name, label in scenario.LABELS.items():
-            middles = (results.middle(scenario.name, each, name) for each in systems)
-            rows.append([scenario.title, label, *map(_range, middles)])
-    return Table(title, rows) if measured else None
+            cells = (results.summary(scenario.name, each, name) for each in systems)
+            rows.append([scenario.title, label, *map(_range, cells)])
+    return Table(title, rows)
+
+
+def details(results: Results) -> list[Table]:
+    """Return the figures of every cluster under load, which only a terminal shows."""
+    columns = {
+        "rate": "Requests/s",
+        "p50_ms": "p50, ms",
+        "p99_ms": "p99, ms",
+        "node_cpu_us": "CPU of the node, µs",
+        "cpu_us": "CPU of all, µs",
+        "memory_mb": "Memory, MB",
+    }
+    rows = [
+        [load.name, contender, *_medians(results, load.name, contender, *columns)]
+        for load in _ALL_LOADS
+        for contender in results.contenders(load.name)
+    ]
+    head = ["Load", "Cluster", *columns.values()]
+    return [Table("All loads", [head, *rows])] if rows else []
 
 
 def tables(results: Results) -> list[Table]:
-    """Return all tables of which anything was measured, the targets first."""
-    found: list[Table | None] = [_targets(results)]
-    for title, group in GROUPS.items():
-        loads = [each for each in group if isinstance(each, Load)]
-        if loads:
-            found.append(_loads(results, title, loads))
-    found.append(failover(results))
-    entries = [each["entries"] for each in results.figures("recovery", "hraftd")]
-    found.append(
-        _seconds(
-            results,
-            "recovery",
-            "recovery_s",
-            f"Start with {max(entries, default=0):,} entries, until ready",
-        )
-    )
-    found.append(_overload(results))
-    found += [_scenarios(results, name, group) for name, group in SCENARIOS.items()]
-    return [table for table in found if table is not None]
+    """Return the comparisons for which anything was measured."""
+    found = [
+        _beside_etcd(results),
+        _beside_post(results),
+        _variants(results),
+        _beside_other_checkout(results),
+        _beside_pysyncobj(results),
+        *(_scenarios(results, name, group) for name, group in SCENARIOS.items()),
+    ]
+    return [table for table in found if len(table.rows) > 1]

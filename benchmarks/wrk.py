@@ -1,15 +1,10 @@
-"""
-Running wrk, and reading what it says.
-
-Each connection of wrk sends a request, waits for the answer and sends the next one, so
-what a slow system is asked is less. What wrk counts as bad is an answer with a status
-of 400 or more; these count as requests for wrk, but not for :attr:`Result.rate`.
-"""
+"""Running wrk, the load generator for HTTP, and parsing its figures."""
 
 from __future__ import annotations
 
 import json
 import re
+import secrets
 import shutil
 import tempfile
 from pathlib import Path
@@ -19,116 +14,108 @@ from attrs import asdict, frozen
 
 from benchmarks.asking import TlsPort
 from benchmarks.processes import run_clients
+from benchmarks.requests import KEY, PREFIX, TOKEN
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from benchmarks.requests import Keys, Request, Workload
 
-    from benchmarks.requests import Pattern
-
-__all__ = ["INSTALL", "TIMEOUT", "Result", "read_output", "run_wrk", "script"]
+__all__ = ["INSTALL", "TIMEOUT", "Result", "read_output", "run_wrk"]
 
 INSTALL = "install wrk (Debian: apt-get install wrk)"
 
-#: Seconds after which an answer is not waited for any more, but counted as late.
+#: Seconds after which a response counts as late.
 TIMEOUT = 5
 
-#: Of a load with TLS, before anything counts. Until then all connections are made, each
-#: of which takes as long as dozens of requests.
-_HANDSHAKES = 0.25
+#: Extra seconds at the start of a turn with TLS that are not measured. A handshake
+#: costs as much as dozens of requests, and real clients keep their connections.
+_HANDSHAKE_SECONDS = 1
 
 _SCRIPT = Path(__file__).with_name("wrk.lua")
 
 
 @frozen
 class Result:
-    """What one run of wrk has seen."""
+    """The figures of one run of a load generator."""
 
+    #: Responses, both good and bad.
     requests: int
     seconds: float
     p50_us: int
     p99_us: int
-    max_us: int
-    #: Answers with a status of 400 or more.
+    #: Responses with an error, or without the expected content.
     bad: int
     #: Connections that could not be made, or broke.
     socket_errors: int
-    #: Answers that came too late to be counted.
+    #: Responses that took longer than :data:`TIMEOUT`.
     timeouts: int
+    #: Requests before the measured time, which are not included in ``requests``.
+    warm_up_requests: int = 0
 
     @property
     def good(self) -> int:
-        """Answers that say that it was done."""
-        return self.requests - self.bad
+        """The number of requests that succeeded."""
+        return max(0, self.requests - self.bad)
 
     @property
     def rate(self) -> float:
-        """Good answers each second."""
+        """Successful requests per second."""
         return self.good / self.seconds
 
+    @property
+    def errors(self) -> int:
+        """The number of failures of all kinds."""
+        return self.bad + self.socket_errors + self.timeouts
 
-def script(keys: int, patterns: Sequence[Pattern], uncounted: float = 0.0) -> str:
-    """
-    Return the program of wrk's thread.
 
-    :param uncounted: seconds at the beginning whose requests do not count.
-    """
-    rows = []
-    for pattern in patterns:
-        fields = (
-            # JSON's escapes of ASCII without control characters but these two are
-            # Lua's as well.
-            f"{name} = {json.dumps(value)}"
-            for name, value in asdict(pattern).items()
-        )
-        rows.append(f"{{{', '.join(fields)}}}")
-    settings = (
-        f"settings = {{keys = {keys}, uncounted = {uncounted}, "
-        f"patterns = {{{', '.join(rows)}}}}}"
-    )
-    return f"{settings}\n{_SCRIPT.read_text('utf-8')}"
+def _script(request: Request, keys: Keys, warm_up: int) -> str:
+    """Return wrk.lua with its settings."""
+    settings = {
+        **asdict(keys),
+        # Seconds at the start that are not measured.
+        "warm_up": warm_up,
+        # With a counter, this makes 32 characters, as the Python clients send.
+        "nonce": secrets.token_hex(10),
+        "expected": request.expected,
+        "expected_count": request.expected_count,
+    }
+    parts = re.split(f"({KEY}|{PREFIX}|{TOKEN})", request.template())
+    # For this ASCII text, JSON's escapes are also valid in Lua.
+    fields = [f"{name} = {json.dumps(value)}" for name, value in settings.items()]
+    fields.append(f"parts = {{{', '.join(map(json.dumps, parts))}}}")
+    return f"local settings = {{{', '.join(fields)}}}\n{_SCRIPT.read_text('utf-8')}"
 
 
 def read_output(text: str) -> Result:
     """
-    Return what the output of wrk, or of other clients, says.
+    Parse the output of a load generator.
 
-    :raises ValueError: if it says nothing, with the whole of it.
+    :raises ValueError: with the whole output, if it has no figures.
     """
     found = re.search(r"^figures (\{.*\})$", text, re.M)
     if found is None:
-        raise ValueError(f"the load has not come to its end: {text.strip()}")
+        raise ValueError(f"the load generator failed: {text.strip()}")
     return Result(**json.loads(found[1]))
 
 
-def run_wrk(
-    port: int,
-    connections: int,
-    seconds: float,
-    keys: int,
-    patterns: Sequence[Pattern],
-) -> Result:
-    """
-    Load one server.
-
-    :param seconds: at least one; wrk knows only whole ones.
-    """
+def run_wrk(port: int, request: Request, workload: Workload) -> Result:
+    """Load one server, with a connection for each client."""
     wrk = shutil.which("wrk")
     assert wrk is not None, INSTALL
-    scheme, uncounted = "http", 0.0
+    scheme, warm_up = "http", 0
     if isinstance(port, TlsPort):
-        scheme, uncounted = "https", seconds * _HANDSHAKES
+        scheme, warm_up = "https", _HANDSHAKE_SECONDS
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
-        file.write(script(keys, patterns, uncounted))
+        file.write(_script(request, workload.keys, warm_up))
         file.flush()
         output = run_clients(
             [
-                # One thread makes more requests than all of these systems answer, and
-                # leaves them more of the machine than two would.
-                *(wrk, "--threads", "1", "--connections", str(connections)),
-                *("--duration", f"{max(1, round(seconds))}s"),
+                # One thread can saturate any of these systems, and leaves them more of
+                # the machine than two would.
+                *(wrk, "--threads", "1", "--connections", str(workload.clients)),
+                *("--duration", f"{warm_up + workload.seconds}s"),
                 *("--timeout", f"{TIMEOUT}s", "--script", file.name),
                 f"{scheme}://127.0.0.1:{port}/",
             ],
-            seconds + 60,
+            workload.seconds + 60,
         )
     return read_output(output)

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from benchmarks.systems.etcd import Etcd, GrpcEtcd
+from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.hraftd import Hraftd
 from benchmarks.systems.pysyncobj import PySyncObj
-from benchmarks.systems.secure import SecureEtcd, SecureHraftd
-from benchmarks.systems.twisted_web import TwistedWeb
 
 if TYPE_CHECKING:
     from benchmarks.systems.cluster import System
@@ -22,9 +20,5 @@ __all__ = ["SYSTEMS"]
 
 #: In the order of their turns.
 SYSTEMS: dict[str, System] = {
-    system.name: system
-    for system in (
-        *(Hraftd(), Etcd(), PySyncObj(), TwistedWeb()),
-        *(GrpcEtcd(), SecureHraftd(), SecureEtcd()),
-    )
+    system.name: system for system in (Hraftd(), Etcd(), PySyncObj())
 }

@@ -2,60 +2,28 @@
 
 from __future__ import annotations
 
-import shutil
 import time
 from typing import TYPE_CHECKING, ClassVar
 
 from attrs import define, field, frozen
 
 from benchmarks.asking import until
-from benchmarks.processes import Child, free_port, run
+from benchmarks.processes import Child, free_port
 from benchmarks.wrk import run_wrk
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from benchmarks.load import Load
-    from benchmarks.requests import Kind, Request
+    from benchmarks.requests import Kind, Request, Workload
     from benchmarks.wrk import Result
 
-__all__ = [
-    "DELAYED_SYNCS",
-    "SYNC_CALLS",
-    "Cluster",
-    "Node",
-    "Route",
-    "System",
-    "why_no_delay",
-]
+__all__ = ["Cluster", "Node", "Route", "System"]
 
-SYNC_CALLS = "fsync,fdatasync,msync,sync_file_range"
-
-#: Lets each sync of a file take 5 ms longer, whoever asks for it and how: tracing also
-#: reaches what makes its system calls without the C library, as Go does. The filter
-#: keeps all other calls from being looked at, and the tracer is no parent of what it
-#: traces, so that signals and the figures of /proc are those of the server.
-DELAYED_SYNCS = (
-    *("strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null"),
-    *("-e", f"trace={SYNC_CALLS}"),
-    *("-e", f"inject={SYNC_CALLS}:delay_enter=5000"),
-)
-
-
-#: All processes of a cluster use less than so much of a core while they are at rest,
-#: over so many seconds.
+#: A cluster is idle when its processes together use less than this share of a core for
+#: this many seconds. It is checked after every turn, so the time has to be short.
 _REST_CORES = 0.25
-_REST_SECONDS = 0.5
-
-
-def why_no_delay() -> str | None:
-    """Return why syncs cannot be delayed here, as one line; ``None`` if they can."""
-    if shutil.which("strace") is None:
-        return "a slow disk needs strace (Debian: apt-get install strace)"
-    if "traced" not in run(*DELAYED_SYNCS, "echo", "traced"):
-        return "a slow disk needs strace 5.3 or later, and leave to trace processes"
-    return None
+_REST_SECONDS = 0.1
 
 
 @frozen
@@ -80,8 +48,6 @@ class Cluster:
     """A cluster that runs; use it in a ``with``, which ends it."""
 
     folder: Path
-    #: Words before the command line of each of its nodes.
-    prefix: Sequence[str] = ()
     nodes: list[Node] = field(factory=list)
     #: Extra command-line options for every node.
     options: Sequence[str] = ()
@@ -97,7 +63,7 @@ class Cluster:
 
     def add(self, name: str, http: int, *command: str) -> Node:
         """Name a node; it is still to be started."""
-        child = Child(self.folder / name, line=[*self.prefix, *command])
+        child = Child(self.folder / name, line=command)
         node = Node(name, child, http)
         self.nodes.append(node)
         return node
@@ -117,8 +83,8 @@ class Cluster:
         """Return who leads now, if it is known."""
         raise NotImplementedError
 
-    def term(self) -> int | None:
-        """Return the number of the last election; ``None`` where it is not told."""
+    def term(self) -> int:
+        """Return the highest term that any node knows."""
         raise NotImplementedError
 
     def has_key(self, node: Node, number: int) -> bool:
@@ -192,22 +158,23 @@ class System:
         """Say of what version it is."""
         raise NotImplementedError
 
-    def cluster(self, folder: Path, prefix: Sequence[str] = ()) -> Cluster:
+    def cluster(self, folder: Path) -> Cluster:
         """Return a cluster that has not started yet, with its data below a folder."""
         raise NotImplementedError
 
-    def request(self, kind: Kind, value: str) -> Request | None:
+    def request(self, kind: Kind, value: str) -> Request:
         """
-        Return what is sent; ``None`` if it knows nothing of that kind.
+        Return the HTTP request of a kind.
 
-        :param value: is written, and was written before it is read.
+        :param value: what a write sets its key to.
+        :raises NotImplementedError: if the system has no such request.
         """
         raise NotImplementedError
 
-    def body_of_many(self, value: str) -> Request | None:
-        """Return a write with an item that may be repeated, if there is one."""
+    def body_of_many(self, value: str) -> Request:
+        """Return a write whose item may be repeated to set several keys."""
         raise NotImplementedError
 
-    def run_load(self, load: Load, port: int, seconds: float, keys: int) -> Result:
-        """Load one node for that many seconds, with requests for all keys."""
-        return run_wrk(port, load.connections, seconds, keys, load.patterns(self))
+    def run_load(self, port: int, workload: Workload) -> Result:
+        """Run the system's load generator against one node."""
+        return run_wrk(port, self.request(workload.kind, workload.value), workload)

@@ -1,10 +1,9 @@
 """
-etcd, asked through the HTTP gateway that every member has, or through gRPC.
+etcd, which is loaded through gRPC, its fastest interface.
 
-It syncs its log before it answers a write, as hraftd does. It keeps former revisions
-of keys too, which hraftd does not; nothing compacts them within a turn. All options are
-at their defaults but the room for its database, which a load of large values would
-fill, and how much it logs.
+Its HTTP gateway only serves to fill a cluster, to find the leader, and for the
+scenarios, whose request rates are low. All options have their defaults, except for a
+larger database quota and less logging.
 """
 
 from __future__ import annotations
@@ -19,17 +18,16 @@ from attrs import define
 from benchmarks.asking import ask, fill
 from benchmarks.grpc import run_grpc, why_no_grpc
 from benchmarks.processes import free_port, run
-from benchmarks.requests import KEY, Kind, Request, key_name, value_of
+from benchmarks.requests import KEY, Kind, Request, key_name
 from benchmarks.systems.cluster import Cluster, Node, System
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
 
-    from benchmarks.load import Load
+    from benchmarks.requests import Workload
     from benchmarks.wrk import Result
 
-__all__ = ["Etcd", "GrpcEtcd"]
+__all__ = ["Etcd"]
 
 _QUOTA = 16 << 30
 
@@ -43,8 +41,6 @@ _SNAPSHOT_COUNT = 500
 @define(eq=False)
 class EtcdCluster(Cluster):
     """Members that know each other from the beginning."""
-
-    scheme: str = "http"
 
     def start(self, size: int) -> None:
         """Start all at once."""
@@ -69,7 +65,7 @@ class EtcdCluster(Cluster):
         self.until_led()
 
     def _url(self, port: int) -> str:
-        return f"{self.scheme}://127.0.0.1:{port}"
+        return f"http://127.0.0.1:{port}"
 
     def _statuses(self) -> list[tuple[Node, dict[str, Any]]]:
         return [
@@ -115,7 +111,7 @@ class Etcd(System):
         """Return how to install it, if that is to be done."""
         if shutil.which("etcd") is None:
             return "install etcd (Debian: apt-get install etcd-server)"
-        return None
+        return why_no_grpc()
 
     def version(self) -> str:
         """Ask it."""
@@ -124,9 +120,9 @@ class Etcd(System):
         go = re.search(r"Go Version: go(\S+)", text)
         return f"{found and found[1]} (Go {go and go[1]})"
 
-    def cluster(self, folder: Path, prefix: Sequence[str] = ()) -> EtcdCluster:
+    def cluster(self, folder: Path) -> EtcdCluster:
         """Return a cluster that is still to be started."""
-        return EtcdCluster(folder, prefix)
+        return EtcdCluster(folder)
 
     def request(self, kind: Kind, value: str) -> Request:
         """Write with ``put``, read with ``range``, linearizable by default."""
@@ -134,12 +130,11 @@ class Etcd(System):
             case Kind.WRITE:
                 item = f'{{"key": "{KEY}", "value": "{_encoded(value)}"}}'
                 return Request("POST", "/v3/kv/put", "", item, "", True)
-            case Kind.LOCAL_READ:
-                item = f'{{"key": "{KEY}", "serializable": true}}'
-                return Request("POST", "/v3/kv/range", "", item, "", True)
-            case Kind.LINEARIZABLE_READ | Kind.LEASE_READ:
+            case Kind.LINEARIZABLE_READ:
                 item = f'{{"key": "{KEY}"}}'
                 return Request("POST", "/v3/kv/range", "", item, "", True)
+            case _:
+                raise NotImplementedError(kind)
 
     def body_of_many(self, value: str) -> Request:
         """Return a transaction that only writes; it takes 128 operations at most."""
@@ -147,26 +142,8 @@ class Etcd(System):
         item = f'{{"request_put": {put}}}'
         return Request("POST", "/v3/kv/txn", '{"success": [', item, "]}", True)
 
-
-@define(eq=False)
-class GrpcEtcd(Etcd):
-    """
-    The same cluster, loaded by clients that share connections of gRPC.
-
-    Only these loads differ: it is filled, and asked who leads, through its gateway.
-    """
-
-    name: str = "etcd through gRPC"
-
-    def why_missing(self) -> str | None:
-        """Return how to install etcd, or what the clients are made with."""
-        return super().why_missing() or why_no_grpc()
-
-    def run_load(self, load: Load, port: int, seconds: float, keys: int) -> Result:
-        """Load one member, with a key in each request."""
-        assert load.keys_per_body == 1, "these clients know no transactions"
-        value = value_of(load.setting.value_bytes)
-        return run_grpc(port, load.connections, seconds, keys, load.kinds, value)
+    def run_load(self, port: int, workload: Workload) -> Result:
+        return run_grpc(port, workload)
 
 
 def _encoded(value: str) -> str:

@@ -1,23 +1,55 @@
-"""hraftd: processes of this or another checkout, with all options as they are."""
+"""hraftd, from this checkout or another one."""
 
 from __future__ import annotations
 
+import ssl
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, assert_never
 
-from attrs import define, field
+from attrs import define, evolve, field, frozen
 
-from benchmarks.asking import ask, until
+from benchmarks.asking import TlsPort, ask, until
 from benchmarks.machine import checkout_version
 from benchmarks.processes import ROOT, free_port
-from benchmarks.requests import KEY, Kind, Request, key_name
+from benchmarks.requests import (
+    KEY,
+    PAGE_KEYS,
+    PREFIX,
+    TOKEN,
+    TTL_SECONDS,
+    Kind,
+    Request,
+    key_name,
+)
 from benchmarks.systems.cluster import Cluster, Node, System
+from benchmarks.wrk import run_wrk
+from hraftd.security.directory import make_directory
+from hraftd.security.users import user_line
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
 
-__all__ = ["Hraftd", "HraftdCluster"]
+    from benchmarks.requests import Workload
+    from benchmarks.wrk import Result
+
+__all__ = ["OTHER_CHECKOUT", "Features", "Hraftd", "HraftdCluster"]
+
+#: The name of the system that ``--beside`` adds.
+OTHER_CHECKOUT = "other checkout"
+
+_PASSWORD = "hraftd_only-for-benchmarks-0123456789"
+_AUTHORIZATION = f"Bearer {_PASSWORD}"
+
+
+@frozen
+class Features:
+    """The optional features of a cluster; everything else has its default."""
+
+    #: Whether both clients and peers use TLS.
+    tls: bool = False
+    #: Whether clients send a password, which requires TLS.
+    user: bool = False
+    audit_log: bool = False
 
 
 @define(eq=False)
@@ -25,24 +57,45 @@ class HraftdCluster(Cluster):
     """Nodes that join the first one."""
 
     raft: list[int] = field(factory=list)
-    #: Runs them.
-    python: str = sys.executable
+    #: The checkout that the nodes import hraftd from.
+    root: Path = ROOT
+    features: Features = field(factory=Features)
 
     def prepare(self, *join: str) -> Node:
-        """Name one more node."""
+        """Add a node without starting it."""
         name = f"node{len(self.nodes)}"
         http, route = free_port(), self.route(len(self.nodes))
         self.raft.append(route.listen)
+        options = list(self.options)
+        if self.features.audit_log:
+            options += ["--audit-log", "audit.log"]
+        if self.features.tls:
+            directory = self._secure_directory()
+            options += ["--secure", str(directory)]
+            context = ssl.create_default_context(cafile=directory / "ca.pem")
+            http = TlsPort(http, context, _AUTHORIZATION)
         return self.add(
             name,
             http,
-            *(self.python, "-m", "hraftd", "--id", name),
-            *("--haddr", f"localhost:{http}", "--raddr", f"localhost:{route.listen}"),
+            *("env", f"PYTHONPATH={self.root}", sys.executable, "-m", "hraftd"),
+            *("--id", name, "--haddr", f"localhost:{http}"),
+            *("--raddr", f"localhost:{route.listen}"),
             *("--radv", f"localhost:{route.advertised}"),
-            *self.options,
+            *options,
             *join,
             "./data",
         )
+
+    def _secure_directory(self) -> Path:
+        """Return the directory for ``--secure``, which is created on first use."""
+        directory = self.folder / "secure"
+        if not directory.exists():
+            make_directory(directory)
+            lines = [user_line("benchmark", _PASSWORD, ["write:key"])]
+            if not self.features.user:
+                lines.append(user_line("anyone", None, ["write:key"]))
+            (directory / "users").write_text("\n".join([*lines, ""]), "utf-8")
+        return directory
 
     def start(self, size: int) -> None:
         """Let the first one begin, and the others join it."""
@@ -106,6 +159,7 @@ class Hraftd(System):
     name: str = "hraftd"
     #: The checkout whose nodes run.
     root: Path = ROOT
+    features: Features = field(factory=Features)
 
     def why_missing(self) -> None:
         """Return nothing: it is what runs this."""
@@ -114,27 +168,55 @@ class Hraftd(System):
         """Return that of the checkout."""
         return checkout_version(self.root)
 
-    def cluster(self, folder: Path, prefix: Sequence[str] = ()) -> HraftdCluster:
+    def cluster(self, folder: Path) -> HraftdCluster:
         """Return a cluster that is still to be started."""
-        if self.root == ROOT:
-            return HraftdCluster(folder, prefix)
-        # Its own plugin for twistd is installed beside its own Python.
-        python = self.root / "venv" / "bin" / "python"
-        prefix = ("env", f"PYTHONPATH={self.root}", *prefix)
-        return HraftdCluster(folder, prefix, python=str(python))
+        return HraftdCluster(folder, root=self.root, features=self.features)
 
     def request(self, kind: Kind, value: str) -> Request:
-        """Write with ``POST /key``, read with ``GET /key/KEY``."""
-        match kind:
-            case Kind.WRITE:
-                return self.body_of_many(value)
-            case Kind.LOCAL_READ:
-                return Request("GET", f"/key/{KEY}")
-            case Kind.LINEARIZABLE_READ:
-                return Request("GET", f"/key/{KEY}?level=linearizable")
-            case Kind.LEASE_READ:
-                return Request("GET", f"/key/{KEY}?level=lease")
+        request = _request(kind, value)
+        if self.features.user:
+            return _with_header(request, f"Authorization: {_AUTHORIZATION}")
+        return request
 
     def body_of_many(self, value: str) -> Request:
-        """Return a body with pairs: they become one entry."""
-        return Request("POST", "/key", "{", f'"{KEY}": "{value}"', "}")
+        return self.request(Kind.WRITE, value)
+
+    def run_load(self, port: int, workload: Workload) -> Result:
+        request = self.request(workload.kind, workload.value)
+        if workload.has_idempotency_key:
+            request = _with_header(request, f"Idempotency-Key: {TOKEN}")
+        return run_wrk(port, request, workload)
+
+
+def _with_header(request: Request, header: str) -> Request:
+    return evolve(request, headers=(*request.headers, header))
+
+
+def _request(kind: Kind, value: str) -> Request:
+    path = f"/key/{KEY}"
+    match kind:
+        case Kind.WRITE:
+            return Request("POST", "/key", "{", f'"{KEY}": "{value}"', "}")
+        case Kind.PUT:
+            return Request("PUT", path, item=value)
+        case Kind.PUT_WITH_TTL:
+            return Request("PUT", f"{path}?ttl={TTL_SECONDS}", item=value)
+        case Kind.CREATE:
+            return Request("PUT", path, item=value, headers=("If-None-Match: *",))
+        case Kind.DELETE:
+            # The response is {"index": 7, "deleted": true}.
+            return Request("DELETE", path, expected="true")
+        case Kind.TRANSACTION:
+            condition = f'{{"key": "{KEY}", "exists": true}}'
+            operation = f'{{"set": "{KEY}", "value": "{value}"}}'
+            body = f'{{"if": [{condition}], "then": [{operation}]}}'
+            return Request("POST", "/txn", item=body, expected='"then"')
+        case Kind.LIST:
+            page = f"/key?prefix={PREFIX}&limit={PAGE_KEYS}"
+            return Request("GET", page, expected='"value"', expected_count=PAGE_KEYS)
+        case Kind.LOCAL_READ:
+            return Request("GET", path)
+        case Kind.LINEARIZABLE_READ:
+            return Request("GET", f"{path}?level=linearizable")
+        case _:
+            assert_never(kind)

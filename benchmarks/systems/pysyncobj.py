@@ -14,7 +14,6 @@ from benchmarks.requests import KEY, Kind, Request
 from benchmarks.systems.cluster import Cluster, Node, System
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
 
 __all__ = ["PySyncObj"]
@@ -82,9 +81,9 @@ class PySyncObj(System):
         """Return what is installed."""
         return version("pysyncobj")
 
-    def cluster(self, folder: Path, prefix: Sequence[str] = ()) -> PySyncObjCluster:
+    def cluster(self, folder: Path) -> PySyncObjCluster:
         """Return a cluster that is still to be started."""
-        return PySyncObjCluster(folder, prefix)
+        return PySyncObjCluster(folder)
 
     def request(self, kind: Kind, value: str) -> Request:
         """Ask what the HTTP front of the node knows."""
@@ -93,8 +92,8 @@ class PySyncObj(System):
                 return self.body_of_many(value)
             case Kind.LOCAL_READ:
                 return Request("GET", f"/key/{KEY}")
-            case Kind.LINEARIZABLE_READ | Kind.LEASE_READ:
-                return Request("GET", f"/key/{KEY}?level=linearizable")
+            case _:
+                raise NotImplementedError(kind)
 
     def body_of_many(self, value: str) -> Request:
         """Return a body with pairs: they become one entry."""

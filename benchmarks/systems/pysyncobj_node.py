@@ -49,11 +49,6 @@ class Keys(SyncObj):
         """Set these keys."""
         self.values.update(pairs)
 
-    @replicated
-    def get(self, key: str) -> str | None:
-        """Return a key, at a place in the log: a read that misses nothing."""
-        return self.values.get(key)
-
 
 class Front(Resource):
     """``POST /key``, ``GET /key/KEY`` and ``GET /status``."""
@@ -67,11 +62,11 @@ class Front(Resource):
     def render_POST(self, request: Request) -> int:
         """Write, and answer when that is committed."""
         pairs = json.load(request.content)
-        self._keys.set_all(pairs, callback=self._later(request, lambda _: {}))
+        self._keys.set_all(pairs, callback=self._later(request))
         return NOT_DONE_YET
 
-    def render_GET(self, request: Request) -> bytes | int:
-        """Read, from this process or through the log, or tell who leads."""
+    def render_GET(self, request: Request) -> bytes:
+        """Read a key from this process, or report who leads."""
         if request.path == b"/status":
             status = self._keys.getStatus()
             leader = status["leader"] and str(status["leader"])
@@ -88,24 +83,21 @@ class Front(Resource):
                 },
             )
         key = request.path.rpartition(b"/")[2].decode()
-        if b"level" in request.args:
-            self._keys.get(key, callback=self._later(request, lambda got: {key: got}))
-            return NOT_DONE_YET
         if key not in self._keys.values:
             return NoResource().render(request)
         return _as_json(request, {key: self._keys.values[key]})
 
     @staticmethod
-    def _later(request: Request, content: Any) -> Any:
-        def answer(result: object, error: int) -> None:
+    def _later(request: Request) -> Any:
+        def answer(error: int) -> None:
             if error != FAIL_REASON.SUCCESS:
                 request.setResponseCode(503)
-            request.write(_as_json(request, content(result)))
+            request.write(_as_json(request, {}))
             request.finish()
 
         def done(result: object, error: int) -> None:
             # In PySyncObj's thread.
-            reactor.callFromThread(answer, result, error)
+            reactor.callFromThread(answer, error)
 
         return done
 

@@ -1,4 +1,4 @@
-"""What etcd is asked through gRPC, and what is said where that cannot be done."""
+"""What the gRPC load generator does to etcd, and which responses it counts."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import sys
 from base64 import b64decode, b64encode
 from contextlib import closing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -16,104 +16,84 @@ if not sys.platform.startswith("linux"):
 
 from benchmarks import grpc
 from benchmarks.asking import ask
-from benchmarks.grpc import INSTALL, run_grpc
-from benchmarks.load import Load
-from benchmarks.loads import MEASUREMENTS
-from benchmarks.measurements import Setting, Trial
-from benchmarks.pair import Pair
-from benchmarks.requests import Kind, key_name, value_of
-from benchmarks.runner import Plan, what_is_missing
-from benchmarks.systems import SYSTEMS
-from benchmarks.systems.etcd import GrpcEtcd
+from benchmarks.grpc import INSTALL, run_grpc, why_no_grpc
+from benchmarks.requests import Keys, Kind, Workload, key_name
+from benchmarks.systems.etcd import Etcd
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-needs_grpc = pytest.mark.skipif(
-    grpc.why_no_grpc() is not None, reason=str(grpc.why_no_grpc())
-)
+    from benchmarks.wrk import Result
+
+needs_grpc = pytest.mark.skipif(why_no_grpc() is not None, reason=INSTALL)
 
 
-@pytest.mark.parametrize("missing", ["go", "its library"])
-def test_what_is_missing_is_said(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str
+@pytest.mark.parametrize("has_go", [False, True])
+@pytest.mark.parametrize("has_library", [False, True])
+def test_both_go_and_its_library_are_needed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_go: bool, has_library: bool
 ) -> None:
-    """
-    Without Go, or without gRPC for it, one line says what to install, and the rest of
-    a run goes on.
-    """
-    library = tmp_path / "src" / "google.golang.org" / "grpc"
     monkeypatch.setattr(grpc, "_GOPATH", tmp_path)
-    there = {"go", "etcd"}
-    monkeypatch.setattr(shutil, "which", lambda name: name if name in there else None)
-    library.mkdir(parents=True)
-    measurements = (MEASUREMENTS["grpc-reads"], MEASUREMENTS["failover"])
-    systems = (SYSTEMS["hraftd"], SYSTEMS["etcd through gRPC"])
-    plan = Plan(measurements, systems, 1, Trial(1, tmp_path))
-    assert what_is_missing(plan, True) == (plan, [])
-    if missing == "go":
-        there.remove("go")
-    else:
-        library.rmdir()
-    left, lines = what_is_missing(plan, True)
-    assert lines == [f"without etcd through gRPC: {INSTALL}"]
-    assert [turn[1].name for turn in left.turns()] == ["failover"]
+    monkeypatch.setattr(shutil, "which", lambda name: name if has_go else None)
+    if has_library:
+        (tmp_path / "src" / "google.golang.org" / "grpc").mkdir(parents=True)
+    assert why_no_grpc() == (None if has_go and has_library else INSTALL)
 
 
-def test_each_pair_asks_both_the_same() -> None:
-    """Who stands beside etcd through gRPC has the same load, keys and values."""
-    found = [each for name, each in MEASUREMENTS.items() if name.startswith("grpc-")]
-    assert len(found) >= 5
-    for pair in found:
-        assert isinstance(pair, Pair)
-        assert pair.systems == (GrpcEtcd().name,)
-        assert pair.load == pair.other
+def load(port: int, kind: Kind, value: str = "") -> Result:
+    """Send requests for ten keys for a second."""
+    return run_grpc(port, Workload(kind, 4, 1, Keys(10), value))
+
+
+def stored(port: int) -> list[dict[str, Any]]:
+    first, end = (b64encode(key).decode() for key in (b"key", b"kez"))
+    response = ask(port, "POST", "/v3/kv/range", {"key": first, "range_end": end})
+    return list(response.get("kvs", ()))
+
+
+def values(port: int) -> dict[str, bytes]:
+    return {
+        b64decode(pair["key"]).decode(): b64decode(pair["value"])
+        for pair in stored(port)
+    }
 
 
 @pytest.mark.slow
 @needs_grpc
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="install etcd")
-def test_what_etcd_is_asked(tmp_path: Path) -> None:
-    """
-    All keys are written with the value of the other loads, and found again. A read of
-    a key that is not there is an error. Without a majority only local reads are
-    answered.
-    """
-    system = GrpcEtcd()
-    load = Load("", "", (), connections=8, setting=Setting(keys=10))
-    with system.cluster(tmp_path) as cluster:
+def test_only_requests_that_have_their_effect_are_good(tmp_path: Path) -> None:
+    names = [key_name(number) for number in range(10)]
+    with Etcd().cluster(tmp_path) as cluster:
         cluster.start(2)
         port = cluster.until_led().http
-        early = run_grpc(port, 8, 1, 10, [Kind.LOCAL_READ], "")
-        assert early.good == 0 < early.bad
+        for kind in (Kind.LOCAL_READ, Kind.LIST, Kind.TRANSACTION):
+            result = load(port, kind)
+            assert result.good == 0 < result.bad
 
-        writes = system.run_load(load, port, 1, 10)
-        assert writes.good > 10
-        assert writes.bad == writes.socket_errors == writes.timeouts == 0
-        assert 0 < writes.p50_us <= writes.p99_us <= writes.max_us
-        first, end = (b64encode(key).decode() for key in (b"key", b"kez"))
-        pairs = ask(port, "POST", "/v3/kv/range", {"key": first, "range_end": end})
-        assert {
-            b64decode(pair["key"]).decode(): b64decode(pair["value"]).decode()
-            for pair in pairs["kvs"]
-        } == {key_name(number): value_of(100) for number in range(10)}
+        assert load(port, Kind.CREATE, "a").good == 10
+        assert values(port) == dict.fromkeys(names, b"a")
+        assert load(port, Kind.TRANSACTION, "b").errors == 0
+        assert values(port) == dict.fromkeys(names, b"b")
+        assert load(port, Kind.DELETE).good == 10
+        assert values(port) == {}
+        assert load(port, Kind.PUT_WITH_TTL, "c").errors == 0
+        assert ["lease" in pair for pair in stored(port)] == [True] * 10
+        assert load(port, Kind.LINEARIZABLE_READ).good > 0
 
-        fresh = run_grpc(port, 1, 1, 10, [Kind.LINEARIZABLE_READ], "")
-        assert fresh.good > 0 == fresh.bad
+        # Without a majority, only serializable reads are answered.
         for node in cluster.nodes:
             if node.http != port:
                 node.child.kill()
-        local = run_grpc(port, 8, 1, 10, [Kind.LOCAL_READ], "")
-        assert local.good > 0 == local.bad
-        assert run_grpc(port, 8, 1, 10, [Kind.LINEARIZABLE_READ], "").good == 0
+        for kind in (Kind.LOCAL_READ, Kind.LIST):
+            result = load(port, kind)
+            assert result.good > 0 == result.bad
+        assert load(port, Kind.LINEARIZABLE_READ).good == 0
 
 
 @pytest.mark.slow
 @needs_grpc
-def test_nobody_to_ask() -> None:
-    """A port on which nobody listens is an error that says so, as with wrk."""
+def test_a_closed_port_is_an_error() -> None:
     with closing(socket.socket()) as deaf:
         deaf.bind(("127.0.0.1", 0))
-        port = deaf.getsockname()[1]
         with pytest.raises(ValueError, match=r"unable to connect.* connection refused"):
-            run_grpc(port, 1, 1, 10, [Kind.WRITE], "")
+            load(deaf.getsockname()[1], Kind.WRITE)

@@ -1,7 +1,4 @@
-"""
-The program itself: a tiny run from the start of a node to the table, and what it says
-to those who mistype something or have something missing.
-"""
+"""The command, the runner, and the processes that they start."""
 
 from __future__ import annotations
 
@@ -12,27 +9,30 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 import pytest
 
 if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
-from attrs import define, evolve, field, frozen
+from attrs import define, frozen
 
+from benchmarks import __main__ as command_line
 from benchmarks.__main__ import main
-from benchmarks.load import Load
-from benchmarks.loads import MEASUREMENTS
-from benchmarks.measurements import Measurement, Setting, Trial
-from benchmarks.pair import Pair
-from benchmarks.processes import ROOT, Child, run_clients
-from benchmarks.runner import Plan, carry_out, what_is_missing
+from benchmarks.loads import GROUPS, MEASUREMENTS, PUBLISHED, SCENARIOS
+from benchmarks.measurements import Measurement, Trial, Turn
+from benchmarks.processes import ROOT, Child
+from benchmarks.runner import Plan, run_plan, without_missing
 from benchmarks.systems import SYSTEMS
 from benchmarks.systems.cluster import System
+from benchmarks.systems.hraftd import OTHER_CHECKOUT
 from benchmarks.wrk import INSTALL
 from tests.integration.faulty import children_of
 from tests.processes import DEADLINE, until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
 
 
 @define(eq=False)
@@ -51,71 +51,92 @@ class Present(System):
 
 
 @frozen
-class Noted(Measurement):
-    """A measurement that notes who was measured, and fails once."""
+class Flaky(Measurement):
+    """Fails after the first turn."""
 
-    notes: list[tuple[str, str]] = field(factory=list, kw_only=True)
-
-    def measure(self, system: System, trial: Trial) -> dict[str, Any]:
-        self.notes.append((self.name, system.name))
-        if self.notes.count((self.name, system.name)) == 2 and system.name == "b":
-            raise TimeoutError("nobody led")
-        return {"number": len(self.notes)}
+    def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:
+        yield Turn(1, systems[0].name, {"rate": 7.0})
+        raise TimeoutError("no leader")
 
 
-def test_rounds_are_interleaved(tmp_path: Path) -> None:
-    """
-    In each round all systems have their turn at one measurement before the next one
-    begins; a turn that fails is noted and ends nothing.
-    """
-    notes: list[tuple[str, str]] = []
+def test_a_failure_is_recorded_and_the_run_continues(tmp_path: Path) -> None:
     plan = Plan(
-        (Noted("x", "", ("a", "b"), notes=notes), Noted("y", "", ("b",), notes=notes)),
+        (Flaky("x", "", ("a", "b")), Flaky("y", "", ("b",))),
         (Present("a"), Present("b")),
-        2,
         Trial(1, tmp_path),
     )
-    said: list[str] = []
     file = tmp_path / "results.json"
-    record = carry_out(plan, ["something is missing"], file, said.append)
-    assert notes == [("x", "a"), ("x", "b"), ("y", "b")] * 2
-    assert json.loads(file.read_text()) == record
-    assert [turn["round"] for turn in record["turns"]] == [1, 1, 1, 2, 2, 2]
-    errors = [turn["error"] for turn in record["turns"] if "error" in turn]
-    assert errors == ["TimeoutError: nobody led"] * 2
-    assert "failed: nobody led" in said[4]
-    assert record["skipped"] == ["something is missing"]
+    results = run_plan(plan, ["skipped z"], file, print)
+    assert json.loads(file.read_text()) == results.record
+    assert (results.contenders("x"), results.contenders("y")) == (["a"], ["b"])
+    assert results.record["problems"] == [
+        "skipped z",
+        "x failed: TimeoutError: no leader",
+        "y failed: TimeoutError: no leader",
+    ]
 
 
-def test_what_is_missing_is_said() -> None:
-    """
-    Each thing that is not there is one line with what to install, and what goes
-    without it is done.
-    """
-    measurements = tuple(
-        MEASUREMENTS[name] for name in ("writes-1", "slow-1", "failover")
+def test_what_is_not_installed_is_skipped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shutil, "which", lambda _: None)
+    measurements = (MEASUREMENTS[name] for name in ("post", "disk-hung", "failover"))
+    systems = (Absent("etcd"), Absent("not needed"), SYSTEMS["hraftd"])
+    left, lines = without_missing(
+        Plan(tuple(measurements), systems, Trial(1, tmp_path))
     )
-    plan = Plan(
-        measurements, (Absent("etcd"), SYSTEMS["hraftd"]), 1, Trial(1, Path("/tmp"))
-    )
-    left, lines = what_is_missing(plan, False, lambda: None)
-    assert lines == ["without etcd: install something", f"without loads: {INSTALL}"]
-    assert [turn[1].name for turn in left.turns()] == ["failover"]
-    left, lines = what_is_missing(plan, True, lambda: "install strace")
-    assert lines[1:] == ["without slow disks: install strace"]
-    assert [turn[1].name for turn in left.turns()] == ["writes-1", "failover"]
+    assert lines == [
+        "skipped etcd: install something",
+        f"skipped post: {INSTALL}",
+        "skipped disk-hung: install strace (Debian: apt-get install strace)",
+    ]
+    assert [each.name for each in left.measurements] == ["failover"]
+    assert [each.name for each in left.systems] == ["hraftd"]
+
+
+def planned(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> dict[str, list[str]]:
+    """Return the systems that a command line would use for each measurement."""
+    found = {}
+
+    def record(plan: Plan) -> None:
+        for each in plan.measurements:
+            found[each.name] = [system.name for system in plan.systems_for(each)]
+        raise SystemExit
+
+    monkeypatch.setattr(command_line, "without_missing", record)
+    with pytest.raises(SystemExit):
+        main(arguments)
+    return found
+
+
+def test_a_full_run_uses_the_other_checkout_only_for_regression_targets(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    found = planned(monkeypatch, "--beside", str(ROOT))
+    assert list(found) == [each.name for group in PUBLISHED.values() for each in group]
+    compared = [name for name, systems in found.items() if OTHER_CHECKOUT in systems]
+    assert compared == ["post", "get", "single-client"]
+
+
+def test_the_other_checkout_joins_everything_that_is_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    options = ("--systems", "hraftd", "--beside", str(ROOT))
+    names = ["txn", *(each.name for each in SCENARIOS["distance"])]
+    assert planned(monkeypatch, "distance", "txn", *options) == {
+        name: ["hraftd", OTHER_CHECKOUT] for name in names
+    }
 
 
 @pytest.mark.parametrize(
     ("words", "line"),
     [
-        (["writes-9"], "'writes-9' is none of the measurements: pair-writes-1, "),
-        (["--only", "reads", "rads"], "'rads' is none of the measurements: "),
-        (["--systems", "consul"], "'consul' is none of the systems: hraftd, etcd"),
-        (["--data", "/nowhere/at/all"], "--data /nowhere/at/all is no folder"),
-        (["--report-only", "/nowhere/at/all"], "/nowhere/at/all holds no figures"),
-        (["reads", "--systems", "hraftd", "--only", "x"], "'x' is none of "),
-        (["failover", "--systems", "twisted.web"], "there is nothing left to measure"),
+        (["get", "putt"], "unknown measurement 'putt'; use requests, "),
+        (["--systems", "consul"], "unknown system 'consul'; use hraftd, etcd"),
+        (["--data", "/nowhere/at/all"], "--data /nowhere/at/all is not a directory"),
+        (["--beside", "/nowhere/at/all"], "/nowhere/at/all is not a checkout"),
+        (["--report-only", "/nowhere/at/all"], "cannot read results from /nowhere"),
+        (["recovery", "--systems", "etcd"], "there is nothing left to measure"),
     ],
 )
 def test_wrong_words(words: list[str], line: str) -> None:
@@ -141,7 +162,7 @@ def test_list(capsys: pytest.CaptureFixture[str]) -> None:
     """All names can be asked for."""
     assert main(["--list"]) == 0
     listed = {line.split()[0] for line in capsys.readouterr().out.splitlines()}
-    assert set(MEASUREMENTS) <= listed
+    assert {*GROUPS, *MEASUREMENTS} == listed
 
 
 def is_alive(pid: int) -> bool:
@@ -162,7 +183,7 @@ def test_nothing_is_left_behind(tmp_path: Path, number: int) -> None:
     """
     process = subprocess.Popen(
         [
-            *(sys.executable, "-m", "benchmarks", "reads", "--systems", "twisted.web"),
+            *(sys.executable, "-m", "benchmarks", "get", "--systems", "hraftd"),
             *("--seconds", "60", "--data", str(tmp_path)),
             *("--output", str(tmp_path / "output")),
         ],
@@ -234,116 +255,29 @@ def test_what_a_process_uses(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
 def test_a_tiny_run(tmp_path: Path) -> None:
-    """
-    From the start of a node to the tables: the requests are answered well, and all
-    figures are there.
-    """
+    """A run goes from starting clusters to a report, which can be written again."""
     output = tmp_path / "output"
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "benchmarks", "nodes-1", "--systems", "hraftd"),
-            *("--quick", "--data", str(tmp_path), "--output", str(output)),
+            *(sys.executable, "-m", "benchmarks", "put", "--systems", "hraftd"),
+            *("--rounds", "1", "--beside", str(ROOT)),
+            *("--data", str(tmp_path), "--output", str(output)),
         ],
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=DEADLINE,
+        timeout=3 * DEADLINE,
         check=False,
     )
     assert (done.returncode, done.stderr) == (0, "")
     record = json.loads((output / "results.json").read_text())
-    [turn] = record["turns"]
-    figures = turn["figures"]
-    assert figures["good"] > 0
-    assert figures["bad"] == figures["socket_errors"] == 0
-    assert figures["rate"] > 0
-    assert 0 < figures["p50_ms"] <= figures["p99_ms"] <= figures["max_ms"]
-    assert figures["cpu_us"] > 0
-    assert len(figures["rss_mb"]) == 1
-    assert "\n1 node  hraftd  " in done.stdout
+    assert record["problems"] == []
+    contenders = [turn["contender"] for turn in record["turns"]]
+    assert contenders == ["hraftd", OTHER_CHECKOUT, "baseline"]
+    assert "Share of POST /key" in done.stdout
     assert list(tmp_path.glob("hraftd-bench-*")) == []
 
-
-@pytest.mark.slow
-@pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
-def test_two_side_by_side(tmp_path: Path) -> None:
-    """
-    Both are loaded equally often, and each figure is that of its own side: a body of
-    100 keys sets more keys than one of a single key.
-    """
-    pair = MEASUREMENTS["pair-bodies-8"]
-    assert isinstance(pair, Pair)
-    alone = Setting(nodes=1, keys=100)
-    small = evolve(
-        pair,
-        load=evolve(pair.load, setting=alone),
-        other=evolve(pair.other, setting=alone),
-    )
-    figures = small.measure(SYSTEMS["hraftd"], Trial(1, tmp_path, pairs=2))
-    rates, latencies = figures["pairs"]["keys_per_second"], figures["pairs"]["p99_ms"]
-    assert len(rates) == len(latencies) == 2
-    assert all(ours > theirs > 0 for ours, theirs in rates)
-    assert all(ours > 0 < theirs for ours, theirs in latencies)
-    assert list(tmp_path.glob("hraftd-bench-*")) == []
-
-
-@pytest.mark.slow
-def test_what_checking_users_costs(tmp_path: Path) -> None:
-    """Each pair has the rates of both nodes, and no file stays."""
-    checks = MEASUREMENTS["users-writes"]
-    figures = checks.measure(SYSTEMS["hraftd with TLS"], Trial(1, tmp_path))
-    [(ours, theirs)] = figures["pairs"]["keys_per_second"]
-    # Nobody knows how busy this machine is, but no check takes as long as a request.
-    assert 0.5 < ours / theirs < 2
-    assert list(tmp_path.iterdir()) == []
-
-
-#: Asks both nodes as somebody who has no password, first the one without users.
-_STRANGER = """
-import sys
-from pathlib import Path
-from benchmarks.embedded_nodes import CLIENTS, start_nodes
-from benchmarks.requests import Kind
-
-with_users, without = start_nodes(Path(sys.argv[1]))
-with_users.system = without.system
-for node in (without, with_users):
-    print(node.turn(Kind.WRITE, range(CLIENTS)) > 0, flush=True)
-"""
-
-
-@pytest.mark.slow
-def test_only_one_of_both_nodes_checks_users(tmp_path: Path) -> None:
-    """Otherwise the figure would say nothing."""
-    # In a process of their own: they need a reactor that does not run.
-    said = run_clients([sys.executable, "-c", _STRANGER, str(tmp_path)], 60)
-    assert said.startswith("True\nTraceback")
-    assert "ValueError: a request was refused: b'HTTP/1.1 401 " in said
-
-
-def test_a_report_of_an_earlier_run(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Tables can be made again from the figures beside these, without measuring."""
-    plan = Plan((MEASUREMENTS["reads"],), (), 1, Trial(1, tmp_path))
-    record = carry_out(plan, ["without etcd"], tmp_path / "results.json", print)
-    assert record["turns"] == []
-    (tmp_path / "results.json").write_text(json.dumps(record))
-    assert main(["--report-only", str(tmp_path / "results.json")]) == 0
-    assert "without etcd" in capsys.readouterr().out
-    assert "without etcd" in (tmp_path / "figures.rst").read_text()
-
-
-def test_loads_are_what_their_names_say() -> None:
-    """The connections, sizes and counts in the names are those of the loads."""
-    for name, measurement in MEASUREMENTS.items():
-        if isinstance(measurement, Load):
-            kind, _, rest = name.partition("-")
-            if kind in ("writes", "slow", "bodies"):
-                assert measurement.connections == int(rest)
-            if kind == "nodes":
-                assert measurement.setting.nodes == int(rest)
-            if kind == "keys":
-                assert measurement.setting.keys == int(rest)
-            assert measurement.setting.is_slow == (kind == "slow")
-            assert measurement.keys_per_body == (100 if kind == "bodies" else 1)
+    report = (output / "figures.rst").read_text()
+    (output / "figures.rst").unlink()
+    assert main(["--report-only", str(output / "results.json")]) == 0
+    assert (output / "figures.rst").read_text() == report

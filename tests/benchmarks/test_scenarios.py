@@ -5,23 +5,20 @@ from __future__ import annotations
 import json
 import math
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
 if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
-from benchmarks import __main__ as command_line
-from benchmarks.loads import SCENARIOS
 from benchmarks.measurements import Trial
 from benchmarks.open_loop import Sample, longest_gap, percentile, poisson_schedule
 from benchmarks.relay_server import Link, Shaper
-from benchmarks.runner import Plan, what_is_missing
 from benchmarks.scenario import Scenario
 from benchmarks.systems import SYSTEMS
 from benchmarks.tables import tables
-from tests.benchmarks.test_report import results, turn, verdicts
+from tests.benchmarks.test_report import results, turn
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -86,11 +83,11 @@ def test_an_exceeded_limit_is_stored_as_valid_json(tmp_path: Path) -> None:
         def run(self, system: System, trial: Trial) -> dict[str, float]:
             return {"outage_s": math.inf, "elections": 2}
 
-    figures = Endless("", "", ()).measure(SYSTEMS["hraftd"], Trial(1, tmp_path))
-    assert json.dumps(figures) == '{"outage_s": "never", "elections": 2}'
+    [only] = Endless("", "", ()).measure([SYSTEMS["hraftd"]], Trial(1, tmp_path))
+    assert json.dumps(only.figures) == '{"outage_s": "never", "elections": 2}'
 
 
-def test_each_system_has_a_column_and_never_misses_the_target() -> None:
+def test_each_system_has_a_column() -> None:
     found = results(
         turn("disk-hung", "hraftd", outage_s="never"),
         turn("disk-hung", "etcd", 1, outage_s=1.5),
@@ -100,35 +97,8 @@ def test_each_system_has_a_column_and_never_misses_the_target() -> None:
     head, row = tables(found)[-1].rows
     assert list(head[2:]) == ["hraftd", "etcd"]
     assert list(row[2:]) == ["never", "2.50 (1.50 to never)"]
-    assert verdicts(found)["Outage when the leader's disk hangs"][1] == "**no**"
 
 
-def test_disk_scenarios_are_skipped_without_strace(tmp_path: Path) -> None:
-    scenarios = (*SCENARIOS["slow-disks"], *SCENARIOS["distance"])
-    plan = Plan(scenarios, (SYSTEMS["hraftd"],), 1, Trial(1, tmp_path))
-    left, _ = what_is_missing(plan, False, lambda: "install strace")
-    assert left.measurements == SCENARIOS["distance"]
-
-
-def test_another_checkout_joins_every_scenario_of_a_group(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    program = tmp_path / "venv" / "bin" / "hraftd"
-    program.parent.mkdir(parents=True)
-    program.touch()
-    turns: list[tuple[str, str]] = []
-
-    def record_plan(plan: Plan, *_: Any) -> None:
-        turns.extend((each.name, system.name) for _, each, system in plan.turns())
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(command_line, "carry_out", record_plan)
-    for name in ("allow_many_files", "signal.signal"):
-        monkeypatch.setattr(f"benchmarks.__main__.{name}", lambda *_: None)
-    options = ["--rounds", "1", "--systems", "hraftd", "--beside", str(tmp_path)]
-    command_line.main(["distance", *options])
-    assert turns == [
-        (scenario.name, system)
-        for scenario in SCENARIOS["distance"]
-        for system in ("hraftd", "other checkout")
-    ]
+def test_every_failover_of_a_round_counts() -> None:
+    [table] = tables(results(turn("failover", "hraftd", failover_s=[0.5, 0.9, 0.7])))
+    assert table.rows[1][2] == "0.70 (0.50 to 0.90)"

@@ -1,8 +1,9 @@
-"""What wrk is told to send, and what is read out of what it prints."""
+"""What wrk sends, and how its responses are counted."""
 
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import socket
 import ssl
@@ -10,7 +11,7 @@ import sys
 import threading
 from base64 import b64decode
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -18,7 +19,17 @@ if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.asking import TlsPort
-from benchmarks.requests import KEY, Kind, Request, key_name, value_of
+from benchmarks.requests import (
+    KEY,
+    PREFIX,
+    TOKEN,
+    Keys,
+    Kind,
+    Request,
+    Workload,
+    key_name,
+    value_of,
+)
 from benchmarks.systems import SYSTEMS
 from benchmarks.wrk import INSTALL, read_output, run_wrk
 from hraftd.security import contexts
@@ -37,7 +48,7 @@ Running 1s test @ http://127.0.0.1:21211/
 Requests/sec:   1598.05
 Transfer/sec:      1.01MB
 figures {"requests": 1614, "seconds": 1.009978, "p50_us": 17302, "p99_us": 45898, \
-"max_us": 64526, "bad": 0, "socket_errors": 0, "timeouts": 0}
+"bad": 0, "socket_errors": 0, "timeouts": 0}
 """
 
 BADLY = """\
@@ -52,7 +63,7 @@ Running 8s test @ http://127.0.0.1:30303/
 Requests/sec:    125.00
 Transfer/sec:     38.40KB
 figures {"requests": 1000, "seconds": 8.000000, "p50_us": 1930000, "p99_us": 4900000, \
-"max_us": 4980000, "bad": 200, "socket_errors": 3, "timeouts": 40}
+"bad": 200, "socket_errors": 3, "timeouts": 40}
 """
 
 
@@ -60,7 +71,7 @@ def test_what_wrk_says() -> None:
     """A load without anything wrong is read as it was printed."""
     result = read_output(WELL)
     assert (result.requests, result.good, result.bad) == (1614, 1614, 0)
-    assert (result.p50_us, result.p99_us, result.max_us) == (17302, 45898, 64526)
+    assert (result.p50_us, result.p99_us) == (17302, 45898)
     assert result.rate == pytest.approx(1598.05, rel=1e-4)
 
 
@@ -68,7 +79,7 @@ def test_what_went_wrong_is_no_achievement() -> None:
     """Answers with an error are counted, and are no part of the rate."""
     result = read_output(BADLY)
     assert (result.bad, result.socket_errors, result.timeouts) == (200, 3, 40)
-    assert result.rate == 100
+    assert (result.rate, result.errors) == (100, 243)
 
 
 def test_a_wrk_that_fails() -> None:
@@ -90,7 +101,6 @@ def test_bodies(name: str, count: int) -> None:
     are meant, whatever the system wants them to look like.
     """
     request = SYSTEMS[name].body_of_many(value_of(100))
-    assert request is not None
     lines, body = split(request.pattern(count).with_keys(range(count)))
     assert f"Content-Length: {len(body)}" in lines
     content = json.loads(body)
@@ -107,22 +117,33 @@ def test_bodies(name: str, count: int) -> None:
     ("kind", "words"),
     [
         (Kind.LOCAL_READ, ""),
-        (Kind.LEASE_READ, "?level=lease"),
         (Kind.LINEARIZABLE_READ, "?level=linearizable"),
     ],
 )
 def test_reads_name_their_key(kind: Kind, words: str) -> None:
     """Where the key is in the path there is no body, and the level stands behind it."""
     request = SYSTEMS["hraftd"].request(kind, "")
-    assert request is not None
     lines, body = split(request.pattern().with_keys([42]))
     assert lines[0] == f"GET /key/key000000042{words} HTTP/1.1"
     assert body == b""
     assert not any(line.startswith("Content-Length") for line in lines)
 
 
+RESPONSES = [
+    (b"200 OK", b"item item"),
+    (b"200 OK", b"item"),
+    (b"503 Service Unavailable", b""),
+]
+
+needs_wrk = pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
+
+
+def one_client(keys: Keys) -> Workload:
+    return Workload(Kind.WRITE, clients=1, seconds=1, keys=keys, value="")
+
+
 class Recorder:
-    """A server that keeps its requests, and answers every third with an error."""
+    """A server that records requests; of every three responses, only one is good."""
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
         self._context = context
@@ -150,9 +171,9 @@ class Recorder:
         with closing(connection), suppress(OSError):
             while data := connection.recv(65536):
                 self.requests.append(data)
-                good = len(self.requests) % 3
-                status = b"200 OK" if good else b"503 Service Unavailable"
-                connection.send(b"HTTP/1.1 %b\r\nContent-Length: 0\r\n\r\n" % status)
+                status, body = RESPONSES[len(self.requests) % 3]
+                head = b"HTTP/1.1 %b\r\nContent-Length: %d\r\n\r\n"
+                connection.send(head % (status, len(body)) + body)
 
     def close(self) -> None:
         """Stop, and wait for all threads."""
@@ -169,50 +190,51 @@ def recorder() -> Iterator[Recorder]:
     recorder.close()
 
 
-@pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
-def test_what_wrk_sends(recorder: Recorder) -> None:
-    """
-    Wrk sends the same bytes as are made here, in plain and in base64, spread over all
-    keys; and what is answered with an error is counted as that.
-    """
-    item = f'{{"key": "{KEY}"}}'
-    plain = Request("GET", f"/key/{KEY}?level=none").pattern()
-    encoded = Request("POST", "/range", "", item, "", True).pattern()
-    several = Request("POST", "/all", "[", item, "]", True).pattern(3)
-    result = run_wrk(recorder.port, 1, 1, 10, [plain, encoded, several])
-    assert result.requests > 100
+@needs_wrk
+def test_all_keys_are_used_and_errors_are_counted(recorder: Recorder) -> None:
+    request = Request("POST", "/txn", item=f'["{KEY}", "{KEY}"]')
+    result = run_wrk(recorder.port, request, one_client(Keys(10)))
     sent = recorder.requests
-    assert result.bad > 0
+    assert set(sent) == {
+        request.template().replace(KEY, key_name(number)).encode()
+        for number in range(10)
+    }
+    lines, body = split(sent[0])
+    assert f"Content-Length: {len(body)}" in lines
     assert abs(result.bad - len(sent) // 3) <= 1
-    patterns = [plain, encoded, several]
-    assert result.good + result.bad == result.requests
-    # In turn, as long as there is time.
-    numbers: dict[int, set[Any]] = {0: set(), 1: set(), 2: set()}
-    for place, data in enumerate(sent[:3000]):
-        # wrk has made one request before, to see what it is like.
-        kind = (place + 1) % 3
-        [numbers_sent] = [
-            start
-            for start in range(10)
-            if data
-            == patterns[kind].with_keys(
-                [(start + more) % 10 for more in range(patterns[kind].count)]
-            )
-        ]
-        numbers[kind].add(numbers_sent)
-    assert [len(each) for each in numbers.values()] == [10, 10, 10]
 
 
-@pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
-def test_handshakes_are_no_part_of_a_load() -> None:
-    """With TLS, the first quarter counts neither as time nor by its requests."""
+@needs_wrk
+def test_a_response_without_the_expected_content_is_bad(recorder: Recorder) -> None:
+    request = Request("GET", f"/?prefix={PREFIX}", expected="item", expected_count=2)
+    result = run_wrk(recorder.port, request, one_client(Keys(10, first=120)))
+    assert result.good > 0
+    assert abs(result.good - len(recorder.requests) // 3) <= 1
+    assert recorder.requests[0].startswith(b"GET /?prefix=key00000012 HTTP/1.1")
+
+
+@pytest.mark.slow
+@needs_wrk
+def test_idempotency_keys_are_fresh_in_every_run(recorder: Recorder) -> None:
+    request = Request("DELETE", f"/{KEY}", headers=(f"Idempotency-Key: {TOKEN}",))
+    for _ in range(2):
+        run_wrk(recorder.port, request, one_client(Keys(1)))
+    sent = b"".join(recorder.requests)
+    tokens = set(re.findall(rb"Idempotency-Key: (\w{32})\r\n", sent))
+    assert len(tokens) == len(recorder.requests) > 2
+
+
+@pytest.mark.slow
+@needs_wrk
+def test_handshakes_are_not_measured() -> None:
+    """With TLS, the requests of an extra first second are counted separately."""
     authority, key = new_authority()
     pem = new_certificate(authority, key, ["localhost"]).pem
     recorder = Recorder(contexts.for_http(pem))
     try:
         port = TlsPort(recorder.port, ssl.create_default_context())
-        result = run_wrk(port, 1, 1, 10, [Request("GET", f"/key/{KEY}").pattern()])
+        result = run_wrk(port, Request("GET", f"/key/{KEY}"), one_client(Keys(10)))
     finally:
         recorder.close()
-    assert 0.5 < result.seconds < 0.9
     assert 0 < result.requests < len(recorder.requests)
+    assert abs(result.warm_up_requests + result.requests - len(recorder.requests)) <= 1

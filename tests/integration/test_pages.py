@@ -41,9 +41,9 @@ ELSEWHERE = {
 
 #: What is added to commands that would take minutes or draw a seed, by how they end.
 SHORTER = {
-    "benchmarks( --quick)?": "writes-1 --systems hraftd --seconds 1 --rounds 1",
-    "benchmarks .* --(systems|beside|pairs) .*": "--seconds 1 --rounds 1 --pairs 1",
-    "benchmarks (slow-disks|distance) .*": "--list",
+    "benchmarks( --beside DIR)?": "post --systems hraftd --rounds 1",
+    "benchmarks .* --systems .*": "--rounds 1",
+    "benchmarks (crashes|slow-disks|distance) .*": "--list",
     "--minutes 60 --jobs 4": "--minutes 0.02 --jobs 2 --seed 1",
     r"hraftd\.simulator": "--seed 1",
     r"tests\.specification( --seed .*)?": "--schedules 1 --seed 1",
