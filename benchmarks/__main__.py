@@ -1,8 +1,9 @@
 """
 Measure hraftd and its alternatives, and write the tables and the plot.
 
-Without names, all loads are measured and the figures in the documentation are replaced.
-A partial run writes to build/benchmarks instead. Scenarios only run if they are named.
+Without names, all loads and clients are measured, and the figures in the documentation
+are replaced. A partial run writes to build/benchmarks instead. Scenarios only run if
+they are named.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
+from benchmarks.clients import ClientCalls
 from benchmarks.distance import CatchUp, LargeWrites, Latency
 from benchmarks.failover import Failover
 from benchmarks.load import Load
@@ -20,7 +21,7 @@ from hraftd.kv.tokens import MAX_TOKENS
 if TYPE_CHECKING:
     from benchmarks.scenario import Scenario
 
-__all__ = ["GROUPS", "LOADS", "MEASUREMENTS", "PUBLISHED", "SCENARIOS"]
+__all__ = ["CLIENTS", "GROUPS", "LOADS", "MEASUREMENTS", "PUBLISHED", "SCENARIOS"]
 
 _STORES = ("hraftd", "etcd", "pysyncobj")
 _DURABLE = ("hraftd", "etcd")
@@ -117,6 +118,25 @@ LOADS: dict[str, tuple[Load, ...]] = {
     ),
 }
 
+CLIENTS = (
+    ClientCalls(
+        "client-get",
+        "get",
+        _DURABLE,
+        method="get",
+        targets={"blocking": 1.0, "asyncio": 1.4, "Twisted": 1.4},
+    ),
+    ClientCalls(
+        "client-set",
+        "set",
+        _DURABLE,
+        method="set",
+        targets={"blocking": 1.4, "asyncio": 1.7, "Twisted": 1.7},
+    ),
+    ClientCalls("client-get-16", "get, 16 callers", _DURABLE, method="get", callers=16),
+    ClientCalls("client-set-16", "set, 16 callers", _DURABLE, method="set", callers=16),
+)
+
 #: Groups of scenarios. They are slow, and only run when they are named.
 SCENARIOS: dict[str, tuple[Scenario, ...]] = {
     "crashes": (
@@ -189,7 +209,7 @@ SCENARIOS: dict[str, tuple[Scenario, ...]] = {
 }
 
 #: The groups of a full run, whose figures are written to the documentation.
-PUBLISHED: dict[str, tuple[Measurement, ...]] = {**LOADS}
+PUBLISHED: dict[str, tuple[Measurement, ...]] = {**LOADS, "clients": CLIENTS}
 
 GROUPS: dict[str, tuple[Measurement, ...]] = {**PUBLISHED, **SCENARIOS}
 

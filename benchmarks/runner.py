@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import evolve, frozen
 
 from benchmarks.asking import Unanswered
+from benchmarks.clients import aetcd_version
 from benchmarks.machine import describe_machine
 from benchmarks.results import Results
 from benchmarks.systems.hraftd import Hraftd
@@ -69,7 +70,10 @@ def run_plan(
     record: dict[str, Any] = {
         "date": time.strftime("%Y-%m-%d"),
         "machine": describe_machine(plan.trial.folder),
-        "versions": {each.name: each.version() for each in (Hraftd(), *plan.systems)},
+        "versions": {
+            **{each.name: each.version() for each in (Hraftd(), *plan.systems)},
+            "aetcd": aetcd_version() or "not installed",
+        },
         "rounds": plan.trial.rounds,
         "seconds": plan.trial.seconds,
         "problems": list(skipped),

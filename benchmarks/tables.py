@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from benchmarks.clients import REFERENCE
 from benchmarks.load import BASELINE
-from benchmarks.loads import LOADS, SCENARIOS
+from benchmarks.loads import CLIENTS, LOADS, SCENARIOS
 from benchmarks.measurements import NEVER
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 
@@ -81,6 +82,12 @@ def _at_least(target: float | None, ratio: Summary | None) -> str:
     if target is None or ratio is None:
         return "-"
     return _verdict(target, ratio.median >= target)
+
+
+def _at_most(target: float | None, ratio: Summary | None) -> str:
+    if target is None or ratio is None:
+        return "-"
+    return _verdict(target, ratio.median <= target)
 
 
 def _verdict(target: float, is_met: bool) -> str:
@@ -158,6 +165,17 @@ def _beside_pysyncobj(results: Results) -> Table:
     return Table("Requests, compared with PySyncObj, which never syncs", rows)
 
 
+def _clients(results: Results) -> Table:
+    rows = [["Call", "Client", "Calls/s", "CPU, µs", f"CPU / {REFERENCE}", "Target"]]
+    for calls in CLIENTS:
+        for client in results.contenders(calls.name):
+            cells = _medians(results, calls.name, client, "rate", "cpu_us")
+            ratio = results.ratio(calls.name, client, REFERENCE, "cpu_us")
+            verdict = _at_most(calls.targets.get(client), ratio)
+            rows.append([calls.title, client, *cells, _range(ratio), verdict])
+    return Table("Python clients", rows)
+
+
 def _scenarios(results: Results, title: str, scenarios: Sequence[Scenario]) -> Table:
     """Return a row for each figure that was measured, and a column for each system."""
     measured = [each for each in scenarios if results.contenders(each.name)]
@@ -197,6 +215,7 @@ def tables(results: Results) -> list[Table]:
         _beside_etcd(results),
         _beside_post(results),
         _variants(results),
+        _clients(results),
         _beside_other_checkout(results),
         _beside_pysyncobj(results),
         *(_scenarios(results, name, group) for name, group in SCENARIOS.items()),

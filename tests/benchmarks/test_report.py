@@ -12,6 +12,7 @@ import pytest
 if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
+from benchmarks.clients import REFERENCE
 from benchmarks.load import BASELINE
 from benchmarks.loads import PUBLISHED
 from benchmarks.report import as_rst, as_text, write_report
@@ -56,7 +57,7 @@ def everything() -> Results:
             turn(each.name, contender, rate=1000.0, cpu_us=100.0)
             for group in PUBLISHED.values()
             for each in group
-            for contender in (*each.systems, BASELINE, OTHER_CHECKOUT)
+            for contender in (*each.systems, BASELINE, OTHER_CHECKOUT, "blocking")
         )
     )
 
@@ -89,6 +90,19 @@ def test_verdicts(name: str, other: str, rate: float, verdict: str) -> None:
     found = results(turn(name, "hraftd", rate=rate), turn(name, other, rate=1000.0))
     [table] = tables(found)
     assert table.rows[1][-1] == verdict
+
+
+def test_a_client_meets_its_target_by_using_less_processor_time() -> None:
+    times = {REFERENCE: 100.0, "blocking": 101.0, "asyncio": 140.0, "aetcd": 50.0}
+    [table] = tables(
+        results(*(turn("client-get", name, cpu_us=us) for name, us in times.items()))
+    )
+    assert [row[-1] for row in table.rows[1:]] == [
+        "-",
+        "1, **missed**",
+        "1.4, met",
+        "-",
+    ]
 
 
 @pytest.mark.parametrize(

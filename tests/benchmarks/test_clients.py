@@ -1,0 +1,39 @@
+"""The benchmark of the Python clients, against real nodes."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+if not sys.platform.startswith("linux"):
+    pytest.skip("the benchmarks need Linux", allow_module_level=True)
+
+from benchmarks.clients import aetcd_version, run_client
+from benchmarks.measurements import Setting, Trial
+from benchmarks.systems import SYSTEMS
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    "client", ["http.client", "blocking", "asyncio", "Twisted", "aetcd"]
+)
+def test_only_successful_calls_give_figures(tmp_path: Path, client: str) -> None:
+    system = SYSTEMS["etcd" if client == "aetcd" else "hraftd"]
+    if system.why_missing() or (client == "aetcd" and aetcd_version() is None):
+        pytest.skip("needs etcd and aetcd")
+    setting = Setting(nodes=1, keys=1)
+    with setting.cluster(system, Trial(1, tmp_path)) as cluster:
+        port = cluster.until_led().http
+        with pytest.raises(ValueError, match="unexpected response for key"):
+            run_client(client, "get", 2, port, 0.1)
+
+        setting.fill(system, cluster, Setting().keys)
+        for method in ("set", "get"):
+            figures = run_client(client, method, 2, port, 0.1)
+            assert figures["rate"] > 0 < figures["cpu_us"]
