@@ -2,8 +2,8 @@
 Measure hraftd and its alternatives, and write the tables and the plot.
 
 Without names, all loads and clients are measured, and the figures in the documentation
-are replaced. A partial run writes to build/benchmarks instead. Scenarios only run if
-they are named.
+and the README are replaced. A partial run writes to build/benchmarks instead. Scenarios
+only run if they are named.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
+from benchmarks.headline import update_readme
 from benchmarks.load import Load
 from benchmarks.loads import GROUPS, MEASUREMENTS, PUBLISHED
 from benchmarks.measurements import Trial
@@ -132,6 +133,11 @@ def _report(results: Results, folder: Path) -> None:
     print(as_text(results))
     write_report(results, folder)
     print(f"\nwritten to {folder}")
+    if folder.resolve() == _DOCS.resolve():
+        try:
+            update_readme(results, ROOT / "README.rst")
+        except (LookupError, OSError) as error:
+            print(f"the README was not updated: {error}")
 
 
 def _read(file: Path) -> Results:

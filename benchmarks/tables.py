@@ -63,7 +63,7 @@ def number(value: float) -> str:
         return NEVER
     if isinstance(value, int):
         return f"{value:,}"
-    if value >= 100:
+    if value >= 99.95:
         return f"{float(f'{value:.3g}'):,.0f}"
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 

@@ -13,6 +13,7 @@ if not sys.platform.startswith("linux"):
     pytest.skip("the benchmarks need Linux", allow_module_level=True)
 
 from benchmarks.clients import REFERENCE
+from benchmarks.headline import headline, update_readme
 from benchmarks.load import BASELINE
 from benchmarks.loads import PUBLISHED
 from benchmarks.report import as_rst, as_text, write_report
@@ -159,6 +160,17 @@ def test_the_report_is_valid_rst_even_without_matplotlib(
     assert "Linux_6 *" in page
     assert "<img" not in page
     assert "skipped the plot: install matplotlib" in capsys.readouterr().out
+
+
+def test_only_the_headline_of_the_readme_is_replaced(tmp_path: Path) -> None:
+    readme = tmp_path / "README.rst"
+    old = "Before.\n\nThree nodes that share\na core.\n\nAfter.\n"
+    readme.write_text(old)
+    with pytest.raises(LookupError, match="post was not measured"):
+        update_readme(results(), readme)
+    assert readme.read_text() == old
+    update_readme(everything(), readme)
+    assert readme.read_text() == f"Before.\n\n{headline(everything())}\n\nAfter.\n"
 
 
 def test_the_same_figures_give_the_same_files(tmp_path: Path) -> None:
