@@ -1,0 +1,41 @@
+"""The figures in the documentation are those of the saved run."""
+
+from __future__ import annotations
+
+import json
+import sys
+
+import pytest
+
+if not sys.platform.startswith("linux"):
+    pytest.skip("the benchmarks need Linux", allow_module_level=True)
+
+from benchmarks.headline import headline
+from benchmarks.loads import PUBLISHED
+from benchmarks.report import as_rst
+from benchmarks.results import Results
+from tests.project.pages import ROOT
+
+DOCS = ROOT / "docs" / "benchmarks"
+
+HINT = "run python -m benchmarks --report-only docs/benchmarks/results.json"
+
+
+@pytest.fixture
+def saved() -> Results:
+    return Results(json.loads((DOCS / "results.json").read_text("utf-8")))
+
+
+def test_the_saved_run_is_complete(saved: Results) -> None:
+    assert saved.record["problems"] == []
+    for group in PUBLISHED.values():
+        for measurement in group:
+            assert saved.contenders(measurement.name), measurement.name
+
+
+def test_the_tables_are_up_to_date(saved: Results) -> None:
+    assert (DOCS / "figures.rst").read_text("utf-8") == as_rst(saved), HINT
+
+
+def test_the_readme_is_up_to_date(saved: Results) -> None:
+    assert headline(saved) in (ROOT / "README.rst").read_text("utf-8"), HINT
