@@ -167,6 +167,48 @@ def test_reads_without_waiting_for_answers() -> None:
     assert visitor.seen >= 1
 
 
+@pytest.mark.parametrize(
+    "heavy",
+    [
+        b"GET /key?limit=1000 HTTP/1.1\r\nHost: x\r\n\r\n",
+        post(json.dumps({f"key{n}": "" for n in range(500)}).encode()),
+    ],
+    ids=["listing", "long body"],
+)
+def test_requests_for_many_keys_take_turns(heavy: bytes) -> None:
+    """A crowd of them does not hold up a read of one key, or the Raft server."""
+    clock, store = Clock(), KeyValueStore()
+    server = ScriptedServer(outcome=Applied(1, None))
+
+    def slowly(work):
+        def call(*arguments):
+            clock.rightNow += 0.001
+            return work(*arguments)
+
+        return call
+
+    store.page, server.propose = slowly(store.page), slowly(server.propose)
+    site = HttpSite(ClientRequests(server, store, clock), server, clock)
+    *crowd, reader = [Visitor(site) for _ in range(20)]
+    for visitor in crowd:
+        visitor.ask(heavy)
+    reader.ask(GET)
+    assert len(reader.told()) == 1
+    assert 0 < sum(bool(visitor.transport.value()) for visitor in crowd) < 10
+    for _ in range(100):
+        clock.advance(0)
+    assert [len(visitor.told()) for visitor in crowd] == [1] * 19
+    assert reader.seen == 0
+
+
+def test_routes_are_counted_by_their_names_from_the_first_request_on() -> None:
+    clock = Clock()
+    site = OneNode(clock).site
+    Visitor(site).ask(post(b'{"then": [{"get": "a"}]}').replace(b"/key", b"/txn"))
+    clock.pump([0.0, 0.025])
+    assert site._traffic.tallies["/txn", "POST"].codes == {200: 1}
+
+
 def test_without_it() -> None:
     clock = Clock()
     node = OneNode(clock)
@@ -462,7 +504,7 @@ def test_a_new_route_is_fast_without_code_in_the_lane() -> None:
     class API:
         app = new_app()
 
-        @app.route("/echo/<segment>", methods=["GET"])
+        @app.route("/key/<segment>", methods=["GET"])
         def echo(self, request, segment):
             return respond(request, 200, {"echo": segment})
 
@@ -473,7 +515,7 @@ def test_a_new_route_is_fast_without_code_in_the_lane() -> None:
     site = OneNode(Clock()).site
     site.key_api = API()
     visitor = Visitor(site)
-    visitor.ask(b"GET /echo/a HTTP/1.1\r\nHost: x\r\n\r\n")
+    visitor.ask(b"GET /key/a HTTP/1.1\r\nHost: x\r\n\r\n")
     visitor.ask(b"POST /later HTTP/1.1\r\nHost: x\r\n\r\n")
     assert visitor.told() == [(200, {"echo": "a"})]
     later.callback(b"")

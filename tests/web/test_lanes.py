@@ -191,6 +191,39 @@ def put(key: bytes, body: bytes, headers: Sequence[bytes] = PLAIN) -> bytes:
     return head(b"PUT /key/%b HTTP/1.1" % key, [*headers, length]) + body
 
 
+def any_request(
+    line: bytes, query: bytes, body: bytes, headers: Sequence[bytes]
+) -> bytes:
+    length = [b"Content-Length: %d" % len(body)] if body else []
+    return head(b"%b%b HTTP/1.1" % (line, query), [*PLAIN, *headers, *length]) + body
+
+
+#: What routes read besides keys and values.
+CONDITIONS = [
+    *(b"If-Match: *", b"If-None-Match: *", b'If-Match: "1"', b'if-none-match:"1","2"'),
+    *(b'If-Match: W/"1"', b"If-Match: 1", b"Idempotency-Key: k", b"Idempotency-Key: l"),
+    b"Authorization: Bearer app_password",
+]
+TRANSACTIONS = [
+    b'{"then": [{"get": "foo"}, {"set": "a", "value": "1", "ttl": 9}]}',
+    b'{"if": [{"key": "foo", "exists": false}], "then": [], "else": [{"delete": "a"}]}',
+    b'{"then": [{"get": "foo", "get": "a"}]}',
+    b'{"then": []}',
+]
+_conditions = st.lists(st.sampled_from(CONDITIONS), max_size=2)
+_queries = st.sampled_from([*QUERIES, b"?limit=1", b"?prefix=f", b"?after=%ff"])
+_other_routes = st.one_of(
+    st.builds(
+        any_request, st.just(line), _queries, st.sampled_from(bodies), _conditions
+    )
+    for line, bodies in [
+        (b"GET /key", [b""]),
+        (b"GET /key/foo", [b""]),
+        (b"PUT /key/foo", [b"", b"new"]),
+        (b"DELETE /key/foo", [b"", b"x"]),
+        (b"POST /txn", TRANSACTIONS),
+    ]
+)
 _headers = st.one_of(
     st.just(PLAIN),
     st.just(PLAIN),
@@ -204,6 +237,7 @@ _requests = st.one_of(
     st.builds(post, st.sampled_from(BODIES)),
     st.builds(put, st.sampled_from(KEYS), st.sampled_from(BODIES), _headers),
     st.sampled_from(OTHERS),
+    _other_routes,
 )
 
 
