@@ -12,6 +12,7 @@ a dead program in line nor a watch that tells nothing keeps a free lock from the
 
 from __future__ import annotations
 
+from secrets import token_hex
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
@@ -61,10 +62,11 @@ class Place:
         """
         Choose the last place; nothing is set yet.
 
-        :param index: of an entry at which another program held the lock. It is of this
-            program alone, and larger than those of all before.
+        :param index: a log index at which another program held the lock. Programs that
+            came earlier have no larger one.
         """
-        self.key = f"{self._line}{index:016x}"
+        # Several requests may share a log entry, so a random suffix breaks ties.
+        self.key = f"{self._line}{index:016x}-{token_hex(8)}"
 
     def renewed(self) -> list[Set]:
         """Return the operation that takes the place, or keeps it."""
