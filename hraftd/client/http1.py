@@ -1,0 +1,257 @@
+"""
+HTTP/1.1 messages as bytes, without any I/O (RFC 9112).
+
+This is as much of the protocol as a client needs to talk to a node, directly or through
+a proxy: one request at a time, and a response that fits in memory.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Generator
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
+
+from attrs import frozen
+
+from hraftd.client.answers import NotUnderstood
+from hraftd.client.transport_errors import NoResponse, NotHttp, TruncatedResponse
+
+if TYPE_CHECKING:
+    from hraftd.client.asking import Ask
+
+_T = TypeVar("_T")
+
+#: A step of the parser. It yields whenever it needs more bytes.
+_Parsing: TypeAlias = Generator[None, None, _T]
+
+#: The maximum size of a response's head, and of each line around its chunks.
+MAX_HEAD_BYTES = 64 * 1024
+
+# A bare line feed ends a line too (RFC 9112, section 2.2).
+_END_OF_LINE = re.compile(rb"\n")
+_END_OF_HEAD = re.compile(rb"\n\r?\n")
+
+_STATUS_LINE = re.compile(r"HTTP/1\.([0-9]) ([1-9][0-9][0-9])(?:\s|\Z)")
+_CONTENT_LENGTH = re.compile(r"[0-9]{1,18}")
+_CHUNK_SIZE = re.compile(r"([0-9a-fA-F]{1,16})\s*(?:;|\Z)")
+_TARGET = re.compile(r"[!-~]+")
+
+_TOO_LONG = "the answer is too long"
+
+
+def encode_request(ask: Ask, host: str, authorization: bytes | None) -> bytes:
+    """
+    Return the bytes of a request.
+
+    It does not ask for compression, because a proxy that compresses a response weakens
+    its ``ETag``, which is the version of a key.
+
+    :raises ValueError: if its target or a header would break out of its line.
+    """
+    target = ask.target
+    lines = [f"{ask.method} {target} HTTP/1.1", f"Host: {host}"]
+    for name, value in ask.headers.items():
+        lines.append(f"{name}: {value}")
+    body = ask.body or b""
+    if body or ask.method != "GET":
+        lines.append(f"Content-Length: {len(body)}")
+    if authorization is not None:
+        lines.append(f"Authorization: {authorization.decode('ascii')}")
+    if not (_TARGET.fullmatch(target) and "".join(lines).isprintable()):
+        raise ValueError("the request has a character that HTTP does not allow")
+    return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
+
+
+@frozen
+class Response:
+    """A complete response."""
+
+    status: int
+    #: By lowercase name. The values of a repeated header are joined with commas.
+    headers: dict[str, str]
+    #: Without chunking or compression.
+    body: bytes | bytearray
+    #: Whether the connection can carry another request.
+    keep_alive: bool
+
+
+class ResponseParser:
+    """
+    Parses one response, which may arrive in pieces of any size.
+
+    :ivar has_head: whether the head of the final (not 1xx) response has arrived.
+    """
+
+    def __init__(self, max_body_bytes: int) -> None:
+        self._max_body_bytes = max_body_bytes
+        self._buffer = bytearray()
+        self._is_at_eof = False
+        self._has_data = False
+        self.has_head = False
+        self._steps = self._response()
+
+    def feed(self, data: bytes) -> Response | None:
+        """
+        Add bytes from the connection; no bytes mean that it was closed.
+
+        :return: the response once it is complete, and ``None`` until then. Do not call
+            this again after a response or an error.
+        :raises NoResponse: if the connection was closed before the first byte.
+        :raises TruncatedResponse: if it was closed later, but too early.
+        :raises NotHttp: if the server speaks another protocol.
+        :raises NotUnderstood: if the response is malformed or too long.
+        """
+        if data:
+            self._has_data = True
+            self._buffer += data
+        elif self._has_data:
+            self._is_at_eof = True
+        else:
+            raise NoResponse
+        try:
+            next(self._steps)
+        except StopIteration as finished:
+            response: Response = finished.value
+            return response
+        if self._is_at_eof:
+            raise TruncatedResponse
+        return None
+
+    def _response(self) -> _Parsing[Response]:
+        yield from self._check_protocol()
+        while True:
+            head = yield from self._read_until(_END_OF_HEAD)
+            status_line, *header_lines = head.split("\n")
+            minor_version, status = _parse_status_line(status_line)
+            # Interim responses (1xx) have no body, and precede the real one.
+            if status >= 200:
+                break
+        headers = _parse_headers(header_lines)
+        self.has_head = True
+        body = yield from self._body(status, headers)
+        if body and "content-encoding" in headers:
+            body = _decompress(body, headers["content-encoding"], self._max_body_bytes)
+        # Surplus bytes would be mistaken for the next response.
+        is_clean = not (self._buffer or self._is_at_eof)
+        keep_alive = is_clean and _allows_reuse(minor_version, headers)
+        return Response(status, headers, body, keep_alive)
+
+    def _check_protocol(self) -> _Parsing[None]:
+        """Fail at the first wrong byte: another protocol may never end the head."""
+        while not self._buffer.startswith(b"HTTP/"):
+            if not b"HTTP/".startswith(self._buffer):
+                raise NotHttp(bytes(self._buffer.splitlines()[0]))
+            yield
+
+    def _body(self, status: int, headers: dict[str, str]) -> _Parsing[bytearray]:
+        """Read a body, whose end is found as RFC 9112, section 6.3 describes."""
+        if status in (204, 304):
+            return bytearray()
+        if "transfer-encoding" in headers:
+            if headers["transfer-encoding"].lower() != "chunked":
+                raise NotUnderstood("the answer has an unknown transfer encoding")
+            return (yield from self._chunked_body())
+        if "content-length" in headers:
+            size = _parse_content_length(headers["content-length"])
+            return (yield from self._read(size, self._max_body_bytes))
+        while not self._is_at_eof and len(self._buffer) <= self._max_body_bytes:
+            yield
+        return (yield from self._read(len(self._buffer), self._max_body_bytes))
+
+    def _chunked_body(self) -> _Parsing[bytearray]:
+        body = bytearray()
+        while size := _parse_chunk_size((yield from self._read_line())):
+            body += yield from self._read(size, self._max_body_bytes - len(body))
+            if (yield from self._read_line()):
+                raise NotUnderstood("the answer has a chunk of the wrong size")
+        # Skip the trailers.
+        while (yield from self._read_line()):
+            pass
+        return body
+
+    def _read(self, size: int, limit: int) -> _Parsing[bytearray]:
+        if size > limit:
+            raise NotUnderstood(_TOO_LONG)
+        while len(self._buffer) < size:
+            yield
+        data = self._buffer[:size]
+        del self._buffer[:size]
+        return data
+
+    def _read_line(self) -> _Parsing[str]:
+        line = yield from self._read_until(_END_OF_LINE)
+        return line.removesuffix("\r")
+
+    def _read_until(self, delimiter: re.Pattern[bytes]) -> _Parsing[str]:
+        """Return the text before a delimiter, and consume both."""
+        while (end := delimiter.search(self._buffer, 0, MAX_HEAD_BYTES)) is None:
+            if len(self._buffer) >= MAX_HEAD_BYTES:
+                raise NotUnderstood(_TOO_LONG)
+            yield
+        text = self._buffer[: end.start()].decode("latin-1")
+        del self._buffer[: end.end()]
+        return text
+
+
+def _parse_status_line(line: str) -> tuple[int, int]:
+    """Return the minor version of HTTP, and the status code."""
+    parsed = _STATUS_LINE.match(line)
+    if parsed is None:
+        raise NotUnderstood("the answer has an invalid status line")
+    return int(parsed[1]), int(parsed[2])
+
+
+def _parse_headers(lines: list[str]) -> dict[str, str]:
+    headers: dict[str, str] = {}
+    name = None
+    for line in lines:
+        if name is not None and line.startswith((" ", "\t")):
+            # Obsolete line folding, which clients must accept (RFC 9112, section 5.2).
+            headers[name] += f" {line.strip()}"
+            continue
+        name, colon, value = line.partition(":")
+        if not colon:
+            raise NotUnderstood("the answer has an invalid header")
+        name, value = name.strip().lower(), value.strip()
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    return headers
+
+
+def _parse_content_length(header: str) -> int:
+    """Return the length. A proxy may repeat it, but all copies must agree."""
+    length, *copies = header.split(", ")
+    if not _CONTENT_LENGTH.fullmatch(length) or copies.count(length) < len(copies):
+        raise NotUnderstood("the answer has an invalid length")
+    return int(length)
+
+
+def _parse_chunk_size(line: str) -> int:
+    parsed = _CHUNK_SIZE.match(line)
+    if parsed is None:
+        raise NotUnderstood("the answer has an invalid chunk size")
+    return int(parsed[1], 16)
+
+
+def _allows_reuse(minor_version: int, headers: dict[str, str]) -> bool:
+    """Return whether a response's head lets the connection carry another request."""
+    if "transfer-encoding" in headers and "content-length" in headers:
+        # The sender and a proxy may disagree about where this response ends.
+        return False
+    return minor_version > 0 and "close" not in headers.get("connection", "").lower()
+
+
+def _decompress(body: bytearray, encoding: str, limit: int) -> bytearray:
+    """Undo gzip, which some proxies apply unasked. Other encodings are left alone."""
+    if encoding.lower() != "gzip":
+        return body
+    decompressor = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)
+    try:
+        plain = decompressor.decompress(body, limit + 1)
+    except zlib.error:
+        raise NotUnderstood("the answer is not valid gzip") from None
+    if len(plain) > limit:
+        raise NotUnderstood(_TOO_LONG)
+    if not decompressor.eof:
+        raise TruncatedResponse
+    return bytearray(plain)

@@ -1,0 +1,129 @@
+"""
+How a request to one node can fail, whichever transport carries it.
+
+For a write, the difference between the two outcomes matters: after :exc:`NotSent` the
+node has certainly not received the request, and after :exc:`AnswerLost` it may have.
+The other exceptions here are causes, which :func:`classify` turns into an outcome.
+"""
+
+from __future__ import annotations
+
+from ssl import SSLError
+
+from twisted.internet import defer
+from twisted.internet import error as twisted_errors
+
+from hraftd.client.answers import NotUnderstood
+from hraftd.client.trust import advice, has_hung_up
+
+
+class _NoReply(Exception):
+    """
+    A request without a usable answer. The text says why.
+
+    :ivar is_late: whether the only reason is the timeout.
+    :ivar is_no_node: whether no node serves clients at this address, as far as one can
+        see: nothing listens there, or not for HTTP.
+    :ivar is_untrusted: whether TLS has failed, as it will again.
+    """
+
+    is_late = False
+    is_no_node = False
+    is_untrusted = False
+
+
+class NotSent(_NoReply):
+    """The node has not received the request."""
+
+
+class AnswerLost(_NoReply):
+    """The node may have received the request; its answer is missing or unreadable."""
+
+
+class NoResponse(Exception):
+    """The server closed the connection before the first byte of a response."""
+
+
+class TruncatedResponse(Exception):
+    """The server closed the connection in the middle of a response."""
+
+
+class NotHttp(Exception):
+    """
+    The server speaks another protocol.
+
+    :ivar greeting: the first line that it sent.
+    """
+
+    def __init__(self, greeting: bytes) -> None:
+        super().__init__()
+        self.greeting = greeting
+
+
+class DeadlinePassed(Exception):
+    """The time for a response is over."""
+
+
+def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | AnswerLost:
+    """
+    Return the outcome of a request that was not answered within that many seconds.
+
+    :param is_unsent: whether the node has certainly not received it.
+    """
+    kind = NotSent if is_unsent else AnswerLost
+    outcome = kind(f"no answer within {seconds:.3g} seconds")
+    outcome.is_late = True
+    return outcome
+
+
+def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | AnswerLost:
+    """
+    Return the outcome of a request that has failed.
+
+    :param is_unsent: whether the node has certainly not received it.
+    """
+    kind = NotSent if is_unsent else AnswerLost
+    outcome = kind(_describe(cause))
+    match cause:
+        case SSLError():
+            outcome.is_no_node = has_hung_up(cause)
+            outcome.is_untrusted = not outcome.is_no_node
+        case (
+            NotHttp()
+            | NoResponse()
+            | twisted_errors.ConnectionRefusedError()
+            | twisted_errors.DNSLookupError()
+        ):
+            outcome.is_no_node = True
+    return outcome
+
+
+def _describe(cause: BaseException) -> str:
+    """Return in a few words what went wrong with a connection."""
+    match cause:
+        case twisted_errors.ConnectionRefusedError():
+            return "connection refused"
+        case twisted_errors.DNSLookupError():
+            return "this host name is not known"
+        case twisted_errors.TimeoutError() | defer.TimeoutError():
+            return "no connection in time"
+        case SSLError():
+            return advice(cause)
+        case NotUnderstood():
+            return str(cause)
+        case NotHttp():
+            said = cause.greeting[:40].decode("ascii", "backslashreplace")
+            return f"a program other than hraftd listens there, and says {said!r}"
+        case NoResponse():
+            return (
+                "it has closed the connection without an answer, as the Raft port of a "
+                "node does, or a server for HTTPS"
+            )
+        case (
+            TruncatedResponse()
+            | twisted_errors.ConnectionDone()
+            | twisted_errors.ConnectionLost()
+        ):
+            return "the connection was lost before the end of the answer"
+        case _:
+            return f"no answer: {str(cause) or type(cause).__name__}"
