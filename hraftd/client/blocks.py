@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore
 
-from hraftd.client.attempts import Attempts
+from hraftd.client.attempts import Call
 from hraftd.client.errors import HraftdError, NotMet
 from hraftd.client.transactions import as_body
 from hraftd.clock import within
@@ -108,6 +108,6 @@ async def take_back(
     requests = client._requests
     ask = client._write("POST", "/txn", as_body(conditions, then, otherwise))
     with suppress(HraftdError):
-        await Attempts(requests, ask, lambda _: None, timeout).make()
+        await requests.attempts(Call(ask, lambda _: None, timeout), requests.waiter)
     if requests.is_closed:
         await requests.connections.close()

@@ -7,8 +7,7 @@ request is retried is in :mod:`hraftd.client.attempts`.
 
 from __future__ import annotations
 
-from operator import attrgetter
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from hraftd.client.attempts import Requests
 from hraftd.client.cluster import ClusterMethods
@@ -18,11 +17,12 @@ from hraftd.client.endpoints import Endpoints
 from hraftd.client.exclusive import ExclusiveCoroutines
 from hraftd.client.keys import KeyIterators
 from hraftd.client.locks import Lock
+from hraftd.client.methods import RequestMethod, described, result_type
 from hraftd.client.presence import Presence
 from hraftd.client.trust import choose_access
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from twisted.internet.defer import Deferred
@@ -30,12 +30,23 @@ if TYPE_CHECKING:
     from twisted.web.iweb import IAgent
 
     from hraftd.client.asking import Duration
+    from hraftd.client.methods import AnyMethod
     from hraftd.security.access import Latest
 
 
-class Client(
-    KeyIterators, ClusterMethods, ExclusiveCoroutines, form=attrgetter("function")
-):
+def _deferred(method: AnyMethod) -> Callable[..., Any]:
+    """Return a method as one that returns a Deferred."""
+    function = method.function
+    if not isinstance(method, RequestMethod):
+        return function
+
+    def send(self: Client, /, *args: Any, **kwargs: Any) -> Deferred[Any]:
+        return self._requests.send(function(self, *args, **kwargs))
+
+    return described(send, function, f"Deferred[{result_type(function)}]")
+
+
+class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
     """
     A client of one cluster. Any number of tasks may use it at the same time.
 
@@ -73,7 +84,7 @@ class Client(
             ``local``, ``weak``, ``lease``, ``linearizable``, ``strong`` or ``auto``. By
             default the node decides.
         :param agent: makes the HTTP requests, and decides by itself whom it trusts. By
-            default an agent that keeps connections.
+            default the client makes them itself, which is faster.
         :param wait_for_nodes: whether a request waits, up to its timeout, while nothing
             listens at any of the addresses, as if all nodes were just being restarted.
             Otherwise it fails at once.

@@ -1,4 +1,4 @@
-"""Real nodes for the tests that need some."""
+"""Real nodes for the tests that need some, and the choice of a transport."""
 
 from __future__ import annotations
 
@@ -6,12 +6,21 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.client import World
 from tests.nodes import Node, Processes
 from tests.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
+
+
+@pytest.fixture(scope="module", params=["treq", "sockets"])
+def both_transports(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Run a module's tests twice: each ``World`` uses one transport, then the other."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(World, "transport", request.param)
+        yield
 
 
 @pytest.fixture(scope="module")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -18,6 +19,7 @@ from hraftd.client import (
 from hraftd.client.asking import Ask, RequestKind
 from hraftd.client.connections import AnswerLost, Connections
 from tests.client import (
+    HEAD,
     LOST,
     SILENT,
     UNSURE,
@@ -27,15 +29,19 @@ from tests.client import (
     Said,
     World,
     busy,
+    chunk,
     done,
     found,
     led_by,
 )
+from tests.client.memory_sockets import use_memory_sockets
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hraftd.client import Client
+
+pytestmark = pytest.mark.usefixtures("both_transports")
 
 
 def write(client: Client) -> Any:
@@ -309,8 +315,46 @@ def test_the_length_of_an_answer() -> None:
     world[A].open[-1].say(LOST)
     assert world.result_of(asked) == {"a": 1}
     connections = Connections(world.clock, world.network.agent, max_answer_bytes=7)
+    if world.transport == "sockets":
+        use_memory_sockets(connections, world.network, max_answer_bytes=7)
     with pytest.raises(AnswerLost, match="too long"):
         world.result_of(connections.ask(A, STATUS, 5.0))
+
+
+INDEX = b'{"index": 7}'
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        HEAD + chunk(INDEX[:5]) + chunk(INDEX[5:]) + chunk(b""),
+        b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + done(7).encode(),
+        Said(200, INDEX, {"Connection": "close"}),
+        Said(200, gzip.compress(INDEX), {"Content-Encoding": "gzip"}),
+        Said(200, INDEX, {"Content-Length": str(len(INDEX))}),
+        done(7).encode().replace(b"\r\n", b"\n"),
+    ],
+    ids=["chunked", "1xx", "close", "gzip", "repeated length", "bare line feeds"],
+)
+def test_a_proxy_may_reframe_a_response(response: Said | bytes) -> None:
+    world = World(A)
+    world[A].otherwise = response
+    for _ in range(2):
+        assert world.result_of(world.client.set("k", "v")) == 7
+    assert len(world.asked) == 2
+
+
+def test_a_slow_body_gets_the_whole_timeout() -> None:
+    """Only the head has to arrive within a second. A body that never ends times out."""
+    world = World(A, timeout=5.0)
+    world[A].otherwise = HEAD
+    writing = world.client.set("k", "v")
+    for _ in range(4):
+        world.pass_time(1.0)
+        world[A].open[0].say(chunk(b" "))
+    with pytest.raises(Unknown, match="no answer within 5 seconds"):
+        world.result_of(writing, 1.1)
+    assert len(world.asked) == 1
 
 
 def test_any_address_can_be_asked() -> None:

@@ -35,7 +35,8 @@ FAULTS = [
 class Model(World):
     """A cluster that carries out writes, each token once, at whichever node leads."""
 
-    def __init__(self, faults: list[Any], leaders: list[int]) -> None:
+    def __init__(self, faults: list[Any], leaders: list[int], transport: str) -> None:
+        self.transport = transport
         super().__init__(*ADDRESSES)
         self.faults = faults
         self.leaders = leaders
@@ -71,17 +72,20 @@ class Model(World):
         return answer
 
 
-@settings(max_examples=80, deadline=None)
+@settings(max_examples=160, deadline=None)
 @given(
     st.lists(st.sampled_from(FAULTS), max_size=25),
     st.lists(st.integers(0, 2), max_size=10),
+    st.sampled_from(["treq", "sockets"]),
 )
-def test_a_model_of_a_cluster(faults: list[Any], leaders: list[int]) -> None:
+def test_a_model_of_a_cluster(
+    faults: list[Any], leaders: list[int], transport: str
+) -> None:
     """
     Whatever happens to requests and answers: what succeeded was done once and its index
     is told; what failed was not done, and is not done later; the rest is unknown.
     """
-    world = Model(faults, leaders)
+    world = Model(faults, leaders, transport)
     for number in range(3):
         try:
             index = world.result_of(world.client.set(f"k{number}", "v"), 11)

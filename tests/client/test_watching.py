@@ -16,6 +16,8 @@ from tests.client import HEAD, A, B, Said, World, busy, chunk
 if TYPE_CHECKING:
     from tests.client import FakeNode
 
+pytestmark = pytest.mark.usefixtures("both_transports")
+
 
 def event(kind: str, key: str, value: str | None, index: int, last: bool = True) -> str:
     data = json.dumps({"key": key, "value": value, "index": index})

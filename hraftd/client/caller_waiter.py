@@ -1,0 +1,102 @@
+"""
+What the blocking client and the asyncio client share when they make a request.
+
+The request runs in the caller's thread, outside the reactor. So closing the client
+cannot cancel it like a Deferred. Instead :class:`CallerWaiter` shuts down the sockets
+that callers are waiting for, which wakes them.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from socket import SHUT_RDWR
+from threading import RLock
+from typing import TYPE_CHECKING, TypeVar
+
+from twisted.internet.defer import CancelledError
+
+from hraftd.client.background import closed_meanwhile
+from hraftd.client.errors import Closed, HraftdError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from socket import socket
+
+    from twisted.internet.defer import Deferred
+
+    from hraftd.client.attempts import Call, Requests
+    from hraftd.client.background import Background
+
+_T = TypeVar("_T")
+
+
+class CallerWaiter(ABC):
+    """The :class:`~hraftd.client.waiters.Waiter` of one client in one process."""
+
+    def __init__(self, background: Background, requests: Requests) -> None:
+        self._background = background
+        self._requests = requests
+        self._is_interrupted = False
+        self._sockets: set[socket] = set()
+        #: Keeps a caller from closing its socket during :meth:`interrupt`, which could
+        #: otherwise hit an unrelated socket that has reused the descriptor. Reentrant,
+        #: because a signal handler may close the client.
+        self._lock = RLock()
+
+    async def send(self, call: Call[_T]) -> _T:
+        """Make a request, with all its retries, and return its result."""
+        self._background.check_usable()
+        if self._is_interrupted or self._requests.is_closed:
+            raise Closed("the client is closed")
+        try:
+            return await self._requests.attempts(call, self)
+        except CancelledError:
+            may_have_happened = call.ask.changes_something
+            raise closed_meanwhile(may_have_happened=may_have_happened) from None
+        except HraftdError as error:
+            # Where the client has noticed it says nothing about the program.
+            raise error.with_traceback(None) from None
+
+    def interrupt(self) -> None:
+        """End all waits for sockets, now and in future: the client is being closed."""
+        with self._lock:
+            self._is_interrupted = True
+            for sock in self._sockets.copy():
+                with suppress(OSError):
+                    sock.shutdown(SHUT_RDWR)
+
+    async def wait_for_socket(
+        self, sock: socket, seconds: float, *, sending: bool
+    ) -> None:
+        """See :meth:`hraftd.client.waiters.Waiter.wait_for_socket`."""
+        try:
+            self._sockets.add(sock)
+            if not self._is_interrupted:
+                await self._poll(sock, seconds, sending=sending)
+        finally:
+            with self._lock:
+                self._sockets.discard(sock)
+        if self._is_interrupted:
+            raise CancelledError
+
+    async def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> _T:
+        """See :meth:`hraftd.client.waiters.Waiter.run_in_reactor`."""
+
+        async def step() -> _T:
+            return await work()
+
+        try:
+            return await self._wait_for_reactor(lambda: self._requests.start(step()))
+        except HraftdError:
+            # No step fails like this, so the client is closed or the program is ending.
+            # Only the whole request knows whether its outcome is unknown.
+            raise CancelledError from None
+
+    @abstractmethod
+    async def _poll(self, sock: socket, seconds: float, *, sending: bool) -> None:
+        """Wait for a socket, in the way of this client."""
+
+    @abstractmethod
+    async def _wait_for_reactor(self, work: Callable[[], Awaitable[_T]]) -> _T:
+        """Wait for work in the background thread, in the way of this client."""

@@ -1,0 +1,108 @@
+"""
+Idle connections, which all threads and event loops of a client share.
+
+The pool has no lock. A signal handler or a ``__del__`` method may use the client in the
+middle of another call, and would then deadlock. Instead it relies on a deque's atomic
+operations: the thread that pops a connection owns it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from hraftd.clock import steady_seconds
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IDelayedCall
+
+    from hraftd.client.sockets import Connection
+
+#: How many idle connections to one node are kept.
+MAX_IDLE = 32
+
+#: Seconds after which an idle connection is not used again. The next sweep closes it,
+#: at most as long after that. A node closes it after 75 seconds.
+IDLE_SECONDS = 30.0
+
+#: Connections with the time at which each expires, the oldest first.
+_Idle: TypeAlias = "deque[tuple[Connection, float]]"
+
+
+class ConnectionPool:
+    """Keeps connections between requests. Any thread may use it, except to close it."""
+
+    def __init__(self, reactor: Any) -> None:
+        """Start empty. The reactor runs the timer that closes expired connections."""
+        self._reactor = reactor
+        self._seconds = steady_seconds(reactor)
+        self._idle: dict[str, _Idle] = {}
+        self._timer: IDelayedCall | None = None
+        self._is_closed = False
+
+    def take(self, address: str) -> Connection | None:
+        """Remove and return the most recently used connection that still works."""
+        idle = self._idle.get(address)
+        with suppress(IndexError):
+            while idle:
+                connection, expiry = idle.pop()
+                # A write on a connection that the node has closed would have an unknown
+                # outcome, although it never arrives.
+                if self._seconds() < expiry and connection.is_idle():
+                    return connection
+                connection.close()
+        return None
+
+    def put(self, address: str, connection: Connection) -> None:
+        """Keep a connection for another request, or close it if enough are kept."""
+        idle = self._idle.setdefault(address, deque())
+        if len(idle) >= MAX_IDLE:
+            connection.close()
+            return
+        connection.is_reused = True
+        idle.append((connection, self._seconds() + IDLE_SECONDS))
+        # Checked last, since the reactor's thread may be closing or sweeping the pool.
+        if self._is_closed:
+            self.clear()
+        elif self._timer is None:
+            self._reactor.callFromThread(self._schedule_sweep)
+
+    def clear(self) -> None:
+        """Close all idle connections."""
+        for idle in self._idle.copy().values():
+            with suppress(IndexError):
+                while True:
+                    connection, _ = idle.pop()
+                    connection.close()
+
+    def close(self) -> None:
+        """Close all idle connections, and keep no more; in the reactor's thread."""
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self.clear()
+
+    def _schedule_sweep(self) -> None:
+        if self._timer is None and not self._is_closed:
+            self._timer = self._reactor.callLater(IDLE_SECONDS, self._sweep)
+
+    def _sweep(self) -> None:
+        self._timer = None
+        for address, idle in self._idle.copy().items():
+            self._close_expired(idle)
+            if idle:
+                self._schedule_sweep()
+            else:
+                # A connection that is added at this very moment closes itself.
+                del self._idle[address]
+
+    def _close_expired(self, idle: _Idle) -> None:
+        with suppress(IndexError):
+            while True:
+                connection, expiry = idle.popleft()
+                if self._seconds() < expiry:
+                    idle.appendleft((connection, expiry))
+                    return
+                connection.close()

@@ -1,0 +1,147 @@
+"""
+The transport for ordinary requests: it runs in the caller's thread or event loop.
+
+It takes a connection from the pool or has one opened, sends a request, and reads the
+whole response. It never retries: :mod:`hraftd.client.attempts` decides that.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from ssl import SSLError
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionClosed
+from twisted.python.failure import Failure
+
+from hraftd.client.answers import NotUnderstood, Reply
+from hraftd.client.http1 import ResponseParser, encode_request
+from hraftd.client.pool import ConnectionPool
+from hraftd.client.transport_errors import (
+    DeadlinePassed,
+    NoResponse,
+    NotHttp,
+    TruncatedResponse,
+    classify,
+    timed_out,
+)
+from hraftd.clock import steady_seconds, within
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+    from typing import Any
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.client.asking import Ask
+    from hraftd.client.http1 import Response
+    from hraftd.client.sockets import Connection
+    from hraftd.client.waiters import Waiter
+    from hraftd.security.access import Latest
+
+#: What can go wrong once a request is under way. Any other error belongs to the caller:
+#: its cancellation, or an exception from one of its signal handlers.
+_FAILURES = (NoResponse, TruncatedResponse, NotUnderstood, SSLError, ConnectionClosed)
+
+
+class SocketTransport:
+    """
+    Sends requests over connections that belong to no event loop.
+
+    :ivar pool: its idle connections.
+    """
+
+    def __init__(
+        self,
+        reactor: IReactorTime,
+        connect: Callable[[str], Coroutine[Any, Any, Connection]],
+        access: Latest | None,
+        max_answer_bytes: int,
+    ) -> None:
+        """
+        Start without connections.
+
+        :param connect: opens a connection to an address, in the reactor's thread.
+        :param access: for the nodes of a secure cluster.
+        """
+        self._reactor = reactor
+        self._seconds = steady_seconds(reactor)
+        self._connect = connect
+        self._access = access
+        self._max_answer_bytes = max_answer_bytes
+        self.pool = ConnectionPool(reactor)
+
+    async def exchange(
+        self, address: str, ask: Ask, seconds: float, patience: float, waiter: Waiter
+    ) -> Reply:
+        """See :meth:`hraftd.client.connections.Connections.exchange`."""
+        began = self._seconds()
+        connection = self.pool.take(address) if ask.can_be_repeated else None
+        if connection is None:
+            opening = partial(self._open, address, ask, patience)
+            connection = await waiter.run_in_reactor(opening)
+        try:
+            response = await self._request(
+                connection, ask, began, seconds, patience, waiter
+            )
+        except BaseException:
+            connection.close()
+            raise
+        if response.keep_alive and ask.can_be_repeated:
+            self.pool.put(address, connection)
+        else:
+            connection.close()
+        return Reply.read(response.status, response.headers, response.body)
+
+    def _open(self, address: str, ask: Ask, seconds: float) -> Deferred[Connection]:
+        """Open a connection for a request; fails as the request then does."""
+        is_unsent = ask.changes_something
+
+        def failed(failure: Failure) -> Failure:
+            assert failure.value is not None
+            return Failure(classify(failure.value, is_unsent=is_unsent))
+
+        def too_late() -> Failure:
+            return Failure(timed_out(seconds, is_unsent=is_unsent))
+
+        opening = Deferred.fromCoroutine(self._connect(address)).addErrback(failed)
+        return within(self._reactor, seconds, opening, too_late)
+
+    async def _request(
+        self,
+        connection: Connection,
+        ask: Ask,
+        began: float,
+        seconds: float,
+        patience: float,
+        waiter: Waiter,
+    ) -> Response:
+        """Send a request and read its response. Both timeouts count from ``began``."""
+        if self._seconds() >= began + patience:
+            # The caller's event loop was blocked while the connection was opened.
+            raise timed_out(patience, is_unsent=ask.changes_something)
+        parser = ResponseParser(self._max_answer_bytes)
+        timeout = patience
+        try:
+            self._write(connection, ask)
+            while True:
+                data = await connection.receive(waiter, began + timeout)
+                if (response := parser.feed(data)) is not None:
+                    return response
+                if parser.has_head:
+                    timeout = seconds
+        except DeadlinePassed:
+            raise timed_out(timeout, is_unsent=False) from None
+        except NotHttp as error:
+            # A server for another protocol has not applied a write. But on a reused
+            # connection these bytes may just be the tail of the previous response.
+            is_unsent = ask.changes_something and not connection.is_reused
+            raise classify(error, is_unsent=is_unsent) from None
+        except _FAILURES as error:
+            raise classify(error, is_unsent=False) from None
+
+    def _write(self, connection: Connection, ask: Ask) -> None:
+        """Queue a request; apart, so that no waiting frame holds the password."""
+        authorization = None if self._access is None else self._access().authorization
+        connection.write(encode_request(ask, connection.host, authorization))

@@ -1,0 +1,137 @@
+"""
+A TCP connection that belongs to no event loop.
+
+Its socket never blocks. Each request brings a :class:`~hraftd.client.waiters.Waiter`,
+so one connection can serve a thread, then an asyncio task, then the reactor. Only one
+of them uses it at a time.
+"""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.protocol import Factory, Protocol
+
+from hraftd.client.transport_errors import DeadlinePassed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IStreamClientEndpoint
+
+    from hraftd.client.waiters import Waiter
+
+#: Bytes to read at a time.
+READ_BYTES = 64 * 1024
+
+#: The longest single wait in seconds. A timeout may be too large for ``poll``.
+_LONGEST_WAIT = 60.0
+
+
+async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
+    """Connect through a TCP endpoint, and take the socket away from its reactor."""
+    protocol: Any = await endpoint.connect(Factory.forProtocol(Protocol))
+    transport = protocol.transport
+    transport.stopReading()
+    transport.stopWriting()
+    try:
+        transport.setTcpNoDelay(True)
+        sock = socket.socket(fileno=transport.getHandle().detach())
+    finally:
+        # Once the descriptor is detached, this only ends Twisted's bookkeeping.
+        transport.abortConnection()
+    sock.setblocking(False)
+    return sock
+
+
+class Connection:
+    """
+    A byte stream to one node.
+
+    :ivar host: the value of the ``Host`` header for its requests.
+    :ivar is_reused: whether it has carried a request before.
+    """
+
+    def __init__(
+        self, sock: socket.socket, host: str, seconds: Callable[[], float]
+    ) -> None:
+        """
+        Take ownership of a socket.
+
+        :param seconds: the clock of all deadlines.
+        """
+        self._socket = sock
+        self._seconds = seconds
+        self._unsent = bytearray()
+        self._can_send = True
+        self.host = host
+        self.is_reused = False
+
+    def close(self) -> None:
+        """Close the socket, but without a shutdown: a forked process may share it."""
+        self._socket.close()
+
+    def __del__(self) -> None:
+        """Close a connection whose request was cancelled just as it was opened."""
+        self.close()
+
+    def is_idle(self) -> bool:
+        """Return whether it is still open, with nothing left to send or to read."""
+        if self._unsent:
+            return False
+        return self._read() is None
+
+    def write(self, data: bytes) -> None:
+        """Queue bytes for :meth:`receive` to send."""
+        self._unsent += data
+
+    async def receive(self, waiter: Waiter, deadline: float) -> bytes:
+        """
+        Wait for bytes from the node, and meanwhile send what is queued.
+
+        A node may answer before it has read the whole request, to refuse a large one.
+
+        :return: no bytes if the connection is closed or broken.
+        :raises DeadlinePassed: if nothing has arrived by the deadline.
+        """
+        while (left := deadline - self._seconds()) > 0:
+            sending = self._send()
+            wait = min(left, _LONGEST_WAIT)
+            await waiter.wait_for_socket(self._socket, wait, sending=sending)
+            # Read before checking the deadline. If the caller's event loop was blocked,
+            # the response may have arrived long ago.
+            if (data := self._read()) is not None:
+                return data
+        raise DeadlinePassed
+
+    def _send(self) -> bool:
+        """Send what the socket accepts now, and return whether there is more."""
+        if not (self._unsent and self._can_send):
+            return False
+        try:
+            del self._unsent[: self._socket.send(self._unsent)]
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            _raise_if_foreign(error)
+            # Keep reading: the node may have answered before it closed the connection.
+            self._can_send = False
+            return False
+        return bool(self._unsent)
+
+    def _read(self) -> bytes | None:
+        """Return what has arrived: ``None`` if nothing has, and no bytes at the end."""
+        try:
+            return self._socket.recv(READ_BYTES)
+        except BlockingIOError:
+            return None
+        except OSError as error:
+            _raise_if_foreign(error)
+            return b""
+
+
+def _raise_if_foreign(error: OSError) -> None:
+    """Pass on an error from a signal handler, such as the TimeoutError of an alarm."""
+    if error.errno is None:
+        raise error

@@ -1,0 +1,107 @@
+"""TLS on a connection that belongs to no event loop; only secure clients import it."""
+
+from __future__ import annotations
+
+import ssl
+from typing import TYPE_CHECKING
+
+from hraftd.client.sockets import READ_BYTES, Connection
+from hraftd.security.tls import HungUp, NotEncrypted
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from socket import socket
+
+    from hraftd.client.waiters import Waiter
+
+#: How a TLS server's first record begins: it is a handshake message or an alert.
+_FIRST_BYTES = (b"\x16", b"\x15")
+
+
+class TlsConnection(Connection):
+    """An encrypted byte stream to one node. Await :meth:`handshake` first."""
+
+    def __init__(
+        self,
+        sock: socket,
+        host: str,
+        seconds: Callable[[], float],
+        context: ssl.SSLContext,
+        server_name: str,
+    ) -> None:
+        """
+        Take ownership of a socket.
+
+        :param server_name: the name that the node's certificate must have.
+        """
+        super().__init__(sock, host, seconds)
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = context.wrap_bio(
+            self._incoming, self._outgoing, server_hostname=server_name
+        )
+
+    async def handshake(self, waiter: Waiter, deadline: float) -> None:
+        """
+        Verify the node, and agree on keys.
+
+        :raises ssl.SSLError: if the node is not trusted, or does not speak TLS.
+        :raises DeadlinePassed: if it takes too long.
+        """
+        has_replied = False
+        while not self._advance_handshake():
+            records = await self._exchange_records(waiter, deadline)
+            if not records:
+                raise HungUp
+            if not (has_replied or records.startswith(_FIRST_BYTES)):
+                raise NotEncrypted
+            has_replied = True
+
+    def _advance_handshake(self) -> bool:
+        """Return whether the handshake is complete."""
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        except ssl.SSLError:
+            # Send the alert, so that the node can log why it was refused.
+            super().write(self._outgoing.read())
+            self._send()
+            raise
+        return True
+
+    def is_idle(self) -> bool:
+        """See :meth:`Connection.is_idle`."""
+        if self._incoming.pending or self._tls.pending():
+            return False
+        return super().is_idle()
+
+    def write(self, data: bytes) -> None:
+        """See :meth:`Connection.write`."""
+        rest = memoryview(data)
+        while rest:
+            rest = rest[self._tls.write(rest) :]
+
+    async def receive(self, waiter: Waiter, deadline: float) -> bytes:
+        """
+        See :meth:`Connection.receive`.
+
+        A close without TLS's own goodbye is an ordinary end, since HTTP notices a
+        truncated response by itself.
+
+        :raises ssl.SSLError: if a record is damaged, or is an alert.
+        """
+        while True:
+            try:
+                return self._tls.read(READ_BYTES)
+            except ssl.SSLWantReadError:
+                pass
+            if not await self._exchange_records(waiter, deadline):
+                return b""
+
+    async def _exchange_records(self, waiter: Waiter, deadline: float) -> bytes:
+        """Send the pending records; feed what arrives next to TLS, and return it."""
+        super().write(self._outgoing.read())
+        records = await super().receive(waiter, deadline)
+        self._incoming.write(records)
+        return records

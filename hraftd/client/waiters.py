@@ -1,0 +1,108 @@
+"""
+How a request waits: the only part of it that differs between the three clients.
+
+A request is one coroutine (:mod:`hraftd.client.attempts`) that awaits nothing but its
+:class:`Waiter`. Twisted's waiter is here. Those of the other clients are in
+:mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReadWriteDescriptor
+from zope.interface import implementer
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from socket import socket
+
+    from twisted.python.failure import Failure
+
+_T = TypeVar("_T")
+
+
+class Waiter(Protocol):
+    """
+    Waits on behalf of a request, in the way that suits its caller.
+
+    Both methods raise Twisted's ``CancelledError`` if the client is closed meanwhile.
+    """
+
+    def wait_for_socket(
+        self, sock: socket, seconds: float, *, sending: bool
+    ) -> Awaitable[None]:
+        """
+        Wait until a socket is readable, for at most ``seconds``. It may return early.
+
+        :param sending: whether to return when the socket is writable, too.
+        """
+
+    def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> Awaitable[_T]:
+        """Run a rare step in the reactor's thread: a new connection, or a backoff."""
+
+
+class ReactorWaiter:
+    """The waiter of requests that are made in the reactor's own thread."""
+
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
+
+    def wait_for_socket(
+        self, sock: socket, seconds: float, *, sending: bool
+    ) -> Deferred[None]:
+        """See :meth:`Waiter.wait_for_socket`."""
+        return _SocketWait(self._reactor, sock, seconds, sending=sending).ended
+
+    def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> Deferred[_T]:
+        """See :meth:`Waiter.run_in_reactor`."""
+        return work()
+
+
+@implementer(IReadWriteDescriptor)
+class _SocketWait:
+    """Registers a socket with a reactor until its first event, or a timeout."""
+
+    def __init__(
+        self, reactor: Any, sock: socket, seconds: float, *, sending: bool
+    ) -> None:
+        self._reactor = reactor
+        self._socket = sock
+        self._is_sending = sending
+        self.ended: Deferred[None] = Deferred(self._unregister)
+        reactor.addReader(self)
+        if sending:
+            reactor.addWriter(self)
+        self._timer = reactor.callLater(seconds, self._wake)
+
+    def _unregister(self, _: object = None) -> None:
+        self._reactor.removeReader(self)
+        if self._is_sending:
+            self._reactor.removeWriter(self)
+        if self._timer.active():
+            self._timer.cancel()
+
+    def _wake(self) -> None:
+        # A reactor may report both directions in one turn.
+        if not self.ended.called:
+            self._unregister()
+            self.ended.callback(None)
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def doRead(self) -> None:
+        self._wake()
+
+    def doWrite(self) -> None:
+        self._wake()
+
+    def connectionLost(self, reason: Failure) -> None:
+        """Fail the wait: the reactor is stopping, or has given up on the socket."""
+        if not self.ended.called:
+            self._unregister()
+            self.ended.errback(reason)
+
+    def logPrefix(self) -> str:
+        return "hraftd.client"
