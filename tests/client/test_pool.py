@@ -1,0 +1,97 @@
+"""How the socket transport keeps connections between requests, and when it does not."""
+
+from __future__ import annotations
+
+import pytest
+
+from hraftd.client import Unavailable, Unknown
+from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
+from tests.client import LOST, A, Said, World, done
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    """Return a world whose client has one idle connection."""
+    monkeypatch.setattr(World, "transport", "sockets")
+    world = World(A, timeout=1.0)
+    world[A].otherwise = done(1)
+    write(world)
+    return world
+
+
+def write(world: World) -> None:
+    assert world.result_of(world.client.set("k", "v")) == 1
+
+
+def test_a_busy_connection_is_kept(world: World) -> None:
+    for _ in range(5):
+        world.pass_time(IDLE_SECONDS - 1, step=1)
+        write(world)
+    assert len(world[A].connections) == 1
+
+
+def test_an_idle_connection_is_closed_without_another_request(world: World) -> None:
+    world.pass_time(1)
+    write(world)
+    world.pass_time(2 * IDLE_SECONDS, step=1)
+    assert not world[A].open
+    assert not world.clock.getDelayedCalls()
+
+
+def test_an_expired_connection_is_not_used_before_the_sweep(world: World) -> None:
+    world.pass_time(1)
+    write(world)
+    world.pass_time(IDLE_SECONDS + 1, step=1)
+    assert len(world[A].open) == 1
+    write(world)
+    assert len(world[A].connections) == 2
+
+
+def test_closing_leaves_no_connection_and_no_timer(world: World) -> None:
+    world.result_of(world.client.close())
+    assert not world[A].open
+    assert not world.clock.getDelayedCalls()
+
+
+def test_the_number_of_idle_connections_is_bounded(world: World) -> None:
+    for pending in [world.client.set("k", "v") for _ in range(MAX_IDLE + 5)]:
+        world.result_of(pending)
+    assert len(world[A].open) == MAX_IDLE
+
+
+def test_a_write_to_a_node_that_has_stopped_fails_for_certain(world: World) -> None:
+    """On the dead connection its outcome would be unknown."""
+    del world.network.sites[A]
+    world[A].open[0].say(LOST)
+    world.pass_time()
+    with pytest.raises(Unavailable, match="connection refused"):
+        world.result_of(world.client.set("k", "v"))
+
+
+def test_an_unsolicited_response_is_not_taken_for_the_next_one(world: World) -> None:
+    world[A].open[0].say(Said(408, {"error": "idle for too long"}))
+    world.pass_time()
+    write(world)
+    assert len(world.asked) == len(world[A].connections) == 2
+
+
+def test_connection_close_is_obeyed(world: World) -> None:
+    world[A].otherwise = Said(200, {"index": 1}, {"Connection": "close"})
+    write(world)
+    world.pass_time()
+    assert not world[A].open
+
+
+def test_a_change_of_the_cluster_gets_its_own_connection(world: World) -> None:
+    """It cannot be retried if the node closes an idle connection at that moment."""
+    world.result_of(world.client.remove("node3"))
+    world.pass_time()
+    assert [each.is_open for each in world[A].connections] == [True, False]
+
+
+def test_stray_bytes_on_a_reused_connection_leave_a_write_unknown(world: World) -> None:
+    """They do not show that the server speaks another protocol."""
+    del world.network.sites[A]
+    world[A].otherwise = b"\r\n" + done(2).encode()
+    with pytest.raises(Unknown):
+        world.result_of(world.client.set("k", "v"))

@@ -1,0 +1,338 @@
+"""
+Requests on real sockets, in the caller's thread or event loop.
+
+The test itself plays the node, so it decides when each byte is sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import signal
+import socket
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet.defer import CancelledError
+from twisted.internet.task import Clock
+
+from hraftd.client import Client, Closed, Refused, Unavailable, Unknown, aio, blocking
+from hraftd.client.background import background
+from hraftd.client.sockets import Connection
+from tests.client import Said, done, found
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+#: Seconds after which a test gives up.
+DEADLINE = 30
+
+#: More than the buffers of a loopback connection hold.
+LARGE = 16 << 20
+
+not_on_windows = pytest.mark.skipif(os.name == "nt", reason="needs POSIX")
+
+
+class Listener:
+    """A port whose connections the test serves by hand."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
+        self._socket = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self._socket.settimeout(DEADLINE)
+        self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
+
+    def accept(self) -> socket.socket:
+        connection = self._stack.enter_context(self._socket.accept()[0])
+        connection.settimeout(DEADLINE)
+        return connection
+
+
+def read_head(connection: socket.socket) -> bytes:
+    head = b""
+    while not head.endswith(b"\r\n\r\n"):
+        byte = connection.recv(1)
+        assert byte, "the client has closed the connection"
+        head += byte
+    return head
+
+
+def answer(connection: socket.socket, response: Said) -> None:
+    """Answer a request that has no body."""
+    read_head(connection)
+    connection.sendall(response.encode())
+
+
+@pytest.fixture
+def listener() -> Iterator[Listener]:
+    with ExitStack() as stack:
+        yield Listener(stack)
+
+
+@pytest.fixture
+def threads() -> Iterator[ThreadPoolExecutor]:
+    with ThreadPoolExecutor() as executor:
+        yield executor
+
+
+class Caller:
+    """Calls the methods of any of the three clients from another thread."""
+
+    def __init__(self, kind: str, address: str, threads: ThreadPoolExecutor) -> None:
+        self._kind = kind
+        self._threads = threads
+        twisted = partial(Client, reactor=background().reactor)
+        clients = {"blocking": blocking.Client, "aio": aio.Client, "twisted": twisted}
+        self.client = clients[kind](address, timeout=DEADLINE)
+
+    def start(self, method: str, *args: Any, **kwargs: Any) -> Future[Any]:
+        call = partial(getattr(self.client, method), *args, **kwargs)
+        return self._threads.submit(self._run, call)
+
+    def _run(self, call: Callable[[], Any]) -> Any:
+        if self._kind == "aio":
+            return asyncio.run(call())
+        return background().wait(call) if self._kind == "twisted" else call()
+
+
+@pytest.fixture(params=["blocking", "aio", "twisted"])
+def caller(
+    request: pytest.FixtureRequest, listener: Listener, threads: ThreadPoolExecutor
+) -> Iterator[Caller]:
+    caller = Caller(request.param, listener.address, threads)
+    yield caller
+    caller.start("close").result(DEADLINE)
+
+
+def test_a_connection_serves_one_request_after_another(
+    caller: Caller, listener: Listener
+) -> None:
+    """With asyncio, each of these requests runs on a new event loop."""
+    reading = caller.start("get", "k")
+    connection = listener.accept()
+    assert f"\r\nHost: {listener.address}\r\n".encode() in read_head(connection)
+    connection.sendall(found("k", "first", 1).encode())
+    assert reading.result(DEADLINE).value == "first"
+    reading = caller.start("get", "k")
+    answer(connection, found("k", "second", 2))
+    assert reading.result(DEADLINE).value == "second"
+    caller.start("close").result(DEADLINE)
+    assert connection.recv(1) == b""
+
+
+def test_large_bodies_go_both_ways(caller: Caller, listener: Listener) -> None:
+    value = "0123456789abcdef" * (LARGE // 16)
+    writing = caller.start("set", "k", value)
+    connection = listener.accept()
+    read_head(connection)
+    with connection.makefile("rb") as body:
+        is_intact = body.read(LARGE) == value.encode()
+    assert is_intact
+    connection.sendall(done(1).encode())
+    assert writing.result(DEADLINE) == 1
+    response = found("k", value, 1).encode()
+    reading = caller.start("get", "k")
+    read_head(connection)
+    connection.sendall(response)
+    is_intact = reading.result(DEADLINE).value == value
+    assert is_intact
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows buffers a send of any size")
+def test_a_refusal_is_read_while_the_body_is_being_sent(
+    caller: Caller, listener: Listener
+) -> None:
+    """The rest of that body must not precede the next request."""
+    writing = caller.start("set", "k", "x" * LARGE)
+    answer(listener.accept(), Said(413, {"error": "too large"}))
+    assert isinstance(writing.exception(DEADLINE), Refused)
+    # With an endpoint there is no retry, which would hide the mistake.
+    reading = caller.start("status", listener.address)
+    answer(listener.accept(), Said(200, {"a": 1}))
+    assert reading.result(DEADLINE) == {"a": 1}
+
+
+def test_a_silent_node_times_out(caller: Caller) -> None:
+    error = caller.start("get", "k", timeout=0.2).exception(DEADLINE)
+    assert isinstance(error, Unavailable)
+    assert "no answer within" in str(error)
+
+
+def test_a_huge_timeout_is_no_error(caller: Caller, listener: Listener) -> None:
+    """``poll`` takes at most 2**31 milliseconds."""
+    reading = caller.start("status", listener.address, timeout=1e9)
+    answer(listener.accept(), Said(200, {"a": 1}))
+    assert reading.result(DEADLINE) == {"a": 1}
+
+
+@pytest.mark.parametrize("kind", ["blocking", "aio"])
+@pytest.mark.parametrize(
+    ("method", "error"), [("status", Closed), ("transfer", Unknown)]
+)
+def test_closing_wakes_a_caller_in_another_thread(
+    kind: str, method: str, error: type, listener: Listener, threads: ThreadPoolExecutor
+) -> None:
+    caller = Caller(kind, listener.address, threads)
+    endpoint = [listener.address] if method == "status" else []
+    waiting = caller.start(method, *endpoint, timeout=2 * DEADLINE)
+    connection = listener.accept()
+    read_head(connection)
+    caller.start("close").result(DEADLINE)
+    assert type(waiting.exception(DEADLINE)) is error
+    assert connection.recv(1) == b""
+    assert type(caller.start(method).exception(DEADLINE)) is Closed
+
+
+def test_cancelling_a_task_closes_its_connection(listener: Listener) -> None:
+    """Otherwise the next request would get the late response."""
+
+    async def main() -> None:
+        async with aio.Client(listener.address) as client:
+            reading = asyncio.create_task(client.status(listener.address))
+            connection = await asyncio.to_thread(listener.accept)
+            await asyncio.to_thread(read_head, connection)
+            reading.cancel()
+            assert await asyncio.to_thread(connection.recv, 1) == b""
+            with pytest.raises(asyncio.CancelledError):
+                await reading
+
+    asyncio.run(main())
+
+
+def test_cancelling_a_deferred_closes_its_connection(listener: Listener) -> None:
+    thread = background()
+    client = Client(listener.address, reactor=thread.reactor)
+    [reading] = thread.wait(lambda: [client.status(listener.address)])
+    connection = listener.accept()
+    read_head(connection)
+    thread.wait(reading.cancel)
+    assert connection.recv(1) == b""
+    assert reading.result.check(CancelledError)
+    reading.addErrback(lambda _: None)
+
+
+@not_on_windows
+@pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError, RuntimeError])
+def test_an_error_from_a_signal_handler_reaches_the_caller(
+    error: type[BaseException], listener: Listener, threads: ThreadPoolExecutor
+) -> None:
+    """Task queues enforce time limits like that. It is not the node's failure."""
+
+    def handler(*_: object) -> None:
+        raise error
+
+    def interrupt() -> bytes:
+        connection = listener.accept()
+        read_head(connection)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        return connection.recv(1)
+
+    previous = signal.signal(signal.SIGUSR1, handler)
+    try:
+        interrupting = threads.submit(interrupt)
+        with blocking.Client(listener.address) as client, pytest.raises(error):
+            client.get("k")
+        assert interrupting.result(DEADLINE) == b""
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+def test_an_alarm_during_a_read_is_not_taken_for_a_broken_connection() -> None:
+    """Both raise a ``TimeoutError``, but only the system's has an error number."""
+    sock = Mock(socket.socket)
+    connection = Connection(sock, "a:1", lambda: 0.0)
+    sock.recv.side_effect = TimeoutError(errno.ETIMEDOUT, "timed out")
+    assert not connection.is_idle()
+    sock.recv.side_effect = TimeoutError("the task took too long")
+    with pytest.raises(TimeoutError, match="the task"):
+        connection.is_idle()
+
+
+@not_on_windows
+def test_descriptors_above_1023_work(caller: Caller, listener: Listener) -> None:
+    """``select`` cannot wait for them."""
+    resource = pytest.importorskip("resource")
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with ExitStack() as stack:
+        if soft < 2048:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (2048, hard))
+            stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
+        while stack.enter_context(socket.socket()).fileno() < 1024:
+            pass
+        reading = caller.start("get", "k")
+        answer(listener.accept(), found("k", "v", 1))
+        assert reading.result(DEADLINE).value == "v"
+
+
+@pytest.mark.parametrize(
+    "kind", ["blocking", pytest.param("aio", marks=not_on_windows)]
+)
+def test_a_request_does_not_need_the_background_thread(
+    kind: str, address: str, threads: ThreadPoolExecutor
+) -> None:
+    """Only opening the connection does."""
+    caller = Caller(kind, address, threads)
+    index = caller.start("set", "direct", "v").result(DEADLINE)
+    is_blocked, may_continue = threading.Event(), threading.Event()
+
+    def block() -> None:
+        is_blocked.set()
+        may_continue.wait()
+
+    background().begin(block, lambda _: None)
+    try:
+        assert is_blocked.wait(DEADLINE)
+        assert caller.start("get", "direct").result(DEADLINE).index == index
+    finally:
+        may_continue.set()
+        caller.start("close").result(DEADLINE)
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    """Return the clock by which new clients judge their deadlines."""
+    clock = Clock()
+    monkeypatch.setattr("hraftd.clock.wakeful_seconds", lambda: clock.seconds)
+    return clock
+
+
+@not_on_windows
+def test_a_response_that_arrived_while_the_loop_was_blocked_counts(
+    listener: Listener, clock: Clock
+) -> None:
+    """The deadline has passed by then, but the outcome of the write is known."""
+
+    async def main() -> None:
+        async with aio.Client(listener.address) as client:
+            writing = asyncio.create_task(client.delete("k"))
+            connection = await asyncio.to_thread(listener.accept)
+            await asyncio.to_thread(read_head, connection)
+            connection.sendall(Said(200, {"index": 7, "deleted": True}).encode())
+            clock.advance(3600)
+            assert (await writing).index == 7
+
+    asyncio.run(main())
+
+
+@not_on_windows
+def test_a_write_is_not_sent_if_the_loop_was_blocked_past_its_timeout(
+    listener: Listener, clock: Clock
+) -> None:
+    async def main() -> None:
+        async with aio.Client(listener.address) as client:
+            writing = asyncio.create_task(client.set("k", "v"))
+            # The task asks for a connection, and then the loop is blocked.
+            await asyncio.sleep(0)
+            connection = listener.accept()
+            clock.advance(3600)
+            with pytest.raises(Unavailable):
+                await writing
+            assert connection.recv(1) == b""
+
+    asyncio.run(main())
