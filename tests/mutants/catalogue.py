@@ -466,8 +466,8 @@ MUTANTS = (
     # Clients.
     Mutant(
         "a retry is carried out again, whatever its token",
-        "hraftd.kv.store",
-        "        known = self._contents.tokens.find(token)\n"
+        "hraftd.kv.tokens",
+        "        known = self.find(token)\n"
         "        if known is None:\n",
         "        known = None\n        if known is None:\n",
         "jetcd 0.8.2",
