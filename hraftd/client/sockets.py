@@ -25,6 +25,10 @@ if TYPE_CHECKING:
 #: Bytes to read at a time.
 READ_BYTES = 64 * 1024
 
+#: After this many bytes a request stops reading, to check its deadline and to let other
+#: tasks run.
+MAX_BYTES_PER_WAIT = 1 << 20
+
 #: The longest single wait in seconds. A timeout may be too large for ``poll``.
 _LONGEST_WAIT = 60.0
 
@@ -101,7 +105,7 @@ class Connection:
             await waiter.wait_for_socket(self._socket, wait, sending=sending)
             # Read before checking the deadline. If the caller's event loop was blocked,
             # the response may have arrived long ago.
-            if (data := self._read()) is not None:
+            if (data := self._read_available()) is not None:
                 return data
         raise DeadlinePassed
 
@@ -119,6 +123,21 @@ class Connection:
             self._can_send = False
             return False
         return bool(self._unsent)
+
+    def _read_available(self) -> bytes | None:
+        """
+        Like :meth:`_read`, but continue until the socket is empty.
+
+        Each wait costs a turn of the caller's event loop. If that loop is busy, a large
+        response would time out with only one read per turn.
+        """
+        pieces = []
+        size = 0
+        while size < MAX_BYTES_PER_WAIT and (piece := self._read()):
+            pieces.append(piece)
+            size += len(piece)
+        # If the end follows some data, the next call finds it again.
+        return b"".join(pieces) if pieces else piece
 
     def _read(self) -> bytes | None:
         """Return what has arrived: ``None`` if nothing has, and no bytes at the end."""

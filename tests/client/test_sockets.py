@@ -16,7 +16,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from twisted.internet.defer import CancelledError
@@ -24,7 +24,7 @@ from twisted.internet.task import Clock
 
 from hraftd.client import Client, Closed, Refused, Unavailable, Unknown, aio, blocking
 from hraftd.client.background import background
-from hraftd.client.sockets import Connection
+from hraftd.client.sockets import MAX_BYTES_PER_WAIT, READ_BYTES, Connection
 from tests.client import Said, done, found
 
 if TYPE_CHECKING:
@@ -252,6 +252,28 @@ def test_an_alarm_during_a_read_is_not_taken_for_a_broken_connection() -> None:
     sock.recv.side_effect = TimeoutError("the task took too long")
     with pytest.raises(TimeoutError, match="the task"):
         connection.is_idle()
+
+
+def receive_once(sock: Mock) -> bytes:
+    """Return what a connection receives after a single wait."""
+    waiter = AsyncMock()
+    data = asyncio.run(Connection(sock, "a:1", lambda: 0.0).receive(waiter, 1.0))
+    waiter.wait_for_socket.assert_awaited_once()
+    return data
+
+
+@pytest.mark.parametrize("end", [BlockingIOError, b""])
+def test_everything_that_has_arrived_is_read_after_one_wait(end: object) -> None:
+    """On a busy event loop each wait takes long, so a large response would time out."""
+    sock = Mock(socket.socket)
+    sock.recv.side_effect = [b"one ", b"two ", b"three", end]
+    assert receive_once(sock) == b"one two three"
+
+
+def test_an_endless_response_does_not_monopolize_the_event_loop() -> None:
+    sock = Mock(socket.socket)
+    sock.recv.return_value = bytes(READ_BYTES)
+    assert len(receive_once(sock)) == MAX_BYTES_PER_WAIT
 
 
 @not_on_windows
