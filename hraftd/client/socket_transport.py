@@ -118,9 +118,13 @@ class SocketTransport:
         waiter: Waiter,
     ) -> Response:
         """Send a request and read its response. Both timeouts count from ``began``."""
-        if self._seconds() >= began + patience:
-            # The caller's event loop was blocked while the connection was opened.
-            raise timed_out(patience, is_unsent=ask.changes_something)
+        elapsed = self._seconds() - began
+        if elapsed >= seconds:
+            raise timed_out(seconds, is_unsent=ask.changes_something)
+        if elapsed >= patience:
+            # The connection was opened in time, but the caller's event loop was
+            # blocked. That says nothing about the node, so its time starts again.
+            patience = min(elapsed + patience, seconds)
         parser = ResponseParser(self._max_answer_bytes)
         timeout = patience
         try:

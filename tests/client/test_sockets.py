@@ -343,6 +343,25 @@ def test_a_response_that_arrived_while_the_loop_was_blocked_counts(
 
 
 @not_on_windows
+def test_a_node_is_not_skipped_because_the_loop_was_blocked_while_connecting(
+    listener: Listener, clock: Clock
+) -> None:
+    """Otherwise a loop that is often blocked would discard every new connection."""
+
+    async def main() -> None:
+        async with aio.Client(listener.address, timeout=DEADLINE) as client:
+            reading = asyncio.create_task(client.get("k"))
+            # The task asks for a connection, and then the loop is blocked.
+            await asyncio.sleep(0)
+            connection = listener.accept()
+            clock.advance(DEADLINE / 2)
+            await asyncio.to_thread(answer, connection, found("k", "v", 1))
+            assert (await reading).value == "v"
+
+    asyncio.run(main())
+
+
+@not_on_windows
 def test_a_write_is_not_sent_if_the_loop_was_blocked_past_its_timeout(
     listener: Listener, clock: Clock
 ) -> None:
