@@ -42,7 +42,9 @@ def test_requests(run: Run) -> None:
         with pytest.raises(TypeError):
             await client.get(5)
         writes = (client.set(f"k/{number}", "x") for number in range(50))
-        assert len(set(await asyncio.gather(*writes))) == 50
+        # Concurrent writes may share an index.
+        indexes = await asyncio.gather(*writes)
+        assert [(await client.get(f"k/{n}")).index for n in range(50)] == indexes
         file = BytesIO()
         await client.backup(file.write)
         await client.delete("k/1")
