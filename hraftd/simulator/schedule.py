@@ -218,7 +218,8 @@ class Schedule:
     def _choose_crowd(self) -> None:
         """Make the clients of some worlds a crowd, whose writes are batched."""
         rng = Random(f"{self.seed} crowd")
-        if rng.random() >= _CROWDS:
+        # A schedule that was asked to show the founding needs no busy clients.
+        if rng.random() >= _CROWDS or self.agrees:
             return
         clients = self.clients
         keys = [f"k{number}" for number in range(rng.choice((3, 8)))]
