@@ -26,8 +26,9 @@ from twisted.logger import Logger
 from hraftd.gateway.backup_file import BackupHeader, frame
 from hraftd.gateway.client_requests import no_snapshot
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.commands import BackupPiece
+from hraftd.kv.commands import BackupPiece, RequireVersion
 from hraftd.kv.results import Unusable
+from hraftd.kv.snapshot_header import version_of_snapshot
 from hraftd.kv.staged_backup import MAY_BE_LOST, name_with
 from hraftd.server.refusals import Refusal, unavailable, unknown
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from hraftd.gateway.client_requests import ClientRequests
     from hraftd.gateway.reads import Consistency
     from hraftd.interfaces import Applied
+    from hraftd.kv.commands import Command
     from hraftd.server.raft_server import RaftServer
     from hraftd.server.snapshots import SnapshotReading
 
@@ -134,7 +136,22 @@ class Restoring:
         :param piece: no bytes for the end. All pieces together are the state then.
         :raises Refusal: if it was not, or may not have been.
         """
+        if self._number == 0:
+            await self._require(version_of_snapshot(piece))
         command = BackupPiece(self._name, self._number, piece)
+        applied = await self._write(command, is_last=not piece)
+        self._number += 1
+        # If another node leads from now on, it gets the other pieces.
+        self._on_follower = OnFollower.FORWARD
+        return applied
+
+    async def _require(self, version: int) -> None:
+        """Have the cluster require a wire version; refused if a member is too old."""
+        if version > self._backups.requests.store.version:
+            await self._write(RequireVersion(version), is_last=False)
+
+    async def _write(self, command: Command, *, is_last: bool) -> Applied:
+        """Have a command applied that is safe to repeat."""
         requests, clock = self._backups.requests, self._backups.clock
         until = clock.seconds() + PATIENCE_SECONDS
         may_have_happened = False
@@ -148,14 +165,11 @@ class Restoring:
             else:
                 if isinstance(applied.result, Unusable):
                     raise Refusal(409, applied.result.reason)
-                self._number += 1
-                # If another node leads from now on, it gets the other pieces.
-                self._on_follower = OnFollower.FORWARD
                 return applied
             if clock.seconds() >= until:
                 break
             await deferLater(clock, PAUSE_SECONDS)
-        if may_have_happened and not piece:
+        if may_have_happened and is_last:
             raise unknown("the restore was sent to the end, and may or may not happen")
         raise unavailable(
             f"no leader took a piece of the backup for {PATIENCE_SECONDS:g} seconds; "

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import Deferred
+
+from hraftd.gateway.backups import Backups
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.gateway.version_gate import VersionGate
 from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupPiece, Delete
+from hraftd.kv.results import Unusable
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import RELEASES, WIRE_VERSION
 from hraftd.server.refusals import Refusal
@@ -91,18 +95,36 @@ class GateTests(Cluster):
         self.group.ticks(80)
         assert self.entries_for_two_deletes(at="b") == 1
 
-    def test_a_new_backup_is_not_restored_among_old_members(self) -> None:
-        """They would refuse its pieces while the others took them."""
+    def new_backup(self) -> bytes:
+        """Return the first piece of a backup that older releases cannot read."""
         source = KeyValueStore()
         source.apply(1, batch((Delete("k"), "1"), (Delete("l"), "2")))
-        piece = BackupPiece("name", 0, next(source.snapshot()))
+        return next(source.snapshot())
+
+    def begin_restore(self) -> Deferred:
+        restoring = Backups(self.requests["a"], self.a, self.group.clock).begin_restore
+        putting = restoring(None).put(self.new_backup())
+        return self.group.settled(Deferred.fromCoroutine(putting))
+
+    def test_a_new_backup_is_not_restored_among_old_members(self) -> None:
+        """They would refuse its pieces while the others took them."""
         self.seen["a"]["c"] = 3
-        refusal = self.failureResultOf(self.requests["a"].write(piece), Refusal).value
+        refusal = self.failureResultOf(self.begin_restore(), Refusal).value
         assert (refusal.code, refusal.sentence) == (
             503,
             "this needs wire version 4 on every member; upgrade or start c, and try "
             "again",
         )
         self.seen["a"]["c"] = 4
-        self.successResultOf(self.group.settled(self.requests["a"].write(piece)))
+        self.successResultOf(self.begin_restore())
         assert self.required() == [4, 4, 4]
+
+    def test_a_new_backup_from_an_old_leader_changes_nothing(self) -> None:
+        """That leader knows no gate, so the piece is in the log and all refuse it."""
+        before = list(self.group.stores["b"].snapshot())
+        piece = BackupPiece("name", 0, self.new_backup())
+        applied = self.group.settled(self.requests["a"].write(piece))
+        assert isinstance(self.successResultOf(applied).result, Unusable)
+        assert self.required() == [1, 1, 1]
+        after = list(self.group.stores["b"].snapshot())
+        assert [len(piece) for piece in after] == [len(piece) for piece in before]

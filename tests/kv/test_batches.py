@@ -17,6 +17,7 @@ from hraftd.kv.commands import (
     Delete,
     Get,
     Once,
+    RequireVersion,
     Set,
     Stamped,
     Transaction,
@@ -91,6 +92,14 @@ def test_layout() -> None:
 def test_malformed_write(write: list) -> None:
     with pytest.raises(CodecError, match="the batch is malformed"):
         decode_command(b"B" + msgspec.msgpack.encode([[write], 0]))
+
+
+def test_layout_of_a_required_version() -> None:
+    encoded = encode_command(RequireVersion(4))
+    assert (encoded, version_of(encoded)) == (b"U\0\0\0\4", 4)
+    assert decode_command(encoded) == RequireVersion(4)
+    with pytest.raises(CodecError, match="does not know wire version 99"):
+        decode_command(encode_command(RequireVersion(99)))
 
 
 def test_truncated_or_extended() -> None:

@@ -467,8 +467,7 @@ MUTANTS = (
     Mutant(
         "a retry is carried out again, whatever its token",
         "hraftd.kv.tokens",
-        "        known = self.find(token)\n"
-        "        if known is None:\n",
+        "        known = self.find(token)\n        if known is None:\n",
         "        known = None\n        if known is None:\n",
         "jetcd 0.8.2",
     ),
