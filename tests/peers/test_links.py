@@ -127,7 +127,7 @@ class VersionTests(LinksTestCase):
             "n2 is too old for this cluster, whose data needs wire version 4; it "
             "speaks only up to 3, so upgrade it to hraftd 0.4.0 or later"
         )
-        assert f"no link to n2: {reason}" in self.logged()
+        assert {reason, f"no link to n2: {reason}"} <= set(self.logged())
 
 
 class CallTests(LinksTestCase):
