@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.kv.commands import Delete, Set
+from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.commands import BatchedWrite, Delete, Once, Set
 from hraftd.kv.contents import run
 from hraftd.kv.records import INDEX_BYTES, Versioned, written_index
 from hraftd.kv.results import (
@@ -25,11 +26,25 @@ from hraftd.kv.results import (
     TooLarge,
     encode_result,
 )
+from hraftd.kv.tokens import digest_of
 
 if TYPE_CHECKING:
-    from hraftd.kv.commands import Batch
+    from hraftd.kv.commands import Batch, Write
     from hraftd.kv.contents import Changes, Contents
     from hraftd.kv.results import Result, WriteResult
+
+
+def batched(write: Write, token: str | None) -> BatchedWrite:
+    """
+    Return a write for a batch.
+
+    :raises CodecError: if it is not valid. msgspec would notice that only when it
+        decodes the batch, which would stop every node.
+    """
+    if token is None:
+        encode_command(write)
+        return BatchedWrite(write)
+    return BatchedWrite(write, token, digest_of(encode_command(Once(token, write))))
 
 
 def apply_batch(contents: Contents, index: int, batch: Batch) -> list[Result]:
@@ -68,7 +83,8 @@ def apply_batch(contents: Contents, index: int, batch: Batch) -> list[Result]:
                 results.append(skipped)
                 continue
             changes.update(its_changes)
-            room -= _value_bytes(result)
+            if any(result.results):
+                room -= _value_bytes(result)
         if token is not None:
             tokens.remember(token, index, each.digest, encode_result(result))
         results.append(result)

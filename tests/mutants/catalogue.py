@@ -552,7 +552,7 @@ MUTANTS = (
     ),
     Mutant(
         "a batched write has another digest than its retry",
-        _BATCHING,
+        "hraftd.kv.batches",
         "digest_of(encode_command(Once(token, write)))",
         "digest_of(encode_command(write))",
         "hraftd",
