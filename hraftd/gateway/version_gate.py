@@ -73,7 +73,7 @@ class VersionGate:
             and the client may try again.
         """
         version = version_of(command)
-        if not self.allows(version):
+        if version > FIRST_VERSION and not self.allows(version):
             members = ", ".join(self.too_old_for(version))
             raise Overloaded(
                 f"this needs wire version {version} on every member; upgrade or start "
