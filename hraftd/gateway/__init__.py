@@ -10,6 +10,7 @@ What clients can ask of one node, whatever the protocol.
 
 The others stand for themselves: :mod:`~hraftd.gateway.expiry` is the clock of the
 cluster, :mod:`~hraftd.gateway.backups` reads and restores the whole state,
+:mod:`~hraftd.gateway.etcd` serves the clients of etcd,
 :mod:`~hraftd.gateway.readiness` answers load balancers, and
 :mod:`~hraftd.gateway.limits` says how large a request may be.
 """

@@ -23,10 +23,12 @@ from attrs import frozen
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from hraftd.etcd.layout import LEASES
+from hraftd.etcd.leases import has_leases
 from hraftd.gateway.backup_file import BackupHeader, frame
 from hraftd.gateway.client_requests import no_snapshot
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.commands import BackupPiece, RequireVersion
+from hraftd.kv.commands import ETCD_VERSION, BackupPiece, RequireVersion
 from hraftd.kv.results import Unusable
 from hraftd.kv.snapshot_header import version_of_snapshot
 from hraftd.kv.staged_backup import MAY_BE_LOST, name_with
@@ -108,6 +110,7 @@ class Restoring:
         self._on_follower = on_follower
         self._name = uuid.uuid4().hex
         self._number = 0
+        self._has_leases = False
 
     def continue_after(self, index: int) -> None:
         """
@@ -136,8 +139,14 @@ class Restoring:
         :param piece: no bytes for the end. All pieces together are the state then.
         :raises Refusal: if it was not, or may not have been.
         """
+        requests = self._backups.requests
         if self._number == 0:
             await self._require(version_of_snapshot(piece))
+        self._has_leases |= LEASES.encode() in piece
+        involves_leases = self._has_leases or has_leases(requests.store.etcd_state)
+        if not piece and involves_leases and requests.gate.allows(ETCD_VERSION):
+            # Only from that version on does a restore leave etcd's leases as they are.
+            await self._require(ETCD_VERSION)
         command = BackupPiece(self._name, self._number, piece)
         applied = await self._write(command, is_last=not piece)
         self._number += 1

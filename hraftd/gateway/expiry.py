@@ -33,6 +33,7 @@ from twisted.application.service import Service
 from twisted.logger import Logger
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
+from hraftd.etcd import leases
 from hraftd.kv.command_bytes import encode_command, needs_stamp, stamped
 from hraftd.kv.commands import Stamped
 from hraftd.raft.errors import NotLeader, TransferInProgress
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
 
 #: Seconds between two entries that tell the time, at most, while there are keys that
-#: will expire.
+#: will expire. Leases of etcd's API need them more often (:mod:`hraftd.etcd.leases`).
 TELL_SECONDS = 1.0
 
 #: Seconds after which a node checks again whether such an entry is due. A key may exist
@@ -130,7 +131,8 @@ class Expiry(Service):
             self._look_soon(LOOK_SECONDS)
             return
         now = self._now()
-        tell_at = min(due, self._store.clock + int(TELL_SECONDS * 1000))
+        seconds = leases.TELL_SECONDS if self._store.has_leases else TELL_SECONDS
+        tell_at = min(due, self._store.clock + int(seconds * 1000))
         if now < tell_at:
             self._look_soon(min((tell_at - now) / 1000, LOOK_SECONDS))
             return

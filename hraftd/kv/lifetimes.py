@@ -97,10 +97,10 @@ class Lifetimes:
         first = self._in_order.first()
         return None if first is None else int(first[:_DIGITS], 16)
 
-    def due(self, limit: int) -> list[str]:
-        """Return the first keys whose deadlines have passed, in the order of these."""
+    def due(self, limit: int, now: int = 0) -> list[str]:
+        """Return the first keys that are due, by the clock or by a later time."""
         # The first name of the next millisecond.
-        end = f"{self.clock + 1:0{_DIGITS}x}"
+        end = f"{max(self.clock, now) + 1:0{_DIGITS}x}"
         names = (name for name, _ in self._in_order.items("", None))
         before = takewhile(lambda name: name < end, names)
         return [name[_DIGITS:] for name in islice(before, limit)]

@@ -15,6 +15,7 @@ reads::
     Skipped      {"skipped": 1048576}
     PieceTaken   {"keys": 1000}
     Unusable     {"unusable": "a sentence"}
+    Evaluated    {"status": 200, "grpc": 0, "text": "{}", "ran_else": false}
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import msgspec
 
 from hraftd.encoding.entries import CodecError
 from hraftd.encoding.values import encode_value
+from hraftd.etcd.commands import Evaluated
 from hraftd.kv.records import Versioned
 
 if TYPE_CHECKING:
@@ -94,12 +96,23 @@ class Unusable(msgspec.Struct, frozen=True, rename={"reason": "unusable"}):
 
 
 WriteResult: TypeAlias = bool | Ran | TooLarge | None
-Result: TypeAlias = WriteResult | Done | TokenReused | Skipped | PieceTaken | Unusable
+Result: TypeAlias = (
+    WriteResult | Done | TokenReused | Skipped | PieceTaken | Unusable | Evaluated
+)
 
 #: By the names in its object: each class.
 _FORMS = {
     frozenset(form.__struct_encode_fields__): form
-    for form in (Ran, TooLarge, Done, TokenReused, Skipped, PieceTaken, Unusable)
+    for form in (
+        Ran,
+        TooLarge,
+        Done,
+        TokenReused,
+        Skipped,
+        PieceTaken,
+        Unusable,
+        Evaluated,
+    )
 }
 
 
@@ -144,6 +157,6 @@ def result_of(value: object) -> Result:
 def write_result_of(value: object) -> WriteResult:
     """Return the result of a :data:`.Write`, as :func:`result_of` does."""
     result = result_of(value)
-    if isinstance(result, Done | TokenReused | Skipped | PieceTaken | Unusable):
+    if not (result is None or isinstance(result, bool | Ran | TooLarge)):
         raise CodecError("this is the result of no write")
     return result

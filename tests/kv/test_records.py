@@ -233,3 +233,26 @@ def test_pages_of_a_store() -> None:
     page = store.page("", "a", 1)
     assert ([key for key, _ in page.items], page.more) == (["b"], True)
     assert store.page("e", None, 1).more is False
+
+
+@pytest.mark.usefixtures("small_leaves")
+def test_frozen_maps_keep_their_records_whatever_views_do() -> None:
+    records, rng = OrderedRecords(), Random(2)
+    frozen: list[tuple[OrderedRecords, list]] = []
+    view = None
+    for step in range(2000):
+        key, chance = f"{rng.randrange(60):02}", rng.random()
+        if chance < 0.5:
+            put(records, key, b"%d" % step)
+        elif chance < 0.8:
+            records.remove(key)
+        elif chance < 0.85:
+            frozen.append((records.freeze(), [*records.items("", None)]))
+        elif view is None:
+            view, expected = records.view(), [*records.items("", None)]
+        else:
+            assert [*records.read(view)] == expected
+            records.end_view()
+            view = None
+    for each, items in frozen:
+        assert [*each.items("", None)] == items

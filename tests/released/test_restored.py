@@ -99,13 +99,16 @@ def test_etcd_keys_keep_their_revisions_and_leases(released: Released) -> None:
 
 
 def test_backup_restores_etcd_keys_into_a_new_cluster(released: Released) -> None:
+    """A restore never revives a lease, so the keys of leases are left out."""
     shutil.rmtree(released.node.data_dir)
     released.start()
     backup = (released.folder / "third.backup").read_bytes()
     restored = released.ask("POST", "/restore", backup)
     assert restored["index"] > released.expected["index"]
     assert [(each["key"], each["value"]) for each in released.etcd_keys()] == [
-        (each["key"], each["value"]) for each in released.expected["etcd"]
+        (each["key"], each["value"])
+        for each in released.expected["etcd"]
+        if "lease" not in each
     ]
 
 

@@ -89,6 +89,8 @@ class LightRequest(msgspec.Struct, eq=False):
     #: For the audit log: the pairs or the transaction, and the answer's first bytes.
     target: object = None
     answer_begins: bytes = b""
+    outcome: tuple[int, bool] | None = None
+    only_reads: bool = False
     #: Set by a route whose answer may be cached.
     depends_on: Dependency | None = None
     #: The status and the headers of the answer.
@@ -96,8 +98,6 @@ class LightRequest(msgspec.Struct, eq=False):
     _head: bytes = b""
     #: What the answer waits for.
     _later: Later | None = None
-
-    only_reads = False
 
     @property
     def method(self) -> bytes:
@@ -121,6 +121,9 @@ class LightRequest(msgspec.Struct, eq=False):
 
     def note_target(self, target: object) -> None:
         self.target = target
+
+    def note_outcome(self, index: int, *, ran_else: bool) -> None:
+        self.outcome = index, ran_else
 
     def setHeader(self, name: bytes, value: bytes) -> None:
         self._head += b"%b: %b\r\n" % (name, value)

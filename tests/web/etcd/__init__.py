@@ -9,6 +9,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.gateway.etcd import LeaseSweeper
 from hraftd.gateway.expiry import Expiry
 from tests.web import Answer, Browser, OneNode
 from tests.web.streams import Stream
@@ -32,6 +33,7 @@ class WithNode(SynchronousTestCase):
         self.node = OneNode(self.clock)
         expiry = Expiry(self.node.server, self.node.store, self.clock)
         expiry.startService()
+        LeaseSweeper(self.node.requests, self.clock).startService()
         self.browser = Browser(self.node.site, self.clock)
 
     def begin(self, method: str, **fields: object) -> Any:

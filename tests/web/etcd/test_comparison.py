@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from hraftd.gateway.version_gate import VersionGate
 from tests.web.etcd import WithNode
 from tests.web.etcd.comparison import EVERYTHING, REQUESTS, WAIT, comparable, recorded
 
@@ -28,3 +29,14 @@ class ComparisonTests(WithNode):
         ours = comparable(answers, events)
         for request, answer, theirs in zip(asked, ours, recorded(), strict=True):
             assert answer == theirs, request
+
+
+class AmongOldMembersTests(ComparisonTests):
+    """The same, with the commands that hraftd 0.3.0 knows."""
+
+    def setUp(self) -> None:
+        self.patch(VersionGate, "too_old_for", lambda _, version: ["c"] * (version > 3))
+        super().setUp()
+
+    def tearDown(self) -> None:
+        assert self.node.store.version == 1

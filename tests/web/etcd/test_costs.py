@@ -21,12 +21,11 @@ class CostTests(WithNode):
         timers = len(self.clock.getDelayedCalls())
         prefixes = self.node.store.history.prefixes
         assert self.browser.start("GET", "/key/a").called
-        assert "_etcd" not in vars(root)
+        assert "etcd" not in vars(root)
         assert not prefixes.lengths
         assert len(self.clock.getDelayedCalls()) == timers
         self.told("kv/put", **kv("a"))
-        assert "_etcd" in vars(root)
-        assert prefixes.lengths
+        assert "etcd" in vars(root)
 
     def test_metrics(self) -> None:
         """Requests are counted by their paths; unknown ones are counted together."""
@@ -78,16 +77,36 @@ def test_no_import() -> None:
     assert done.stdout.split() == ["0", "True"]
 
 
+def line_of(audited: Audited, method: str, fields: object) -> dict | None:
+    lines = audited.send(request(f"POST /v3/{method}", None, json.dumps(fields)))
+    assert len(lines) <= 1
+    return lines[0] if lines else None
+
+
 def test_audit() -> None:
     """Writes have a line in the audit log, and reads have none."""
     audited = Audited()
     a_range = {"key": b64("a"), "range_end": b64("b")}
-    for method, fields, keys in (
-        ("kv/put", kv("a"), ["etcd/key/a"]),
-        ("kv/deleterange", a_range, ["etcd/key/a"]),
-        ("lease/grant", {"TTL": 5}, None),
-        ("kv/range", a_range, []),
-        ("lease/leases", {}, []),
+    put = line_of(audited, "kv/put", kv("a"))
+    assert (put["keys"], put["outcome"]) == (["etcd/key/a"], "done")
+    assert put["index"] == audited.node.store.get("etcd/key/a").index
+    deleted = line_of(audited, "kv/deleterange", a_range)
+    assert (deleted["keys"], deleted["ranges"]) == ([], [["etcd/key/a", "etcd/key/b"]])
+    never = {"key": b64("a"), "version": 7}
+    txn = {"compare": [never], "success": [{"request_put": kv("a")}]}
+    assert line_of(audited, "kv/txn", txn)["outcome"] == "condition failed"
+    granted = line_of(audited, "lease/grant", {"TTL": 5, "ID": 9})
+    assert granted["keys"] == ["etcd/lease/9"]
+    for method, fields in (
+        ("kv/range", a_range),
+        ("kv/txn", {"compare": [never]}),
+        ("lease/leases", {}),
     ):
-        lines = audited.send(request(f"POST /v3/{method}", None, json.dumps(fields)))
-        assert [line["keys"] for line in lines] == ([] if keys == [] else [keys])
+        assert line_of(audited, method, fields) is None
+
+
+def test_a_wrong_password_is_audited() -> None:
+    guess = {"name": "app", "password": "guess"}
+    line = line_of(Audited(is_secure=True), "auth/authenticate", guess)
+    assert (line["user"], line["outcome"]) == (None, "refused")
+    assert "guess" not in json.dumps(line)

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import gc
 import json
-from functools import partial
 
-from twisted.internet.defer import Deferred, fail
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.client import connections
-from hraftd.client.connections import AnswerLost, Connections, NotSent
-from hraftd.gateway.ranges import AT_ONCE
-from hraftd.kv.command_bytes import encode_command
+from hraftd.etcd import view
+from hraftd.etcd.view import STEP
+from hraftd.gateway.version_gate import VersionGate
+from hraftd.kv.command_bytes import encode_command, sets_nothing
 from hraftd.kv.commands import Delete, Set
-from tests.servers import member
+from hraftd.web.parsing.long_bodies import PAUSE_SECONDS
 from tests.web.etcd import WithNode, b64, kv
 from tests.web.test_anywhere import Cluster
 
@@ -49,24 +46,10 @@ class KeyTests(WithNode):
         assert (a["version"], a["value"]) == ("50", b64("49"))
 
     def test_other_writer(self) -> None:
-        """What was written since an attempt began is seen by the next one."""
+        """A request sees an entry that is before it in the log, and not applied yet."""
         self.told("kv/put", **kv("a", "1"))
         self.propose(Delete("etcd/key/a"))
         assert self.told("kv/put", **kv("a", "2", prev_kv=True)) == {}
-
-    def test_other_writer_among_many(self) -> None:
-        """One failure makes no others than those that depended on it."""
-        before = self.node.server.last_applied
-        self.propose(Set((("etcd/key/a", "0 1 0 text\nx"),)))
-        pending = []
-        for n in range(20):
-            pending.append(self.begin("kv/put", **kv("a", str(n))))
-            self.clock.advance(0.001)
-        self.browser.network.settle(0.0, 0.025, 0.025)
-        assert {self.successResultOf(answer).code for answer in pending} == {200}
-        [a] = self.told("kv/range", key=A)["kvs"]
-        assert a["version"] == "21"
-        assert self.node.server.last_applied - before <= 2 * 21
 
     def test_created_while_deleted(self) -> None:
         """A key that another node creates while its range is deleted goes, too."""
@@ -76,24 +59,109 @@ class KeyTests(WithNode):
         assert deleted == {"deleted": "2"}
         assert self.told("kv/range", key=A, range_end=Z) == {}
 
-    def test_long_range(self) -> None:
-        """A range is that of one moment, though it is read in steps."""
-        count = 5 * AT_ONCE
-        names = [f"etcd/key/{n:05}" for n in range(count)]
+    def fill(self, count: int) -> list[str]:
+        names = [f"etcd/key/k{number:05}" for number in range(count)]
         self.propose(Set(tuple((name, "x") for name in names)))
         self.browser.network.settle(0.025)
-        reading = self.begin("kv/range", key=b64("0"), range_end=b64("9"))
-        self.assertNoResult(reading)
-        self.propose(Delete(names[0]))
-        self.propose(Set(((names[1], "new"), ("etcd/key/1", "x"))))
-        self.clock.advance(0)
         self.browser.network.finish_steps()
+        return names
+
+    def test_a_long_read_sees_one_state(self) -> None:
+        """Writes go on while it is evaluated, and do not make it begin again."""
+        names = self.fill(10 * STEP)
+        last = {"key": b64(names[-1][9:])}
+        ranges = [{"key": A, "range_end": Z}, last]
+        reading = self.begin("kv/txn", success=[{"request_range": r} for r in ranges])
+        before = self.node.server.last_applied
+        while not reading.called:
+            self.propose(Set(((names[-1], "new"), ("etcd/key/l", "new"))))
+            self.browser.network.settle(PAUSE_SECONDS)
+            assert self.node.server.last_applied < before + 200
         answer = self.successResultOf(reading).json
-        keys = [kv["key"] for kv in answer["kvs"]]
-        assert answer["count"] == str(count)
-        assert answer["header"]["revision"] == answer["kvs"][0]["mod_revision"]
-        assert answer["kvs"][0]["value"] == b64("new")
-        assert keys == [*(b64(name[9:]) for name in names[1:]), b64("1")]
+        assert self.node.server.last_applied > before + 5
+        everything, one = (each["response_range"] for each in answer["responses"])
+        assert int(answer["header"]["revision"]) <= before
+        assert len(everything["kvs"]) == len(names)
+        assert {each["value"] for each in everything["kvs"] + one["kvs"]} == {b64("x")}
+
+    def test_a_long_write_pauses_and_is_seen_at_once(self) -> None:
+        names = self.fill(10 * STEP)
+        deleting, counts = self.begin("kv/deleterange", key=A, range_end=Z), []
+        while not deleting.called:
+            counts.append(sum(map(bool, map(self.node.store.record, names))))
+            self.browser.network.settle(PAUSE_SECONDS)
+        assert self.successResultOf(deleting).json["deleted"] == str(len(names))
+        assert set(counts) <= {0, len(names)}
+        assert len(counts) > 10
+
+    def test_the_limits_are_those_of_the_whole_request(self) -> None:
+        self.told("kv/put", **kv("a", "x" * (1 << 20)))
+        reads = [{"request_range": {"key": A}}] * 9
+        for more in ([], [{"request_put": kv("b")}]):
+            answer = self.ask(
+                "kv/txn", success=[*more, {"request_txn": {"success": reads}}]
+            )
+            assert answer.code == 413
+            assert "more than 8388608 bytes" in answer.json["error"]
+        self.fill(1000)
+        count = {"request_range": {"key": A, "range_end": Z, "count_only": True}}
+        answer = self.ask("kv/txn", success=[{"request_put": kv("b")}, *[count] * 200])
+        assert f"more than {view.MAX_EXAMINED_BY_WRITE} keys" in answer.json["error"]
+        assert self.told("kv/range", key=B) == {}
+
+    def test_a_read_at_an_earlier_revision(self) -> None:
+        revision = int(self.ask("kv/put", **kv("a")).json["header"]["revision"])
+        self.propose(Set((("other", ""),)))
+        self.told("lease/grant", TTL=60)
+        assert self.told("kv/range", key=A, revision=revision)["count"] == "1"
+        self.told("kv/deleterange", key=A)
+        assert self.ask("kv/range", key=A, revision=revision).json["code"] == 11
+
+    def test_what_etcd_accepts_too(self) -> None:
+        self.told("kv/put", **kv("a", "1", prevKv=None))
+        self.told("kv/put", key=A, ignoreValue=True)
+        fields = {"key": A, "rangeEnd": Z, "limit": -1, "sortOrder": None}
+        told = self.told("kv/txn", compare=None, success=[{"requestRange": fields}])
+        [found] = told["responses"][0]["response_range"]["kvs"]
+        assert (found["value"], found["version"]) == (b64("1"), "2")
+
+    def test_a_put_and_a_delete_of_one_key_are_refused_in_either_branch(self) -> None:
+        put = {"request_put": kv("b")}
+        delete = {"request_delete_range": {"key": A, "range_end": Z}}
+        either = {"request_txn": {"success": [put], "failure": [delete]}}
+        for operations in (
+            [put, delete],
+            [delete, put],
+            [either, put],
+            [delete, either],
+        ):
+            answer = self.ask("kv/txn", failure=operations)
+            assert "duplicate key" in answer.json["error"]
+        self.told("kv/txn", success=[either], failure=[delete, delete])
+
+    def test_malformed_values_stop_no_node(self) -> None:
+        """Hraftd's own API can write anything under these names."""
+        junk = {
+            "etcd/key/a": "9" * 5000 + " 1 1 text\n",
+            "etcd/key/b": "0 1 0 base64\na",
+            "etcd/key/c\u20ac": "",
+            "etcd/lease/5": "soon",
+            "etcd/leased/x": "",
+            "etcd/paused": "-1",
+        }
+        self.propose(Set(tuple(junk.items())))
+        self.told("lease/keepalive", ID=5)
+        self.told("lease/revoke", ID=5)
+        deleted = self.told("kv/deleterange", key=A, range_end=Z, prev_kv=True)
+        assert deleted["deleted"] == "3"
+
+    def test_a_full_disk_still_takes_deletes(self) -> None:
+        self.told("kv/put", **kv("a"))
+        self.node.server.room, self.node.server.frees = 10_000, sets_nothing
+        assert self.told("kv/deleterange", key=A) == {"deleted": "1"}
+        putting = self.begin("kv/put", **kv("a"))
+        self.browser.network.settle(*[0.1] * 60)
+        assert self.successResultOf(putting).code == 503
 
     def test_set_through_the_other_api(self) -> None:
         """A value without a line before it is taken as it is."""
@@ -112,7 +180,7 @@ class KeyTests(WithNode):
             ("kv/put", kv("a", "a" * (limits.max_value_bytes + 1)), "too large"),
             ("kv/txn", {"success": [put] * (limits.max_operations + 1)}, "too many"),
             ("kv/txn", {"success": [{}]}, "is one request"),
-            ("kv/range", {"key": A, "min_mod_revision": 1}, "min_mod_revision"),
+            ("kv/range", {"key": A, "colour": 1}, "colour"),
             ("kv/range", {"key": A, "sort_order": "UP"}, "none of NONE"),
             ("kv/range", {"key": "?"}, "base64"),
             ("kv/range", {"key": A, "limit": "many"}, "int"),
@@ -123,12 +191,12 @@ class KeyTests(WithNode):
             assert problem in answer.json["message"]
         for body in (b"{", b"[]", b'{"success":[{"request_txn":' * 5000):
             pending = self.browser.start("POST", "/v3/kv/txn", body)
+            self.browser.network.finish_steps()
             assert self.successResultOf(pending).code == 400
 
     def test_unknown(self) -> None:
         answer = self.ask("lock/lock", name=A)
         assert (answer.code, answer.json["code"]) == (501, 12)
-        assert self.ask("kv/put", **kv("a", ignore_value=True)).json["code"] == 12
 
     def test_version(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
@@ -138,19 +206,13 @@ class KeyTests(WithNode):
 class ClusterTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.cluster = Cluster()
-        connect = partial(Connections, agent=self.cluster.network.agent)
-        self.patch(connections, "Connections", connect)
 
     def start(self, name: str, method: str, **fields: object) -> object:
         body = json.dumps(fields).encode()
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
     def test_one_key_everywhere(self) -> None:
-        """
-        Clients of all nodes write the same key, and none of them waits long.
-
-        The leader's are faster, so it carries out the writes of the others, too.
-        """
+        """Clients of all nodes write the same key, and none of them waits long."""
         began = self.cluster.group.clock.seconds()
         answers = {name: [] for name in "abc"}
         while self.cluster.group.clock.seconds() < began + 0.3:
@@ -167,46 +229,6 @@ class ClusterTests(SynchronousTestCase):
         reading = self.start("b", "kv/range", key=A)
         [a] = self.cluster.wait(reading).json["kvs"]
         assert a["version"] == str(len(found))
-
-    def overtake(self, name: str) -> None:
-        """Have a node send its writes to the leader."""
-        site = self.cluster.network.sites[member(name).http]
-        site.root._etcd._overtaken.note()
-
-    def test_sent_together(self) -> None:
-        """Writes wait for others while one is in flight. Each is done by itself."""
-        self.overtake("b")
-        writes = [kv("b"), kv("a", "1"), kv("b", lease=5), kv("a", prev_kv=True)]
-        pending = [self.start("b", "kv/put", **fields) for fields in writes]
-        _, _, refused, last = map(self.cluster.wait, pending)
-        assert (refused.code, refused.json["code"]) == (404, 5)
-        assert last.json["prev_kv"]["value"] == b64("1")
-        site = self.cluster.network.sites[member("a").http]
-        assert site._traffic.tally(b"POST", b"/v3/kv/txn").codes == {200: 2}
-
-    def test_no_answer(self) -> None:
-        """A follower does what the leader has not received, but nothing twice."""
-        self.overtake("b")
-        for error, code in ((AnswerLost(), 503), (NotSent(), 200)):
-            self.patch(Connections, "ask", lambda *_, error=error: fail(error))
-            pending = [self.start("b", "kv/put", **kv("a")) for _ in range(3)]
-            assert {self.cluster.wait(one).code for one in pending} == {code}
-        [a] = self.cluster.wait(self.start("b", "kv/range", key=A)).json["kvs"]
-        assert a["version"] == "3"
-
-    def test_client_is_gone(self) -> None:
-        """Who leaves while a follower waits for what the leader did gets no answer."""
-        self.overtake("b")
-        server = self.cluster.group.servers["b"]
-        self.patch(server, "until_applied", lambda _: Deferred())
-        pending = self.start("b", "kv/put", **kv("a"))
-        self.cluster.be_level()
-        self.cluster.network.settle()
-        pending.cancel()
-        self.failureResultOf(pending)
-        self.cluster.network.settle()
-        gc.collect()
-        assert self.flushLoggedErrors() == []
 
     def test_nothing_is_lost(self) -> None:
         """Each value is overwritten once, also while the leadership moves."""
@@ -228,3 +250,47 @@ class ClusterTests(SynchronousTestCase):
         assert len({*overwritten}) == len(overwritten)
         revisions = {one["header"]["revision"] for one in done.values()}
         assert len(revisions) == len(done)
+
+
+class AmongOldMembersTests(SynchronousTestCase):
+    """While a member is too old for the etcd command, writes use older commands."""
+
+    def setUp(self) -> None:
+        self.patch(VersionGate, "too_old_for", lambda _, version: ["c"] * (version > 3))
+        self.cluster = Cluster()
+
+    def tearDown(self) -> None:
+        assert {store.version for store in self.cluster.group.stores.values()} == {1}
+
+    def start(self, name: str, method: str, **fields: object) -> object:
+        body = json.dumps(fields).encode()
+        return self.cluster.start(name, "POST", f"/v3/{method}", body)
+
+    def test_each_value_is_overwritten_once(self) -> None:
+        pending = [
+            self.start(name, "kv/put", **kv("a", f"{name}{number}", prev_kv=True))
+            for number in range(5)
+            for name in "abc"
+        ]
+        answers = [self.cluster.wait(each).json for each in pending]
+        versions = [each.get("prev_kv", {}).get("version", 0) for each in answers]
+        assert sorted(map(int, versions)) == list(range(15))
+
+    def test_only_one_finds_a_range_empty(self) -> None:
+        is_empty = {"key": A, "range_end": Z, "target": "CREATE"}
+        pending = [
+            self.start(
+                name,
+                "kv/txn",
+                compare=[is_empty],
+                success=[
+                    {"request_put": kv(name)},
+                    {"request_range": {"key": b64(name)}},
+                ],
+            )
+            for name in "abc"
+        ]
+        answers = [self.cluster.wait(each).json for each in pending]
+        [won] = [each for each in answers if each.get("succeeded")]
+        [found] = won["responses"][1]["response_range"]["kvs"]
+        assert found["create_revision"] == won["header"]["revision"]

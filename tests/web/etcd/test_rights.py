@@ -61,3 +61,27 @@ class RightsTests(SynchronousTestCase):
         assert answer["token"].startswith("Basic ")
         code, answer = self.ask(None, "auth/authenticate", name=name, password="wrong")
         assert (code, answer["code"]) == (400, 3)
+
+    def test_a_lease_gives_no_access_to_the_keys_of_others(self) -> None:
+        self.nodes = SecureNodes(
+            one="write:etcd/key/a write:etcd/key/c write:etcd/lease/",
+            two="write:etcd/key/a write:etcd/lease/",
+        )
+        for lease, keys in ((1, ["a1", "a2", "c"]), (2, ["a3"])):
+            assert self.ask("one", "lease/grant", TTL=600, ID=lease)[0] == 200
+            for key in keys:
+                assert self.ask("one", "kv/put", **kv(key, lease=lease))[0] == 200
+        assert self.ask("two", "lease/leases")[1]["leases"] == [{"ID": "2"}]
+        assert self.ask("two", "lease/timetolive", ID=1)[0] == 200
+        for user, lease, expected in (
+            ("two", 1, 403),
+            ("two", 2, 200),
+            ("one", 1, 200),
+        ):
+            for method, fields in (
+                ("lease/timetolive", {"ID": lease, "keys": True}),
+                ("lease/keepalive", {"ID": lease}),
+                ("kv/put", kv("a", lease=lease)),
+                ("lease/revoke", {"ID": lease}),
+            ):
+                assert self.ask(user, method, **fields)[0] == expected, (user, method)

@@ -43,13 +43,23 @@ class WatchTests(WithNode):
         assert len(results(removals)) == 1
 
     def test_progress(self) -> None:
-        quiet = self.watch(key=A)
-        told = self.watch(key=A, progress_notify=True)
-        before = len(results(told))
+        """It is sent unasked too, since proxies close a silent connection."""
+        streams = self.watch(key=A), self.watch(key=A, progress_notify=True)
         self.clock.advance(ALIVE_SECONDS)
         self.clock.advance(0)
-        assert len(results(told)) == before + 1
-        assert len(results(quiet)) == 1
+        for stream in streams:
+            _, progress = results(stream)
+            assert list(progress) == ["header"]
+
+    def test_each_chunk_is_one_message(self) -> None:
+        revision = self.ask("kv/put", **kv("a")).json["header"]["revision"]
+        for _ in range(2):
+            self.told("kv/put", **kv("a"))
+        stream = self.watch(key=A, startRevision=revision)
+        head, _, body = stream.transport.value().partition(b"\r\n\r\n")
+        assert b"X-Accel-Buffering: no" in head
+        chunks = body.split(b"\r\n")[1::2]
+        assert len([json.loads(chunk) for chunk in chunks]) == 4
 
     def test_too_old(self) -> None:
         """Whoever asks for what the history has dropped is told where it begins."""
