@@ -91,6 +91,10 @@ LOADS: dict[str, tuple[Load, ...]] = {
             regression_target=1.0,
         ),
     ),
+    "gateway": (
+        Load("gateway-put", "/v3/kv/put", _DURABLE, kind=Kind.GATEWAY_PUT),
+        Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
+    ),
     "variants": (
         _variant(_PUT, "tls", "With TLS", features=Features(tls=True)),
         _variant(

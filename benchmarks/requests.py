@@ -28,6 +28,7 @@ __all__ = [
     "Pattern",
     "Request",
     "Workload",
+    "gateway_request",
     "key_name",
     "value_of",
 ]
@@ -70,6 +71,9 @@ class Kind(Enum):
     #: Reads a key from the node's own state, which may be stale.
     LOCAL_READ = "local read"
     LINEARIZABLE_READ = "linearizable read"
+    #: A put, and one with a comparison, in etcd's JSON, which both systems understand.
+    GATEWAY_PUT = "gateway put"
+    GATEWAY_TRANSACTION = "gateway transaction"
 
 
 def key_name(number: int) -> str:
@@ -139,6 +143,19 @@ class Request:
         prefix, *between, suffix = self.template(count).split(KEY)
         assert len(set(between)) <= 1, "items are alike"
         return Pattern(prefix, (between or [""])[0], suffix, count, self.is_base64)
+
+
+def gateway_request(kind: Kind, value: str) -> Request:
+    """Return one of the two requests in etcd's JSON."""
+    put = f'{{"key": "{KEY}", "value": "{b64encode(value.encode()).decode()}"}}'
+    if kind is Kind.GATEWAY_PUT:
+        return Request("POST", "/v3/kv/put", item=put, is_base64=True)
+    # It holds for any key.
+    compare = f'{{"key": "{KEY}", "result": "GREATER", "version": -1}}'
+    body = f'{{"compare": [{compare}], "success": [{{"request_put": {put}}}]}}'
+    return Request(
+        "POST", "/v3/kv/txn", item=body, is_base64=True, expected="succeeded"
+    )
 
 
 @frozen

@@ -107,11 +107,11 @@ def _compared(
             yield load, ratio
 
 
-def _beside_etcd(results: Results) -> Table:
+def _beside_etcd(results: Results, group: str, title: str) -> Table:
     rows = [
         ["Request", "hraftd/s", "p99, ms", "etcd/s", "p99, ms", "Ratio", "Faster"],
     ]
-    for load, ratio in _compared(results, _ALL_LOADS, "etcd"):
+    for load, ratio in _compared(results, LOADS[group], "etcd"):
         rows.append(
             [
                 load.title,
@@ -121,7 +121,7 @@ def _beside_etcd(results: Results) -> Table:
                 "hraftd" if ratio.median > 1 else "**etcd**",
             ]
         )
-    return Table("Requests, compared with etcd through gRPC", rows)
+    return Table(title, rows)
 
 
 def _beside_post(results: Results) -> Table:
@@ -212,7 +212,10 @@ def details(results: Results) -> list[Table]:
 def tables(results: Results) -> list[Table]:
     """Return the comparisons for which anything was measured."""
     found = [
-        _beside_etcd(results),
+        _beside_etcd(results, "requests", "Requests, compared with etcd through gRPC"),
+        _beside_etcd(
+            results, "gateway", "etcd's JSON API, compared with its own gateway"
+        ),
         _beside_post(results),
         _variants(results),
         _clients(results),

@@ -18,8 +18,9 @@ from attrs import define
 from benchmarks.asking import ask, fill
 from benchmarks.grpc import run_grpc, why_no_grpc
 from benchmarks.processes import free_port, run
-from benchmarks.requests import KEY, Kind, Request, key_name
+from benchmarks.requests import KEY, Kind, Request, gateway_request, key_name
 from benchmarks.systems.cluster import Cluster, Node, System
+from benchmarks.wrk import run_wrk
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -128,8 +129,7 @@ class Etcd(System):
         """Write with ``put``, read with ``range``, linearizable by default."""
         match kind:
             case Kind.WRITE:
-                item = f'{{"key": "{KEY}", "value": "{_encoded(value)}"}}'
-                return Request("POST", "/v3/kv/put", "", item, "", True)
+                return gateway_request(Kind.GATEWAY_PUT, value)
             case Kind.LINEARIZABLE_READ:
                 item = f'{{"key": "{KEY}"}}'
                 return Request("POST", "/v3/kv/range", "", item, "", True)
@@ -143,6 +143,9 @@ class Etcd(System):
         return Request("POST", "/v3/kv/txn", '{"success": [', item, "]}", True)
 
     def run_load(self, port: int, workload: Workload) -> Result:
+        if workload.kind in (Kind.GATEWAY_PUT, Kind.GATEWAY_TRANSACTION):
+            request = gateway_request(workload.kind, workload.value)
+            return run_wrk(port, request, workload)
         return run_grpc(port, workload)
 
 

@@ -19,6 +19,7 @@ from benchmarks.requests import (
     TTL_SECONDS,
     Kind,
     Request,
+    gateway_request,
     key_name,
 )
 from benchmarks.systems.cluster import Cluster, Node, System
@@ -218,5 +219,7 @@ def _request(kind: Kind, value: str) -> Request:
             return Request("GET", path)
         case Kind.LINEARIZABLE_READ:
             return Request("GET", f"{path}?level=linearizable")
+        case Kind.GATEWAY_PUT | Kind.GATEWAY_TRANSACTION:
+            return gateway_request(kind, value)
         case _:
             assert_never(kind)

@@ -198,6 +198,14 @@ class KeyTests(WithNode):
         answer = self.ask("lock/lock", name=A)
         assert (answer.code, answer.json["code"]) == (501, 12)
 
+    def test_writes_that_an_old_follower_passes_on_are_not_a_transaction(self) -> None:
+        body = json.dumps({"success": [{"request_put": kv("a")}]}).encode()
+        pending = self.browser.start(
+            "POST", "/v3/kv/txn", body, {"Hraftd-Sent-On": "1"}
+        )
+        assert self.successResultOf(pending).code == 501
+        assert self.told("kv/range", key=A) == {}
+
     def test_version(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
         assert answer.json == {"etcdserver": "3.4.0", "etcdcluster": "3.4.0"}
