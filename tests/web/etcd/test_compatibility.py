@@ -1,0 +1,32 @@
+"""Details in which hraftd follows etcd, found by comparing the two."""
+
+from __future__ import annotations
+
+import json
+from base64 import encodebytes
+
+from tests.web.etcd import WithNode, b64, kv
+
+A = b64("a")
+
+
+class CompatibilityTests(WithNode):
+    def test_missing_lease_is_reported_first_only_outside_a_transaction(self) -> None:
+        put = {"key": A, "ignore_value": True, "lease": 5}
+        assert "lease not found" in self.ask("kv/put", **put).json["error"]
+        answer = self.ask("kv/txn", success=[{"request_put": put}])
+        assert "key not found" in answer.json["error"]
+
+    def test_base64_may_have_line_breaks(self) -> None:
+        value = bytes(range(256))
+        self.told("kv/put", key=f"{A}\r\n", value=encodebytes(value).decode())
+        [found] = self.told("kv/range", key=A, rangeEnd=b64("b") + "\n")["kvs"]
+        assert (found["key"], found["value"]) == (A, b64(value))
+
+    def test_watch_accepts_fragment_and_the_default_id(self) -> None:
+        stream = self.watch(key=A, fragment=True, watch_id="0")
+        self.told("kv/put", **kv("a"))
+        _, line = stream.text.splitlines()
+        assert len(json.loads(line)["result"]["events"]) == 1
+        answer = self.ask("watch", create_request={"key": A, "watch_id": 1})
+        assert (answer.code, answer.json["code"]) == (400, 3)
