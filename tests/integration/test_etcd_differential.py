@@ -1,0 +1,148 @@
+"""
+etcd and hraftd get the same requests, and give the same answers and watch events.
+
+``python -m tests.seeds tests/integration/test_etcd_differential.py`` tries other seeds.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections import Counter
+from contextlib import closing, suppress
+from random import Random
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.nodes import Connection
+from tests.ports import free_port
+from tests.processes import Program, until
+from tests.seeds import SEED
+
+from .etcd_pair import Pair
+from .etcd_requests import NO_END, Generator
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from tests.nodes import Processes
+
+pytestmark = pytest.mark.skipif(
+    shutil.which("etcd") is None,
+    reason="install etcd (Debian: apt-get install etcd-server)",
+)
+
+#: A run has so many rounds of so many requests. Watches end with their round.
+ROUNDS = 10
+REQUESTS_PER_ROUND = 100
+
+EVERYTHING = {"key": b"\0", "range_end": NO_END}
+
+#: Both servers refuse these ranges, each in its own words.
+MALFORMED = (
+    *(b"{", b"[]", b'{"key": "YQ"}', b'{"key": "-_8="}', b'{"key": 1}'),
+    *(
+        b'{"key": "YQ==", %b}' % field
+        for field in (
+            *(
+                b'"limit": 1.5',
+                b'"limit": ""',
+                b'"limit": true',
+                b'"limit": %d' % 2**63,
+            ),
+            *(b'"sort_order": "1"', b'"sort_order": "ascend"', b'"keys_only": []'),
+        )
+    ),
+)
+
+_A = {"key": "YQ=="}
+_PUT_B = {"request_put": {"key": "Yg=="}}
+_DELETE_B = {"request_delete_range": {"key": "Yg=="}}
+_DELETE_ALL = {"request_delete_range": {**_A, "range_end": "AA=="}}
+_NESTED = [{"request_txn": {"success": [each]}} for each in (_PUT_B, _DELETE_B)]
+
+#: Differences that ``docs/etcd.rst`` lists, with the statuses of etcd and hraftd.
+DOCUMENTED = (
+    ("kv/range", {**_A, "revision": 1}, 200, 400),
+    ("kv/range", {**_A, "colour": 1}, 200, 400),
+    ("kv/range", {**_A, "sort_order": 7}, 200, 400),
+    ("kv/range", {"key": [97]}, 200, 400),
+    ("kv/range", {**_A, "limit": 1.0}, 400, 200),
+    ("kv/range", {**_A, "keys_only": "true"}, 400, 200),
+    ("kv/txn", {"success": [_PUT_B | _DELETE_B]}, 200, 400),
+    ("kv/txn", {"success": [_PUT_B, _DELETE_ALL]}, 200, 400),
+    ("kv/txn", {"success": _NESTED}, 200, 400),
+    ("kv/txn", {"compare": [_A] * 129}, 400, 200),
+    ("lease/grant", {"ID": -1, "TTL": 3600}, 200, 400),
+    ("lease/grant", {"TTL": 9 * 10**9}, 200, 400),
+    ("kv/lease/grant", {"TTL": 3600}, 404, 200),
+    ("kv/unknown", {}, 404, 501),
+)
+
+
+@pytest.fixture
+def etcd_port(tmp_path: Path) -> Iterator[int]:
+    """Run an empty etcd."""
+    port = free_port()
+    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{free_port()}"
+    line = [
+        *("etcd", "--name", "etcd", "--data-dir", "data"),
+        *("--listen-client-urls", client, "--advertise-client-urls", client),
+        *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+        *("--initial-cluster", f"etcd={peer}"),
+    ]
+
+    def answers() -> bool:
+        assert etcd.is_running, etcd.log
+        with suppress(OSError), closing(Connection(port)) as connection:
+            return connection.ask("POST", "/v3/kv/range", {"key": "YQ=="}).status == 200
+        return False
+
+    with Program(tmp_path / "etcd", line=line).running() as etcd:
+        until(answers, "etcd answers")
+        yield port
+
+
+@pytest.fixture
+def pair(processes: Processes, etcd_port: int) -> Iterator[Pair]:
+    node = processes.start("node0")
+    until(node.leads, "the node leads")
+    with closing(Pair(etcd_port, node.http_port, Random(SEED))) as pair:
+        yield pair
+    assert "Traceback" not in node.log
+
+
+@pytest.mark.parametrize("run", range(3))
+def test_random_requests(pair: Pair, run: int) -> None:
+    random = Random(f"{SEED}/{run}")
+    generator = Generator(random)
+    errors: Counter[str | None] = Counter()
+    events = 0
+    for _ in range(ROUNDS):
+        watches = [pair.watch(EVERYTHING)]
+        for number in range(REQUESTS_PER_ROUND):
+            generator.revision = pair.revisions.current
+            if number % 10 == 0:
+                generator.recent = pair.compare("kv/range", EVERYTHING).get("kvs", [])
+            if random.random() < 0.08:
+                watches.append(pair.watch(generator.watch()))
+            errors[pair.compare(*generator.request()).get("error")] += 1
+        events += sum(map(pair.compare_events, watches))
+    # Agreement means little if most requests are refused, or none is.
+    assert errors[None] > errors.total() / 2
+    assert len(errors) > 6
+    assert events > 500
+
+
+def test_malformed_requests_and_documented_differences(pair: Pair) -> None:
+    """If one of the differences is gone, remove it from the documentation too."""
+    pair.compare("kv/put", {"key": b"a"})
+    servers = pair.etcd, pair.hraftd
+    for body in MALFORMED:
+        for server in servers:
+            answer = server.ask("POST", "/v3/kv/range", body)
+            assert (answer.status, answer.content["code"]) == (400, 3), body
+    for path, fields, *expected in DOCUMENTED:
+        statuses = [each.ask("POST", f"/v3/{path}", fields).status for each in servers]
+        assert statuses == expected, (path, fields)
