@@ -30,3 +30,12 @@ class CompatibilityTests(WithNode):
         assert len(json.loads(line)["result"]["events"]) == 1
         answer = self.ask("watch", create_request={"key": A, "watch_id": 1})
         assert (answer.code, answer.json["code"]) == (400, 3)
+
+    def test_watch_of_an_empty_range_is_cancelled(self) -> None:
+        answer = self.ask("watch", create_request={"key": A, "range_end": A})
+        assert answer.json["result"]["canceled"]
+
+    def test_earlier_revision_can_be_read_before_any_key_was_written(self) -> None:
+        revision = self.ask("kv/range", key=A).json["header"]["revision"]
+        self.told("lease/grant", TTL=10)
+        assert "kvs" not in self.told("kv/range", key=A, revision=revision)
