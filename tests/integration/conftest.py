@@ -8,6 +8,7 @@ import pytest
 
 from tests.nodes import Processes, leader_among
 
+from .releases import released
 from .secure import secure_directory, speaking_tls
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-__all__ = ["secure_directory", "speaking_tls"]
+__all__ = ["released", "secure_directory", "speaking_tls"]
 
 _running: list[Processes] = []
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
-import tarfile
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING
 
@@ -16,9 +14,10 @@ from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
 from tests.faults.counters import Counters
 from tests.faults.run import judge
+from tests.integration.releases import let_lead, upgrade
 from tests.integration.test_starting import first_answers
-from tests.nodes import ask_leader, leader_among, write
-from tests.processes import DEADLINE, ROOT, Program, until
+from tests.nodes import leader_among, write
+from tests.processes import DEADLINE, Program, until
 from tests.security.authority import Authority
 
 if TYPE_CHECKING:
@@ -27,61 +26,11 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node, Processes
 
-#: The commits of released versions.
-RELEASED = {"0.1.0": "0a32680", "0.2.0": "f303423", "0.3.0": "46a1b17"}
-
 #: So many keys in one write are applied in steps by this version, and at once by 0.1.0.
 MANY = 5000
 
 #: An option that 0.1.0 has not.
 VOTES_MOVE = ("--dead-after", "2s")
-
-#: Runs the hraftd beside it as the command that follows; ``twistd`` would take the
-#: plugin that is installed.
-LAUNCHER = """\
-import sys
-from pathlib import Path
-
-import twisted.plugins
-
-twisted.plugins.__path__.insert(0, str(Path(__file__).parent / "twisted" / "plugins"))
-del sys.argv[0]
-
-from hraftd import __main__
-
-assert Path(__main__.__file__).parents[1] == Path(__file__).parent
-__main__.main()
-"""
-
-
-@pytest.fixture(params=RELEASED)
-def released(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Path:
-    """Return a program that runs the command after it with a released version."""
-    commit = RELEASED[request.param]
-    folder = tmp_path_factory.mktemp("released")
-    archive = folder / "source.tar"
-    git = ["git", "-C", str(ROOT), "archive", f"--output={archive}"]
-    try:
-        subprocess.run(
-            [*git, commit, "hraftd", "twisted"],
-            check=True,
-            capture_output=True,
-            timeout=60,
-        )
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip(
-            f"needs git and the commit {commit}, which a shallow clone has not: "
-            "git fetch --unshallow"
-        )
-    with tarfile.open(archive) as source:
-        # Python before 3.11.4, which Debian 12 has, knows no filters.
-        source.extraction_filter = getattr(tarfile, "data_filter", None)
-        source.extractall(folder)
-    launcher = folder / "launcher.py"
-    launcher.write_text(LAUNCHER)
-    return launcher
 
 
 class Writes:
@@ -157,25 +106,6 @@ class Writes:
         return written
 
 
-def upgrade(node: Node) -> None:
-    """Stop a node, and start it with this version."""
-    node.stop()
-    node.prefix = ()
-    node.options = VOTES_MOVE
-    node.start()
-    until(lambda: node.ask("GET", "/readyz").status == 200, f"{node.id} is ready")
-
-
-def let_lead(node: Node, nodes: Sequence[Node]) -> None:
-    """Hand leadership over to a node."""
-
-    def leads() -> bool:
-        ask_leader(nodes, "POST", "/leader", {"id": node.id})
-        return leader_among(nodes) is node
-
-    until(leads, f"{node.id} leads")
-
-
 def replace(gone: Node, nodes: Sequence[Node], processes: Processes) -> Node:
     """End a node, and let a new one take over its vote; return that."""
     gone.kill()
@@ -204,15 +134,15 @@ def test_under_load(processes: Processes, released: Path) -> None:
         Counters(nodes, 4) as counters,
     ):
         writes.write("old")
-        upgrade(first)
+        upgrade(first, VOTES_MOVE)
         let_lead(first, nodes)
         writes.write("new-leads-old")
-        upgrade(second)
+        upgrade(second, VOTES_MOVE)
         clients.until_more(50, 60)
         let_lead(last, nodes)
         writes.write("old-leads-new")
         assert counters.shared_indexes == 0
-        upgrade(last)
+        upgrade(last, VOTES_MOVE)
         counters.until_batched()
         writes.write("new")
         newcomer = replace(first, nodes, processes)
@@ -251,7 +181,7 @@ def test_old_nodes_are_refused_once_writes_were_batched(
     returning.launch()
     reason = f"{returning.id} is too old for this cluster"
     until(lambda: reason in returning.log and reason in leader.log, "both say why")
-    upgrade(returning)
+    upgrade(returning, VOTES_MOVE)
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
 
@@ -260,7 +190,7 @@ def test_a_start_among_old_nodes(processes: Processes, released: Path) -> None:
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     write(nodes, old="here")
     new = nodes[2]
-    upgrade(new)
+    upgrade(new, VOTES_MOVE)
     for _ in range(3):
         for node in nodes:
             node.kill()

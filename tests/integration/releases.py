@@ -1,0 +1,87 @@
+"""Nodes that run a released version, and the steps of a rolling upgrade."""
+
+from __future__ import annotations
+
+import subprocess
+import tarfile
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.nodes import ask_leader, leader_among
+from tests.processes import ROOT, until
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from tests.nodes import Node
+
+#: The commits of released versions.
+RELEASED = {"0.1.0": "0a32680", "0.2.0": "f303423", "0.3.0": "46a1b17"}
+
+#: Runs the hraftd beside it as the command that follows; ``twistd`` would take the
+#: plugin that is installed.
+LAUNCHER = """\
+import sys
+from pathlib import Path
+
+import twisted.plugins
+
+twisted.plugins.__path__.insert(0, str(Path(__file__).parent / "twisted" / "plugins"))
+del sys.argv[0]
+
+from hraftd import __main__
+
+assert Path(__main__.__file__).parents[1] == Path(__file__).parent
+__main__.main()
+"""
+
+
+@pytest.fixture(params=RELEASED)
+def released(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Path:
+    """Return a program that runs the command after it with a released version."""
+    commit = RELEASED[request.param]
+    folder = tmp_path_factory.mktemp("released")
+    archive = folder / "source.tar"
+    git = ["git", "-C", str(ROOT), "archive", f"--output={archive}"]
+    try:
+        subprocess.run(
+            [*git, commit, "hraftd", "twisted"],
+            check=True,
+            capture_output=True,
+            timeout=60,
+        )
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip(
+            f"needs git and the commit {commit}, which a shallow clone has not: "
+            "git fetch --unshallow"
+        )
+    with tarfile.open(archive) as source:
+        # Python before 3.11.4, which Debian 12 has, knows no filters.
+        source.extraction_filter = getattr(tarfile, "data_filter", None)
+        source.extractall(folder)
+    launcher = folder / "launcher.py"
+    launcher.write_text(LAUNCHER)
+    return launcher
+
+
+def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:
+    """Stop a node, and start it with this version."""
+    node.stop()
+    node.prefix = ()
+    node.options = (*node.options, *more_options)
+    node.start()
+    until(lambda: node.ask("GET", "/readyz").status == 200, f"{node.id} is ready")
+
+
+def let_lead(node: Node, nodes: Sequence[Node]) -> None:
+    """Hand leadership over to a node."""
+
+    def leads() -> bool:
+        ask_leader(nodes, "POST", "/leader", {"id": node.id})
+        return leader_among(nodes) is node
+
+    until(leads, f"{node.id} leads")
