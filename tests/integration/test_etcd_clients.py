@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 try:
     import etcd3
     import etcd3gw
+    import etcd3gw.watch
     from tooz import coordination
 except ImportError:
     etcd3 = None
@@ -69,6 +70,27 @@ def test_etcd3gw(trio: list[Node]) -> None:
     assert client.get("g/leased") == []
     assert client.delete("g/a")
     assert not client.delete("g/a")
+
+
+def test_etcd3gw_watch_receives_a_burst(trio: list[Node]) -> None:
+    """Its thread parses each HTTP chunk as one message, and dies if there are two."""
+    client = etcd3gw.client("127.0.0.1", trio[2].http_port, api_path="/v3/", timeout=20)
+    values = [b"%d" % number for number in range(20)]
+    for value in values:
+        client.put("burst", value)
+    [(_, metadata)] = client.get("burst", metadata=True)
+    # The node has all these changes at once when the watch begins.
+    first = int(metadata["create_revision"])
+    events = []
+    watcher = etcd3gw.watch.Watcher(
+        client, "burst", events.append, start_revision=first
+    )
+    try:
+        client.put("burst", "later")
+        until(lambda: len(events) > len(values), "the watch receives every event")
+    finally:
+        watcher.stop()
+    assert [event["kv"]["value"] for event in events] == [*values, b"later"]
 
 
 def test_tooz(trio: list[Node]) -> None:

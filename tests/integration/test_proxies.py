@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import textwrap
+import time
 from base64 import b64encode
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
@@ -15,6 +16,8 @@ import pytest
 
 from hraftd.security.contexts import for_clients
 from hraftd.security.directory import add_user
+from hraftd.web.watchers import ALIVE_SECONDS
+from tests.etcd_json import decoded, encoded
 from tests.nodes import leader_among
 from tests.ports import free_port
 from tests.processes import DEADLINE, Program, until
@@ -70,7 +73,7 @@ def recipe(language: str, nodes: list[Node], directory: Path) -> str:
 @pytest.fixture
 def passwords(secure_directory: Path) -> dict[str, str]:
     """Return the passwords of two users, by their names."""
-    rights = {"app": ["write:app/"], "prometheus": []}
+    rights = {"app": ["write:app/", "write:etcd/key/app/"], "prometheus": []}
     return {name: add_user(secure_directory, name, rights[name]) for name in rights}
 
 
@@ -96,7 +99,7 @@ def addresses(nodes: list[Node]) -> set[str]:
 
 
 def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> None:
-    """Probe, write, and watch through a proxy."""
+    """Probe, write, and watch through a proxy, with hraftd's API and with etcd's."""
     user = f"app:{passwords['app']}".encode()
     headers = {"Authorization": f"Basic {b64encode(user).decode()}"}
 
@@ -120,6 +123,21 @@ def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> Non
     assert ask("PUT", "/key/app/x", "1", **headers)[0] == 200
     while b'"app/x"' not in (line := watch.readline()):
         assert line
+    watching.close()
+
+    began = time.monotonic()
+    watching = connect()
+    creation = encoded({"create_request": {"key": "app/y"}})
+    watching.request("POST", "/v3/watch", json.dumps(creation), headers)
+    watch = watching.getresponse()
+    assert json.loads(watch.readline())["result"]["created"]
+    for value in ("1", "2"):
+        put = json.dumps(encoded({"key": "app/y", "value": value}))
+        assert ask("POST", "/v3/kv/put", put, **headers)[0] == 200
+        [event] = decoded(json.loads(watch.readline()))["result"]["events"]
+        assert event["kv"]["value"] == value
+    # No event had to wait for a progress notification to push it through the proxy.
+    assert time.monotonic() - began < ALIVE_SECONDS
     watching.close()
 
 
