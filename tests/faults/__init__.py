@@ -7,7 +7,8 @@ clocks belong to the test. While faults come and go (:mod:`tests.faults.kinds`),
 (:mod:`tests.faults.clients`) write, delete and read through all nodes and remember what
 they were told. In the end everything is healed, all nodes must converge, and what the
 clients saw must be linearizable; what was answered 200 is there, and what was declined
-is not.
+is not. Clients of etcd's API (:mod:`tests.faults.etcd_clients`) have a run and a
+checker (:mod:`tests.faults.etcd_model`) of their own.
 
 A seed decides which faults come, which nodes they meet, and what clients ask. It does
 not decide how the system schedules processes, so a run can be repeated but not

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 #: Small enough for several snapshots in a run, and for nodes that need one.
 _SNAPSHOTS = ("--snapshot-threshold", "400", "--snapshot-trailing", "100")
+_NO_SNAPSHOTS = ("--snapshot-threshold", "1000000")
 
 #: A node that has ended since its disk was full says so.
 _DISK_WAS_FULL = "could not be written"
@@ -51,6 +52,7 @@ class Cluster(Processes):
         disks: bool = False,
         clocks: bool = False,
         sync_delays: bool = False,
+        snapshots: bool = True,
     ) -> None:
         """
         Begin without nodes.
@@ -59,6 +61,7 @@ class Cluster(Processes):
         :param clocks: give every second node a wall clock, if there can be one here;
             it makes a node slow.
         :param sync_delays: allow delaying each node's syncs, if this machine can.
+        :param snapshots: take several in a run, rather than none.
         """
         super().__init__(directory)
         self.wires = Wires(seed)
@@ -68,12 +71,13 @@ class Cluster(Processes):
         self._has_sync_delays = sync_delays and WHY_NO_SYNC_DELAY is None
         self._has_disks = disks and why_no_small_disk() is None
         self._has_clocks = clocks and WHY_NO_WALL_CLOCK is None
+        self._snapshots = _SNAPSHOTS if snapshots else _NO_SNAPSHOTS
         self._taken: set[str] = set()
 
     def prepare(self, name: str, folder: str | None = None, **more: Any) -> Node:
         node = super().prepare(name, folder, **more)
         gate = self.wires.gate(name, node.raft_port)
-        node.options = (*node.options, *_SNAPSHOTS, "--radv", f"127.0.0.1:{gate}")
+        node.options = (*node.options, *self._snapshots, "--radv", f"127.0.0.1:{gate}")
         if self._has_disks:
             self.disks[name] = SmallDisk(node.data_dir)
             node.prefix = self.disks[name].prefix

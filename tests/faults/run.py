@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
+    from .etcd_clients import EtcdClients
+
 #: Steps of the search for an order of what happened on one key: half a minute or so.
 _BUDGET = 2_000_000
 
@@ -90,12 +92,12 @@ def carry_out(plan: Plan, directory: Path) -> Report:
         ending.callback(cluster.end)
         nodes = cluster.cluster(plan.nodes)
         with Clients(nodes, plan.seed) as clients:
-            faults = _let_go_wrong(plan, cluster, clients)
+            faults = inject_faults(plan, cluster, clients)
             cluster.heal()
             clients.until_more(50, DEADLINE)
         found = judge(clients, nodes)
         for node in nodes:
-            _check_log(node)
+            check_log(node)
         outcomes = [operation.outcome for operation in clients.history] + [
             outcome for _, outcome in clients.once.values()
         ]
@@ -111,7 +113,9 @@ def carry_out(plan: Plan, directory: Path) -> Report:
         )
 
 
-def _let_go_wrong(plan: Plan, cluster: Cluster, clients: Clients) -> list[str]:
+def inject_faults(
+    plan: Plan, cluster: Cluster, clients: Clients | EtcdClients
+) -> list[str]:
     """Let faults come and go until the time is over; return which."""
     rng = Random(plan.seed)
     faults: list[str] = []
@@ -164,7 +168,7 @@ def verdict(clients: Clients, found: dict[str, str]) -> None:
     assert violation is None, str(violation)
 
 
-def _check_log(node: Node) -> None:
+def check_log(node: Node) -> None:
     """See that a node has met nothing that it did not expect."""
     log = node.log
     at = log.find("Traceback")

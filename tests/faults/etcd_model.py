@@ -1,0 +1,323 @@
+"""
+Checks that a history of calls to etcd's API is linearizable.
+
+No search is needed, since every response names its place in the order: its revision.
+The checker replays the writes in that order on a model that shares no code with hraftd,
+and compares each response and each watch event with the model's. It also checks that
+the order respects real time, and that no lease expires early.
+
+A revision that has events but no acknowledged write must be explained by a call whose
+outcome is unknown, or by the end of leases. Clients make that unambiguous:
+
+* Every value is unique, and a transaction that writes also puts a value.
+* A delete outside a transaction names one key.
+* A lease is used only after its *anchor* was attached, a key that no client deletes. So
+  the deletion of the anchor shows at which revision the lease ended.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from math import inf
+from operator import eq, gt, lt
+from typing import TYPE_CHECKING, Any
+
+from attrs import define, evolve, field, frozen
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from tests.etcd_json import Message
+
+#: The prefix of anchors.
+ANCHORS = "anchor/"
+
+#: Stands for the error "requested lease not found", which has no revision.
+NO_LEASE = {"error": "lease not found"}
+
+#: Seconds by which a lease may seem to expire early, since its clock is rounded.
+_ROUNDING = 0.01
+
+_RELATIONS = {"EQUAL": eq, "GREATER": gt, "LESS": lt}
+_TARGETS = {"CREATE": "create_revision", "MOD": "mod_revision", "VERSION": "version"}
+
+
+class ViolationError(AssertionError):
+    """No single copy of the keys could have produced the history."""
+
+
+@frozen(eq=False)
+class Call:
+    """A request, and what became of it. Times are seconds of one clock."""
+
+    method: str
+    request: Message
+    invoked: float
+    responded: float = inf
+    #: Without headers; ``None`` if the outcome is unknown.
+    response: Message | None = None
+    revision: int | None = None
+
+
+@frozen
+class Summary:
+    """What the checker has inferred from the watch."""
+
+    #: Calls with an unknown outcome that took effect.
+    settled: int
+    #: Leases that ended although nobody can have revoked them.
+    expired: int
+
+
+def _filled(**fields: Any) -> Message:
+    return {name: value for name, value in fields.items() if value}
+
+
+@define
+class _Model:
+    """The keys and leases at a revision."""
+
+    revision: int = 0
+    keys: dict[str, Message] = field(factory=dict)
+    #: By id: the seconds that were granted.
+    leases: dict[int, int] = field(factory=dict)
+
+    def at(self, revision: int) -> _Model:
+        """Return a copy whose changes get a revision."""
+        return _Model(revision, dict(self.keys), dict(self.leases))
+
+    def events_since(self, before: _Model) -> list[Message]:
+        """Return the events that lead from an earlier state to this one, by key."""
+        return [
+            {"kv": self.keys[key]}
+            if key in self.keys
+            else {"type": "DELETE", "kv": {"key": key, "mod_revision": self.revision}}
+            for key in sorted({*before.keys, *self.keys})
+            if before.keys.get(key) != self.keys.get(key)
+        ]
+
+    def attached(self, lease: int) -> list[str]:
+        return sorted(key for key, kv in self.keys.items() if kv.get("lease") == lease)
+
+    def run(self, call: Call) -> Message:
+        """Carry out a call, and return its response."""
+        name = call.method.partition("/")[2].replace("deleterange", "delete_range")
+        before = dict(self.keys)
+        try:
+            response: Message = getattr(self, name)(call.request)
+        except _LeaseNotFoundError:
+            self.keys = before
+            return NO_LEASE
+        return response
+
+    def _select(self, request: Message) -> list[Message]:
+        first = request["key"]
+        end = request.get("range_end", first + "\0")
+        return [kv for key, kv in sorted(self.keys.items()) if first <= key < end]
+
+    def range(self, request: Message) -> Message:
+        found = self._select(request)
+        return _filled(kvs=found, count=len(found))
+
+    def put(self, request: Message) -> Message:
+        key, lease = request["key"], request.get("lease")
+        if lease and lease not in self.leases:
+            raise _LeaseNotFoundError
+        old = self.keys.get(key, {})
+        self.keys[key] = _filled(
+            key=key,
+            value=request["value"],
+            create_revision=old.get("create_revision", self.revision),
+            mod_revision=self.revision,
+            version=old.get("version", 0) + 1,
+            lease=lease,
+        )
+        return _filled(prev_kv=request.get("prev_kv") and old)
+
+    def delete_range(self, request: Message) -> Message:
+        found = self._select(request)
+        for kv in found:
+            del self.keys[kv["key"]]
+        return _filled(deleted=len(found), prev_kvs=request.get("prev_kv") and found)
+
+    def _holds(self, compare: Message) -> bool:
+        relation, target = _RELATIONS[compare["result"]], _TARGETS[compare["target"]]
+        values = [kv[target] for kv in self._select(compare)] or [0]
+        return all(relation(value, compare[target]) for value in values)
+
+    def txn(self, request: Message) -> Message:
+        succeeded = all(map(self._holds, request.get("compare", ())))
+        responses = []
+        for operation in request.get("success" if succeeded else "failure", ()):
+            [(kind, fields)] = operation.items()
+            name = kind.removeprefix("request_")
+            responses.append({f"response_{name}": getattr(self, name)(fields)})
+        return _filled(succeeded=succeeded, responses=responses)
+
+    def grant(self, request: Message) -> Message:
+        self.leases[request["ID"]] = request["TTL"]
+        return request
+
+    def keepalive(self, request: Message) -> Message:
+        return _filled(ID=request["ID"], TTL=self.leases.get(request["ID"]))
+
+    def revoke(self, request: Message) -> Message:
+        if self.leases.pop(request["ID"], None) is None:
+            raise _LeaseNotFoundError
+        for key in self.attached(request["ID"]):
+            del self.keys[key]
+        return {}
+
+    def timetolive(self, request: Message) -> Message:
+        """Return the response without the time that is left."""
+        lease = request["ID"]
+        granted = self.leases.get(lease)
+        return _filled(ID=lease, grantedTTL=granted, keys=self.attached(lease))
+
+
+class _LeaseNotFoundError(Exception):
+    pass
+
+
+def check(calls: Sequence[Call], events: Mapping[int, list[Message]]) -> Summary:
+    """
+    Check a history that begins without keys.
+
+    :param calls: all but those that were declined and so had no effect.
+    :param events: by revision, all events up to the last revision in a response.
+    :raises ViolationError: if the history is not linearizable.
+    """
+    replay = _Replay(calls)
+    for revision in sorted({*replay.answered, *events}):
+        seen = sorted(events.get(revision, ()), key=lambda event: event["kv"]["key"])
+        replay.step(revision, seen)
+    replay.check_real_time()
+    replay.check_refusals()
+    return Summary(len(replay.settled), replay.check_expiries())
+
+
+class _Replay:
+    """Builds the model's state at each revision, and checks the calls against it."""
+
+    def __init__(self, calls: Sequence[Call]) -> None:
+        self._calls = sorted(calls, key=lambda call: call.invoked)
+        self._unknown = [call for call in self._calls if call.response is None]
+        self._states = [_Model()]
+        #: The calls that have changed the state, and so come first at their revision.
+        self._writes: set[Call] = set()
+        #: By lease: where it ended, unless a revocation was acknowledged.
+        self._ends: dict[int, int] = {}
+        self.settled: list[Call] = []
+        self.answered: dict[int, list[Call]] = defaultdict(list)
+        for call in self._calls:
+            if call.revision is not None:
+                self.answered[call.revision].append(call)
+
+    def step(self, revision: int, events: list[Message]) -> None:
+        """Advance to a revision, and check the responses that name it."""
+        before, calls = self._states[-1], self.answered.get(revision, [])
+        state = self._acknowledged_write(before, revision, calls)
+        if state is None and events:
+            state = self._unacknowledged_write(before, revision, events)
+        state = state or before.at(revision)
+        if (expected := state.events_since(before)) != events:
+            raise ViolationError(f"wrong events {events}; expected {expected}")
+        for call in calls:
+            if call not in self._writes:
+                after = state.at(revision)
+                if (response := after.run(call)) != call.response or after != state:
+                    raise ViolationError(
+                        f"wrong response in {call}; expected {response}"
+                    )
+        self._states.append(state)
+
+    def _acknowledged_write(
+        self, before: _Model, revision: int, calls: Sequence[Call]
+    ) -> _Model | None:
+        for call in calls:
+            state = before.at(revision)
+            if state.run(call) == call.response and state != before.at(revision):
+                self._writes.add(call)
+                return state
+        return None
+
+    def _unacknowledged_write(
+        self, before: _Model, revision: int, events: list[Message]
+    ) -> _Model:
+        for call in self._unknown:
+            state = before.at(revision)
+            if call.method.startswith("kv/"):
+                state.run(call)
+            if state.events_since(before) == events:
+                self._unknown.remove(call)
+                self.settled.append(evolve(call, revision=revision))
+                self._writes.add(self.settled[-1])
+                return state
+        state = before.at(revision)
+        for event in events:
+            key = event["kv"]["key"]
+            if key.startswith(ANCHORS) and key in state.keys:
+                lease = state.keys[key]["lease"]
+                state.revoke({"ID": lease})
+                self._ends[lease] = revision
+        return state
+
+    def _placed(self) -> list[Call]:
+        return [call for call in (*self._calls, *self.settled) if call.revision]
+
+    def check_real_time(self) -> None:
+        """Check that no call is ordered before a call that ended before it began."""
+
+        def place(call: Call) -> tuple[int | None, bool]:
+            return call.revision, call not in self._writes
+
+        began_last = None
+        for call in sorted(
+            self._placed(), key=lambda call: (place(call), call.invoked)
+        ):
+            if began_last is not None and call.responded < began_last.invoked:
+                raise ViolationError(
+                    f"stale: {began_last} began after {call} had ended"
+                )
+            if began_last is None or call.invoked > began_last.invoked:
+                began_last = call
+
+    def check_refusals(self) -> None:
+        """Check that each missing lease was missing at some time during the call."""
+        placed = self._placed()
+        revisions = [state.revision for state in self._states]
+        for call in self._calls:
+            if call.response != NO_LEASE:
+                continue
+            earlier = (
+                each.revision for each in placed if each.responded < call.invoked
+            )
+            later = (each.revision for each in placed if each.invoked > call.responded)
+            first = bisect_right(revisions, max(earlier, default=0)) - 1
+            end = bisect_right(revisions, min(later, default=inf))
+            if not any(_may_refuse(state, call) for state in self._states[first:end]):
+                raise ViolationError(f"the lease existed throughout {call}")
+
+    def check_expiries(self) -> int:
+        """Check that no lease has expired early, and return how many have expired."""
+        placed, expired = self._placed(), 0
+        for lease, revision in self._ends.items():
+            own = [call for call in self._calls if call.request.get("ID") == lease]
+            seen = (call.responded for call in placed if call.revision >= revision)
+            ended_by = min(seen, default=inf)
+            revocations = (call for call in own if call.method == "lease/revoke")
+            if any(c.response is None and c.invoked < ended_by for c in revocations):
+                continue
+            expired += 1
+            for call in own:
+                seconds = (call.response or {}).get("TTL")
+                if seconds and ended_by < call.invoked + seconds - _ROUNDING:
+                    raise ViolationError(f"expired early, at {ended_by}, after {call}")
+        return expired
+
+
+def _may_refuse(state: _Model, call: Call) -> bool:
+    # A lease that has no anchor yet may have expired without an event.
+    leases = {id_: ttl for id_, ttl in state.leases.items() if state.attached(id_)}
+    return _Model(state.revision, dict(state.keys), leases).run(call) == NO_LEASE
