@@ -61,6 +61,7 @@ _LONGEST = (
     *("client/test_processes.py", "commands/test_dev.py", "page/test_tour.py"),
     *("integration/test_change_over.py", "crashes/test_failing_disk.py"),
     *("integration/test_stopping.py", "fuzz/test_share.py"),
+    *("integration/test_etcd_upgrade.py", "faults/test_etcd_histories.py"),
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On

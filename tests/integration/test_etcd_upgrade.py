@@ -1,0 +1,162 @@
+"""Clients of etcd's API keep working during a rolling upgrade from 0.3.0."""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import ExitStack, closing
+from itertools import pairwise
+from threading import Event, Thread
+from traceback import format_exc
+from typing import TYPE_CHECKING, Self
+
+import pytest
+
+from hraftd.etcd.layout import CREATED, TRACKS_ALL
+from tests.etcd_json import call, prefix
+from tests.faults.clients import ONE_ELECTION
+from tests.faults.etcd_clients import record
+from tests.nodes import Connection
+from tests.processes import PAUSE, until
+
+from .releases import let_lead, upgrade
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from tests.etcd_json import Message
+    from tests.nodes import Node, Processes
+
+#: Seconds of the lease that is kept alive: more than an election, less than the test.
+TTL = 5
+
+COUNTER = {"key": "counter"}
+
+
+class Holder:
+    """A thread that renews a lease and increments a shared counter, at one node."""
+
+    def __init__(self, node: Node, lease: int) -> None:
+        self._connection = Connection(node.http_port)
+        self._lease = lease
+        self._stopping = Event()
+        self._thread = Thread(target=self._run)
+        self._error = ""
+        #: When each round ended in which the keepalive and the write were answered.
+        self.rounds: list[float] = []
+        #: The increments that were acknowledged, and those with an unknown outcome.
+        self.increments = self.unknown = 0
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopping.set()
+        self._thread.join()
+        assert not self._error, self._error
+
+    def until_more(self) -> None:
+        """Wait for some more rounds."""
+        enough = len(self.rounds) + 10
+        until(lambda: self._error or len(self.rounds) >= enough, "writes succeed")
+        assert not self._error, self._error
+
+    def _run(self) -> None:
+        with closing(self._connection):
+            try:
+                while not self._stopping.wait(PAUSE):
+                    if self._renew() and self._increment():
+                        self.rounds.append(time.monotonic())
+            except Exception:
+                self._error = format_exc()
+
+    def _ask(self, method: str, request: Message) -> Message | None:
+        made = record(self._connection, method, request)
+        return None if made is None else made.response
+
+    def _renew(self) -> bool:
+        response = self._ask("lease/keepalive", {"ID": self._lease})
+        assert response in (None, {"ID": self._lease, "TTL": TTL}), "the lease is lost"
+        return response is not None
+
+    def _increment(self) -> bool:
+        if (response := self._ask("kv/range", COUNTER)) is None:
+            return False
+        [kv] = response["kvs"]
+        put = COUNTER | {"value": str(int(kv["value"]) + 1), "lease": self._lease}
+        txn = {
+            "compare": [COUNTER | {"target": "VALUE", "value": kv["value"]}],
+            "success": [{"request_put": put}],
+        }
+        if (response := self._ask("kv/txn", txn)) is None:
+            self.unknown += 1
+            return False
+        self.increments += "succeeded" in response
+        return True
+
+
+def abandon_lease(node: Node) -> None:
+    """Attach keys to a short lease that nobody renews."""
+    lease = call(node, "lease/grant", {"TTL": 2})["ID"]
+    puts = [{"key": f"abandoned/{name}", "lease": lease} for name in "abc"]
+    call(node, "kv/txn", {"success": [{"request_put": put} for put in puts]})
+
+
+def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
+    for node in nodes:
+        until(
+            lambda node=node: "kvs" not in call(node, "kv/range", prefix("abandoned/")),
+            f"{node.id} has no keys of the expired lease",
+        )
+
+
+@pytest.mark.parametrize("released", ["0.3.0"], indirect=True)
+@pytest.mark.parametrize("leading", ["old", "new"])
+def test_writes_and_leases_while_the_last_old_member_restarts(
+    processes: Processes, released: Path, leading: str
+) -> None:
+    """A lease that 0.3.0 granted lives as long as it is renewed, and no other does."""
+    nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
+    first, second, last = nodes
+    upgrade(first)
+    lease = call(second, "lease/grant", {"TTL": TTL})["ID"]
+    call(second, "kv/put", COUNTER | {"value": "0", "lease": lease})
+    call(second, "kv/put", {"key": "held", "lease": lease})
+    with ExitStack() as running:
+        holders = [running.enter_context(Holder(first, lease))]
+        upgrade(second)
+        holders.append(running.enter_context(Holder(second, lease)))
+        let_lead(last if leading == "old" else first, nodes)
+
+        def check_progress() -> None:
+            until_abandoned_keys_are_gone([first, second])
+            for holder in holders:
+                holder.until_more()
+
+        # The old member has had no request of this API, so it deletes no such keys.
+        abandon_lease(first)
+        check_progress()
+        last.stop()
+        abandon_lease(second)
+        check_progress()
+        assert first.get(CREATED) != TRACKS_ALL
+        abandon_lease(first)
+        upgrade(last)
+        # From now on, the state machine evaluates the requests.
+        last.learns(CREATED, TRACKS_ALL)
+        check_progress()
+
+    increments = sum(holder.increments for holder in holders)
+    unknown = sum(holder.unknown for holder in holders)
+    [counter] = call(last, "kv/range", COUNTER)["kvs"]
+    assert increments <= int(counter["value"]) <= increments + unknown
+    gaps = [b - a for holder in holders for a, b in pairwise(holder.rounds)]
+    print(f"{increments} increments, {unknown} unknown, longest gap {max(gaps):.2f} s")
+    assert max(gaps) < ONE_ELECTION
+    assert "kvs" in call(last, "kv/range", {"key": "held"})
+    call(last, "lease/revoke", {"ID": lease})
+    assert "kvs" not in call(last, "kv/range", {"key": "held"})
+    for node in nodes:
+        assert "Traceback" not in node.log
