@@ -15,7 +15,7 @@ import sys
 import tempfile
 import threading
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPException
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -24,12 +24,15 @@ import pytest
 import yaml
 from attrs import define, field
 
-from tests.nodes import Connection, leader_among
+from tests.etcd_json import call
+from tests.nodes import Connection, ask_leader, leader_among
 from tests.ports import free_port
 from tests.processes import ROOT, Program, command, until
 from tests.project.pages import text_of
 
+from .releases import upgrade
 from .secure import run
+from .test_recovery import members_file, recovered
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -88,16 +91,22 @@ class Member(Program):
         self.line = [command("patroni"), str(file)]
         self.popen = _OWNER
 
+    def connect(self) -> Any:
+        """Open a session with PostgreSQL, in which each statement commits."""
+        connection = psycopg2.connect(
+            host="127.0.0.1",
+            port=self.sql_port,
+            user="postgres",
+            dbname="postgres",
+            connect_timeout=3,
+        )
+        connection.autocommit = True
+        return connection
+
     def role(self) -> str | None:
         """Return what PostgreSQL says that it is; ``None`` if it does not answer."""
         try:
-            connection = psycopg2.connect(
-                host="127.0.0.1",
-                port=self.sql_port,
-                user="postgres",
-                dbname="postgres",
-                connect_timeout=3,
-            )
+            connection = self.connect()
         except psycopg2.Error:
             return None
         try:
@@ -116,6 +125,10 @@ class Member(Program):
             answer = Connection(self.api_port).ask("GET", "/patroni").content
             return answer.get("replication_state") == "streaming"
         return False
+
+    def quiet_cycles(self) -> int:
+        """Return how often Patroni has asked the store and found nothing to do."""
+        return self.log.count("no action. I am")
 
     def kill(self) -> None:
         """End Patroni and PostgreSQL at once."""
@@ -160,6 +173,13 @@ def primary_among(members: Sequence[Member]) -> Member | None:
     return next((member for member in members if member.role() == "primary"), None)
 
 
+def switch_over(primary: Member, replica: Member) -> None:
+    """Tell Patroni to swap the roles of two members."""
+    order = {"leader": primary.name, "candidate": replica.name}
+    answer = Connection(primary.api_port, 60).ask("POST", "/switchover", order)
+    assert answer.status == 200, answer.body
+
+
 @pytest.fixture
 def password(secure_directory: Path) -> str:
     said = run("user", str(secure_directory), "patroni", "write:etcd/")
@@ -168,9 +188,18 @@ def password(secure_directory: Path) -> str:
 
 @pytest.fixture
 def nodes(
-    processes: Processes, secure_directory: Path, password: str, speaking_tls: None
+    request: pytest.FixtureRequest,
+    processes: Processes,
+    secure_directory: Path,
+    password: str,
+    speaking_tls: None,
 ) -> list[Node]:
-    return processes.cluster(3, options=["--secure", str(secure_directory)])
+    """Return a cluster of this version, or of the release that the test asks for."""
+    prefix = []
+    if "released" in request.fixturenames:
+        prefix = [sys.executable, str(request.getfixturevalue("released"))]
+    options = ["--secure", str(secure_directory)]
+    return processes.cluster(3, options=options, prefix=prefix)
 
 
 @pytest.fixture
@@ -227,9 +256,7 @@ def test_primaries(nodes: list[Node], members: list[Member]) -> None:
         roles = 'role": "primary"\nrole": "replica"'
         until(lambda: subprocess.getoutput(line) == roles, line)
 
-        order = {"leader": "pg0", "candidate": "pg1"}
-        answer = Connection(first.api_port, 60).ask("POST", "/switchover", order)
-        assert answer.status == 200, answer.body
+        switch_over(first, second)
         measured("switchover", lambda: second.role() == "primary" and first.streams())
 
         # The primary dies together with the leader of the nodes.
@@ -252,3 +279,74 @@ def test_primaries(nodes: list[Node], members: list[Member]) -> None:
     print(times, watch.looks)
     assert watch.problems == []
     assert watch.looks > 100
+
+
+@pytest.mark.parametrize("released", ["0.3.0"], indirect=True)
+def test_upgrade_restore_and_recovery(
+    released: Path, nodes: list[Node], members: list[Member], tmp_path: Path
+) -> None:
+    """
+    The primary stays through a rolling upgrade, and through the restore of a backup in
+    which the other member has the lock. After a recovery there is a primary again.
+    """
+    former, primary = members
+    inserted = 0
+
+    def leader_key() -> dict[str, Any]:
+        fields = {"key": "/service/class/leader"}
+        [found] = call(leader_among(nodes), "kv/range", fields)["kvs"]
+        return found
+
+    def insert_for(cycles: int, cursor: Any) -> None:
+        """Insert rows until both members have completed so many more cycles."""
+        goals = {member: member.quiet_cycles() + cycles for member in members}
+
+        def insert() -> bool:
+            nonlocal inserted
+            cursor.execute("INSERT INTO numbers VALUES (%s)", [inserted])
+            inserted += 1
+            return all(member.quiet_cycles() >= goal for member, goal in goals.items())
+
+        until(insert, "both members reach the store")
+
+    with Watch(members) as watch:
+        former.launch()
+        until(lambda: former.role() == "primary", "bootstrap")
+        primary.launch()
+        until(primary.streams, "the replica follows")
+        assert leader_key()["value"] == former.name
+        backup = ask_leader(nodes, "GET", "/backup")
+        assert backup.status == 200
+        switch_over(former, primary)
+        until(lambda: primary.role() == "primary" and former.streams(), "switchover")
+        lock = leader_key()
+
+        # A demotion restarts PostgreSQL, and so would end this session.
+        with closing(primary.connect()) as session, session.cursor() as cursor:
+            cursor.execute("CREATE TABLE numbers (number int)")
+            for node in nodes:
+                upgrade(node)
+                insert_for(2, cursor)
+            assert leader_key() == lock
+            restored = ask_leader(nodes, "POST", "/restore", backup.body)
+            assert restored.status == 200, restored.body
+            assert leader_key() == lock
+            insert_for(3, cursor)
+            assert leader_key() == lock
+        assert former.streams()
+
+        survivor = leader_among(nodes)
+        for node in nodes:
+            node.kill()
+        until(lambda: primary_among(members) is None, "demotion")
+        recovered(survivor, members_file(tmp_path, [survivor]))
+        survivor.start()
+        primary = until(lambda: primary_among(members), "there is a primary again")
+        until(lambda: any(member.streams() for member in members), "it has a replica")
+        with closing(primary.connect()) as session, session.cursor() as cursor:
+            cursor.execute("SELECT count(*) FROM numbers")
+            assert cursor.fetchone() == (inserted,)
+    assert watch.problems == []
+    assert watch.looks > 100
+    for node in nodes:
+        assert "Traceback" not in node.log
