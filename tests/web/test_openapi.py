@@ -65,7 +65,7 @@ def references(value: object) -> Iterator[str]:
 def test_every_route_is_described() -> None:
     """The document has each route with its methods, and no others."""
     site = OneNode(Clock()).site
-    for_etcd = {("POST", f"/v3/{name}") for name in site.root._etcd.methods}
+    for_etcd = {("POST", f"/v3/{name}") for name in site.root.etcd.methods}
     described = {(method, path) for method, path, _ in operations()}
     assert described == routes() | for_etcd | {("GET", "/version")}
 

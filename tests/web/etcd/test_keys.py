@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.etcd import view
@@ -11,6 +12,7 @@ from hraftd.etcd.view import STEP
 from hraftd.gateway.version_gate import VersionGate
 from hraftd.kv.command_bytes import encode_command, sets_nothing
 from hraftd.kv.commands import Delete, Set
+from hraftd.server.refusals import unavailable, unknown
 from hraftd.web.parsing.long_bodies import PAUSE_SECONDS
 from tests.web.etcd import WithNode, b64, kv
 from tests.web.test_anywhere import Cluster
@@ -302,3 +304,14 @@ class AmongOldMembersTests(SynchronousTestCase):
         [won] = [each for each in answers if each.get("succeeded")]
         [found] = won["responses"][1]["response_range"]["kvs"]
         assert found["create_revision"] == won["header"]["revision"]
+
+
+class OutcomeTests(WithNode):
+    def test_write_that_timed_out_is_never_reported_as_refused(self) -> None:
+        """Not even if the node cannot confirm afterwards that it is up to date."""
+        requests = self.node.requests
+        self.patch(requests, "write", lambda *_: fail(unknown("no answer")))
+        self.patch(requests, "until_fresh", lambda _: fail(unavailable("no leader")))
+        answer = self.begin("kv/put", **kv("a"))
+        self.browser.network.settle(*[0.1] * 100)
+        assert self.successResultOf(answer).code == 504

@@ -85,3 +85,21 @@ class RightsTests(SynchronousTestCase):
                 ("lease/revoke", {"ID": lease}),
             ):
                 assert self.ask(user, method, **fields)[0] == expected, (user, method)
+
+    def test_leases_of_others_cannot_be_changed_through_the_native_api(self) -> None:
+        self.nodes = SecureNodes(
+            all="write:etcd/", some="write:etcd/key/a write:etcd/lease/"
+        )
+        for user, expected in (("some", 403), ("all", 200)):
+            for line, body in (
+                ("DELETE /key/etcd/lease/1", ""),
+                ("PUT /key/etcd/lease/1", "5"),
+                ("POST /key", '{"etcd/lease/1": "5"}'),
+            ):
+                assert self.nodes.ask(line, user, body).code == expected
+
+    def test_reading_leases_needs_only_the_right_to_read(self) -> None:
+        self.nodes = SecureNodes(reader="read:etcd/")
+        assert self.ask("reader", "lease/leases")[0] == 200
+        assert self.ask("reader", "lease/timetolive", ID=1)[0] == 200
+        assert self.ask("reader", "lease/grant", TTL=5)[0] == 403
