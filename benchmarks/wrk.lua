@@ -36,8 +36,26 @@ local function key()
    return string.format("key%09d", number)
 end
 
+local ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
+
+-- Three characters in base64. Keys have only a thousand different groups.
+local encoded = setmetatable({}, {__index = function(known, group)
+   local first, second, third = string.byte(group, 1, 3)
+   local bits, text = first * 65536 + second * 256 + third, ""
+   for shift = 18, 0, -6 do
+      local place = bit.band(bit.rshift(bits, shift), 63) + 1
+      text = text .. string.sub(ALPHABET, place, place)
+   end
+   known[group] = text
+   return text
+end})
+
+local function key_in_base64()
+   return (string.gsub(key(), "...", encoded))
+end
+
 local placeholders = {
-   ["@KEY@"] = key,
+   ["@KEY@"] = settings.is_base64 == 1 and key_in_base64 or key,
    ["@PREFIX@"] = function() return string.sub(key(), 1, -2) end,
    ["@TOKEN@"] = function() return string.format("%s%012d", settings.nonce, calls) end,
 }

@@ -75,6 +75,7 @@ def _script(request: Request, keys: Keys, warm_up: int) -> str:
         "warm_up": warm_up,
         # With a counter, this makes 32 characters, as the Python clients send.
         "nonce": secrets.token_hex(10),
+        "is_base64": int(request.is_base64),
         "expected": request.expected,
         "expected_count": request.expected_count,
     }
