@@ -265,15 +265,30 @@ class Patience:
             in progress.
         """
         last = self._clock.seconds() + self._seconds - PAUSE
+        return self._attempt(attempt, worth_another, last)
 
-        def failed(failure: Failure) -> Deferred[_T]:
-            failure.trap(*worth_another)
-            if self._ended or self._clock.seconds() > last:
-                failure.raiseException()
-            return deferLater(self._clock, PAUSE).addCallback(again)
+    # These are methods because two closures that call each other would leave a
+    # reference cycle behind for every request.
 
-        def again(_: None = None) -> Deferred[_T]:
-            # If the first attempt succeeds, this errback is all that a retry costs.
-            return attempt().addErrback(failed)
+    def _attempt(
+        self,
+        attempt: Callable[[], Deferred[_T]],
+        retry_on: tuple[type[Exception], ...],
+        last: float,
+    ) -> Deferred[_T]:
+        # If the first attempt succeeds, this errback is all that a retry costs.
+        return attempt().addErrback(self._retry, attempt, retry_on, last)
 
-        return again()
+    def _retry(
+        self,
+        failure: Failure,
+        attempt: Callable[[], Deferred[_T]],
+        retry_on: tuple[type[Exception], ...],
+        last: float,
+    ) -> Deferred[_T]:
+        failure.trap(*retry_on)
+        if self._ended or self._clock.seconds() > last:
+            failure.raiseException()
+        return deferLater(self._clock, PAUSE).addCallback(
+            lambda _: self._attempt(attempt, retry_on, last)
+        )
