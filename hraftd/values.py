@@ -42,6 +42,8 @@ MAX_TTL_SECONDS = 10 * 365 * 24 * 60 * 60
 _NUMBER = r"(?:[0-9]{1,30}(?:\.[0-9]{0,30})?|\.[0-9]{1,30})(?:[eE][+-]?[0-9]{1,2})?"
 _WHOLE = re.compile(_NUMBER)
 _DURATION = re.compile(rf"({_NUMBER}) ?(ms|s|min|m|h|d|)")
+#: Several units from the largest to the smallest, as ``hraftd ttl`` writes them.
+_MIXED = re.compile("".join(rf"(?:([0-9]{{1,9}}){unit})?" for unit in "dhms"))
 
 #: The units of a duration, in seconds.
 _UNITS = {
@@ -60,7 +62,7 @@ _NO = frozenset({"0", "false", "no", "off"})
 
 def parse_duration(text: str) -> Decimal:
     """
-    Return a duration in seconds: 0.5 for ``500ms``, 90 for ``1.5m``, 2 for ``2``.
+    Return a duration in seconds: 0.5 for ``500ms``, 90 for ``1.5m`` or ``1m30s``.
 
     It has 28 digits, so that a caller can round it as it likes. It may be 0, or longer
     than a caller can use.
@@ -68,6 +70,9 @@ def parse_duration(text: str) -> Decimal:
     :raises ValueError: if it is no duration; the text says so.
     """
     parsed = _DURATION.fullmatch(text.strip())
+    if parsed is None and text.strip() and (mixed := _MIXED.fullmatch(text.strip())):
+        counts = zip(mixed.groups("0"), "dhms", strict=True)
+        return sum((int(count) * _UNITS[unit] for count, unit in counts), Decimal(0))
     if parsed is None:
         raise ValueError(
             f"{shown(text)} is not a time; write for example 500ms, 30s or 10m"

@@ -7,6 +7,7 @@ A request as a value: method, path, query, headers and body.
 from __future__ import annotations
 
 import json
+from datetime import timedelta
 from enum import Enum
 from math import inf
 from numbers import Real
@@ -20,8 +21,8 @@ from hraftd.values import MAX_TTL_SECONDS, READ_LEVELS, parse_duration
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-#: Seconds, or a text as the command line takes it: ``500ms``, ``30s``, ``10m``.
-Duration: TypeAlias = float | str
+#: Seconds, a ``timedelta``, or a text such as ``500ms``, ``30s`` or ``10m``.
+Duration: TypeAlias = float | timedelta | str
 
 
 #: The shortest time to live, in seconds, of a key that a program renews. A shorter one
@@ -126,15 +127,17 @@ def in_seconds(duration: Duration) -> float:
     """
     Return a duration in seconds.
 
-    :raises TypeError: if it is neither a number nor a text.
+    :raises TypeError: if it is not a number, a ``timedelta`` or a text.
     :raises ValueError: if it is a text, but no duration.
     """
     if isinstance(duration, str):
         return float(parse_duration(duration))
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
     if not isinstance(duration, Real):
         raise TypeError(
-            "a duration is a number of seconds or a text such as '30m', not "
-            f"{type(duration).__name__}"
+            "a duration is a number of seconds, a timedelta or a text such as '30m', "
+            f"not {type(duration).__name__}"
         )
     return duration
 
@@ -162,8 +165,23 @@ def checked_ttl(ttl: Duration) -> float:
     """
     rounded = round(in_seconds(ttl), 3)
     if not 0 < rounded <= MAX_TTL_SECONDS:
-        raise ValueError(f"a time to live has to be 1 ms to ten years, not {ttl!r} s")
+        raise ValueError(
+            f"a time to live has to be 1 ms to ten years, not {rounded:g} s"
+        )
     return rounded
+
+
+def ttl_options(ttl: Duration | None, *, keep_ttl: bool) -> dict[str, float]:
+    """
+    Return what a set says about the TTL, by the names in the HTTP API.
+
+    :raises ValueError: if it both gives a TTL and keeps the old one.
+    """
+    if ttl is None:
+        return {"keep_ttl": True} if keep_ttl else {}
+    if keep_ttl:
+        raise ValueError("ttl and keep_ttl exclude each other")
+    return {"ttl": checked_ttl(ttl)}
 
 
 def renewable(ttl: Duration) -> float:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, assert_never
 
-from attrs import frozen
+from attrs import field, frozen
 
 from hraftd.client.answers import (
     Found,
@@ -17,7 +17,7 @@ from hraftd.client.answers import (
     index_in,
     read,
 )
-from hraftd.client.asking import checked_ttl, in_json, utf8
+from hraftd.client.asking import checked_ttl, in_json, ttl_options, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -58,11 +58,20 @@ class ChangedAt:
 
 @frozen
 class Set:
-    """Set a key to a value, with a time to live in seconds if one is given."""
+    """Set a key to a value; ``ttl`` and ``keep_ttl`` are as for ``Client.set``."""
 
     key: str
     value: str
     ttl: Duration | None = None
+    keep_ttl: bool = field(default=False, kw_only=True)
+
+
+@frozen
+class Expire:
+    """Give a key a new TTL without changing its value; ``None`` removes the TTL."""
+
+    key: str
+    ttl: Duration | None
 
 
 @frozen
@@ -80,7 +89,7 @@ class Get:
 
 
 Condition: TypeAlias = Exists | Absent | HasValue | ChangedAt
-Operation: TypeAlias = Set | Delete | Get
+Operation: TypeAlias = Set | Expire | Delete | Get
 
 
 @frozen
@@ -90,9 +99,9 @@ class Ran:
     index: int
     #: Whether all conditions held, so that the operations of ``then`` were run.
     succeeded: bool
-    #: The result of each operation, in order: the index for a Set, whether there was
-    #: such a key for a Delete, and for a Get the value, or ``None`` if there is no such
-    #: key.
+    #: The result of each operation, in order: the index for a Set, whether the key
+    #: existed for a Delete or an Expire, and for a Get the value, or ``None`` if there
+    #: is no such key.
     results: tuple[int | bool | Found | None, ...]
 
 
@@ -138,8 +147,9 @@ def _operation(operation: Operation) -> dict[str, object]:
         case Set(key, value, ttl):
             utf8(value, "a value")
             written: dict[str, object] = {"set": key, "value": value}
-            if ttl is not None:
-                written["ttl"] = checked_ttl(ttl)
+            written |= ttl_options(ttl, keep_ttl=operation.keep_ttl)
+        case Expire(key, ttl):
+            written = {"expire": key, "ttl": None if ttl is None else checked_ttl(ttl)}
         case Delete(key):
             written = {"delete": key}
         case Get(key):
@@ -167,6 +177,8 @@ def _result(operation: Operation, answer: Any) -> int | bool | Found | None:
             return index_in(answer)
         case Delete():
             return read(answer.get("deleted"), bool)
+        case Expire():
+            return read(answer.get("exists"), bool)
         case Get():
             return found_or_none(answer)
         case _:

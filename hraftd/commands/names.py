@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 COMMANDS = {
     "get": "show the value of a key",
     "set": "set a key to a value, with a condition if you like",
-    "delete": "delete a key, with a condition if you like",
+    "delete": "delete a key, or all keys with a prefix",
+    "ttl": "show how long a key will live, or change that",
     "list": "list keys and their values",
     "watch": "show changes as they happen, until Ctrl-C",
     "status": "show the state of every member",
@@ -38,7 +39,7 @@ COMMANDS = {
 
 #: Commands that change something.
 CHANGES = frozenset(
-    ("set", "delete", "remove", "transfer", "restore", "secure", "user")
+    ("set", "delete", "ttl", "remove", "transfer", "restore", "secure", "user")
 )
 
 #: Options that may also stand before a command, and whether a value follows.
@@ -57,6 +58,7 @@ _ELSEWHERE = {
     "del": "delete",
     "rm": "delete",
     "unset": "delete",
+    "expire": "ttl",
     "ls": "list",
     "keys": "list",
     "members": "nodes",

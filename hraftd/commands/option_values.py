@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from argparse import ArgumentTypeError
 from functools import partial
+from math import inf
 from os.path import expanduser
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -43,6 +44,16 @@ def seconds(text: str) -> float:
     if not read:
         raise ArgumentTypeError(f"{text!r} is not a time above 0")
     return read
+
+
+def seconds_or_zero(text: str) -> float:
+    """Read a duration."""
+    return float(_read(parse_duration, text))
+
+
+def new_ttl(text: str) -> float:
+    """Read a duration above 0, or ``none``, which is returned as infinity."""
+    return inf if text.lower() == "none" else seconds(text)
 
 
 def count(text: str) -> int:

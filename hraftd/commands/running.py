@@ -53,6 +53,7 @@ ACTIONS: Mapping[str, Action] = {
     "get": keys.get,
     "set": keys.set_key,
     "delete": keys.delete,
+    "ttl": keys.ttl,
     "list": keys.list_keys,
     "watch": keys.watch,
     "status": members.status,
@@ -119,7 +120,10 @@ async def ask(
 ) -> int:
     """Run the command with this client; see :func:`perform`."""
     waiting = None
-    if name not in _LONG and screen.err.isatty():
+    # For commands that keep time or start programs.
+    options.reactor = reactor
+    is_long = name in _LONG or getattr(options, "wait", None)
+    if not is_long and screen.err.isatty():
         whom = ", ".join(options.endpoint)
         text = f"no answer yet from {whom}; trying for {options.timeout:g} s"
         waiting = reactor.callLater(SILENCE, screen.error, text)

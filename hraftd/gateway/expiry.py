@@ -71,6 +71,7 @@ class Expiry(Service):
         #: Whether an entry with the time is in flight.
         self._proposes = False
         store.when_told = self._told
+        store.estimate_clock = self._now
         server.stamp_with(self.stamp)
 
     def _now(self) -> int:

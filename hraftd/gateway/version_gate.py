@@ -74,12 +74,16 @@ class VersionGate:
         """
         version = version_of(command)
         if version > FIRST_VERSION and not self.allows(version):
-            members = ", ".join(self.too_old_for(version))
-            raise Overloaded(
-                f"this needs wire version {version} on every member; upgrade or start "
-                f"{members}, and try again"
-            )
+            raise Overloaded(self.why_not(version))
         return version
+
+    def why_not(self, version: int) -> str:
+        """Return the error for a client that needs a version which is not allowed."""
+        members = ", ".join(self.too_old_for(version))
+        return (
+            f"this needs wire version {version} on every member; upgrade or start "
+            f"{members}, and try again"
+        )
 
     def accept(self, command: bytes) -> None:
         """Check a command that is about to enter this leader's log."""

@@ -9,6 +9,7 @@ also has the form of a JSON object, which :func:`plain` returns and :func:`resul
 reads::
 
     Ran          {"succeeded": true, "results": [null, true, ["value", 42], ...]}
+    Removed      {"removed": 12}
     TooLarge     {"too_large": 8388608}
     Done         {"first": 42, "result": ...}
     TokenReused  {"reused": 42}
@@ -37,8 +38,9 @@ if TYPE_CHECKING:
 #: does, so it is the same on all nodes and in all versions.
 MAX_RESULT_BYTES = 8 << 20
 
-#: The result of an operation: ``None`` of a ``Set``; of a ``Delete``, whether the key
-#: existed; of a ``Get``, the key's value, or ``None`` if there is no such key.
+#: The result of an operation: ``None`` for either kind of set; for a ``Delete`` or an
+#: ``Expire``, whether the key existed; for a ``Get``, the key's value, or ``None`` if
+#: there is no such key.
 OperationResult: TypeAlias = bool | Versioned | None
 
 
@@ -49,6 +51,13 @@ class Ran(msgspec.Struct, frozen=True):
     succeeded: bool
     #: One for each operation that was applied.
     results: tuple[OperationResult, ...]
+
+
+class Removed(msgspec.Struct, frozen=True, rename={"keys": "removed"}):
+    """A prefix was deleted."""
+
+    #: How many keys had it.
+    keys: int
 
 
 class TooLarge(msgspec.Struct, frozen=True, rename={"limit": "too_large"}):
@@ -95,7 +104,7 @@ class Unusable(msgspec.Struct, frozen=True, rename={"reason": "unusable"}):
     reason: str
 
 
-WriteResult: TypeAlias = bool | Ran | TooLarge | None
+WriteResult: TypeAlias = bool | Ran | Removed | TooLarge | None
 Result: TypeAlias = (
     WriteResult | Done | TokenReused | Skipped | PieceTaken | Unusable | Evaluated
 )
@@ -105,6 +114,7 @@ _FORMS = {
     frozenset(form.__struct_encode_fields__): form
     for form in (
         Ran,
+        Removed,
         TooLarge,
         Done,
         TokenReused,
@@ -157,6 +167,6 @@ def result_of(value: object) -> Result:
 def write_result_of(value: object) -> WriteResult:
     """Return the result of a :data:`.Write`, as :func:`result_of` does."""
     result = result_of(value)
-    if not (result is None or isinstance(result, bool | Ran | TooLarge)):
+    if not (result is None or isinstance(result, bool | Ran | Removed | TooLarge)):
         raise CodecError("this is the result of no write")
     return result

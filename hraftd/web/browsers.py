@@ -50,12 +50,12 @@ _PRIVATE = re.compile(
 _ORIGIN = re.compile(r"([a-z][a-z0-9+.-]*)://((?:(?![/?#@])[!-~])+)")
 _PORTS = {"http": ":80", "https": ":443"}
 
-_METHODS = b"GET, HEAD, PUT, POST, DELETE"
+_METHODS = b"GET, HEAD, PUT, PATCH, POST, DELETE"
 _HEADERS = (
     b"Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, "
     b"Last-Event-ID, Hraftd-Cluster"
 )
-_READABLE = b"ETag, Location, Retry-After, Hraftd-Cluster"
+_READABLE = b"ETag, Location, Retry-After, Hraftd-Cluster, Hraftd-TTL"
 
 
 def parse_origin(text: str) -> str:

@@ -43,7 +43,12 @@ def test_json(shell: Shell) -> None:
     index = json.loads(shell.run(f"set json '{text}' --json").out)["index"]
     read = shell.run("get json --json")
     assert read.out.count("\n") == 1
-    assert json.loads(read.out) == {"key": "json", "value": text, "index": index}
+    assert json.loads(read.out) == {
+        "key": "json",
+        "value": text,
+        "index": index,
+        "ttl": None,
+    }
     deleted = json.loads(shell.run("delete json --json").out)
     assert deleted == {"index": deleted["index"], "deleted": True}
 
@@ -289,3 +294,54 @@ def test_a_table_fits_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     lines = shell.run("list").out.splitlines()
     assert len(lines) == 2
     assert "www…" in lines[1]
+
+
+def test_delete_prefix(shell: Shell) -> None:
+    for key in ("tree/a", "tree/b/c", "trees"):
+        shell.run(f"set {key} 1")
+    assert shell.run("delete --prefix ''").status == USAGE
+    assert shell.run("delete --prefix tree/ --if-index 3").status == USAGE
+    done = shell.run("delete --prefix tree/ --endpoint localhost:11001")
+    assert (done.status, done.out.partition(": ")[2]) == (0, "2 keys deleted\n")
+    assert shell.run("list tree --keys").out == "trees\n"
+    assert json.loads(shell.run("delete --prefix tree/ --json").out)["deleted"] == 0
+
+
+def test_ttl_is_shown_changed_and_kept() -> None:
+    shell = Shell()
+    assert shell.run("ttl a").status == shell.run("ttl a 1h").status == NOT_MET
+    shell.run("set a 1")
+    assert shell.run("ttl a").out == "none\n"
+    assert shell.run("ttl a 1d1h30s").out == "1d1h30s\n"
+    shell.run("set a 2 --keep-ttl")
+    read = json.loads(shell.run("get a --json --endpoint localhost:11002").out)
+    assert read["value"] == "2"
+    assert 90_020 < read["ttl"] < 90_030
+    assert "TTL" not in shell.run("list").out
+    assert " 1d1h" in shell.run("list --ttl").out
+    shell.output = Terminal
+    assert " 1d1h" in shell.run("list").out
+    assert json.loads(shell.run("ttl a none --json").out) == {"key": "a", "ttl": None}
+    assert "TTL" not in shell.run("list").out
+
+
+def test_get_waits_for_a_key(shell: Shell) -> None:
+    late = shell.run("get ready --wait 1s")
+    assert late == Ran(NOT_MET, "", "there is no key 'ready' after 1 s")
+    waiting = shell.begin("get ready --wait 60s")
+    shell.run("set ready/not yet")
+    assert not waiting.deed.called
+    shell.run("set ready yes")
+    shell.until(lambda: waiting.deed.called)
+    assert shell.ended(waiting) == Ran(0, "yes\n", "")
+
+
+def test_get_waits_for_the_cluster_too() -> None:
+    shell = Shell()
+    shell.run("set ready yes")
+    site = shell.network.sites.pop("localhost:11000")
+    waiting = shell.begin("get ready --wait 60s")
+    assert shell.run("get ready --wait 2s").status == UNAVAILABLE
+    shell.network.sites["localhost:11000"] = site
+    shell.until(lambda: waiting.deed.called)
+    assert shell.ended(waiting) == Ran(0, "yes\n", "")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
+from hraftd.client.errors import Unavailable
 from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
 from tests.faults.counters import Counters
@@ -57,9 +58,26 @@ class Writes:
         client.set(f"{keys}/lives", "an hour", ttl=3600)
         client.set(f"{keys}/expires", "soon", ttl=0.5)
         self._indexes[f"{keys}/once"] = self._put_once(f"{keys}/once")
-        self._kept |= large | many
+        client.set(f"{keys}/updated", "0", ttl=3600)
+        client.update(f"{keys}/updated", lambda _: "1")
+        self._kept |= large | many | {f"{keys}/updated": "1"}
         self._kept |= {f"{keys}/transaction": "ran", f"{keys}/lives": "an hour"}
         self._kept[f"{keys}/once"] = "written once"
+
+    def write_new_kinds(self) -> None:
+        """Make the writes that no released version knows."""
+        client = self._client
+        assert client.delete_prefix("stage/old/many/").deleted == MANY
+        assert client.expire("stage/old/lives", 7200)
+        for key, least in (("stage/old/lives", 7000), ("stage/new/updated", 3000)):
+            assert client.get(key, level="linearizable").ttl > least
+        for number in range(MANY):
+            del self._kept[f"stage/old/many/{number:04}"]
+
+    def check_new_kinds_are_refused(self) -> None:
+        """They would stop the members that are not upgraded yet."""
+        with pytest.raises(Unavailable, match="upgrade or start"):
+            self._client.delete_prefix("stage/", timeout=1)
 
     def check(self) -> None:
         """See that each node has what it has to have, and no write is done twice."""
@@ -137,6 +155,7 @@ def test_under_load(processes: Processes, released: Path) -> None:
         upgrade(first, VOTES_MOVE)
         let_lead(first, nodes)
         writes.write("new-leads-old")
+        Writes([first]).check_new_kinds_are_refused()
         upgrade(second, VOTES_MOVE)
         clients.until_more(50, 60)
         let_lead(last, nodes)
@@ -145,6 +164,7 @@ def test_under_load(processes: Processes, released: Path) -> None:
         upgrade(last, VOTES_MOVE)
         counters.until_batched()
         writes.write("new")
+        writes.write_new_kinds()
         newcomer = replace(first, nodes, processes)
         clients.until_more(50, 60)
         first.start()

@@ -6,7 +6,17 @@ from typing import TYPE_CHECKING
 
 from hypothesis import strategies as st
 
-from hraftd.kv.commands import Delete, Get, Once, Set, Stamped, Transaction
+from hraftd.kv.commands import (
+    Delete,
+    DeletePrefix,
+    Expire,
+    Get,
+    Once,
+    Set,
+    SetKeepingTTL,
+    Stamped,
+    Transaction,
+)
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
 from hraftd.kv.store import KeyValueStore
 
@@ -40,7 +50,15 @@ _CONDITIONS = st.one_of(
     *(st.builds(condition, _KEYS, _INDEXES) for condition in (ChangedAt, NotChangedAt)),
     st.builds(HasValue, _KEYS, _VALUES),
 )
-_OPERATIONS = st.lists(SETS | _DELETES | st.builds(Get, _KEYS), max_size=4).map(tuple)
+_OPERATION = st.one_of(
+    SETS,
+    _DELETES,
+    st.builds(Get, _KEYS),
+    st.builds(SetKeepingTTL, _KEYS, _VALUES),
+    st.builds(Expire, _KEYS, st.none() | st.integers(1, 20)),
+)
+_OPERATIONS = st.lists(_OPERATION, max_size=4).map(tuple)
+_PREFIXES = st.builds(DeletePrefix, _KEYS)
 WRITES = st.one_of(
     SETS,
     _DELETES,
@@ -59,6 +77,8 @@ ONCE = st.builds(
 )
 COMMANDS = st.one_of(
     WRITES,
+    _PREFIXES,
+    st.builds(Once, st.sampled_from("ab"), _PREFIXES),
     ONCE,
     st.builds(Stamped, st.integers(0, 60), st.none() | WRITES | ONCE),
 )

@@ -122,7 +122,6 @@ def test_each_write_has_the_outcome_that_it_would_have_alone(before, candidates)
             read.update(reads)
     together, alone = KeyValueStore(), KeyValueStore()
     for index, command in enumerate(before, 1):
-        assert version_of(encode_command(command)) == 1
         for store in together, alone:
             store.apply(index, encode_command(command))
     results = together.apply(10, batch(*writes))

@@ -21,10 +21,20 @@ from zope.interface.verify import verifyObject
 from hraftd.interfaces import IStateMachine
 from hraftd.kv import records, snapshot, tokens
 from hraftd.kv.command_bytes import encode_command
-from hraftd.kv.commands import Delete, Get, Once, Set, Stamped, Transaction
+from hraftd.kv.commands import (
+    Delete,
+    DeletePrefix,
+    Expire,
+    Get,
+    Once,
+    Set,
+    SetKeepingTTL,
+    Stamped,
+    Transaction,
+)
 from hraftd.kv.conditions import holds
 from hraftd.kv.records import LEAF_BYTES, Listing, Versioned, record_of
-from hraftd.kv.results import Done, Ran, TokenReused, result_of
+from hraftd.kv.results import Done, Ran, Removed, TokenReused, result_of
 from hraftd.kv.snapshot import PIECE_BYTES
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
@@ -296,6 +306,17 @@ class Model:
                     self.keys[key] = Versioned(value, index), deadline
             case Delete(key):
                 return self.keys.pop(key, None) is not None
+            case DeletePrefix(prefix):
+                keys = [key for key in self.keys if key.startswith(prefix)]
+                return Removed(len([self.keys.pop(key) for key in keys]))
+            case SetKeepingTTL(key, value):
+                _, deadline = self.keys.get(key, (None, None))
+                self.keys[key] = Versioned(value, index), deadline
+            case Expire(key, ttl):
+                if key in self.keys:
+                    deadline = None if ttl is None else self.clock + ttl
+                    self.keys[key] = self.keys[key][0], deadline
+                return key in self.keys
             case Get(key):
                 return self.keys.get(key, (None, None))[0]
             case Transaction(conditions, then, otherwise):

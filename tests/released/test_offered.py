@@ -186,6 +186,12 @@ def missing(before: Any, now: Any, where: str) -> list[str]:
             ]
         case list(), list():
             return [f"{where}: {each}" for each in before if each not in now]
+        case str(), list() if where.endswith("/type") and "/requestBody/" in where:
+            # A request may take more types than before.
+            return missing([before], now, where)
+        case str(), str() if where.endswith("/pattern") and "/parameters/" in where:
+            # And a parameter may take more forms.
+            return [] if f"{now}|".startswith(f"{before}|") else [f"{where}: {now}"]
         case _:
             return [] if before == now else [f"{where}: {before} is {now}"]
 

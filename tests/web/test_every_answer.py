@@ -34,7 +34,7 @@ REQUESTS = [
     (404, b"GET /key/nobody", b"Accept: */*"),
     (404, b"GET /key/nobody", b"X-Not-For-The-Fast-Lane: 1"),
     (404, b"GET /nothing", b"Accept: */*"),
-    (405, b"PATCH /key/foo", b"Accept: */*"),
+    (405, b"PATCH /txn", b"Accept: */*"),
     (412, b"GET /key/foo", b'If-Match: "1"'),
     (413, b"POST /key", b"Content-Length: 99999999"),
 ]

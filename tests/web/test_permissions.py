@@ -72,6 +72,10 @@ ALLOWED = [
     ("PUT /key/config/x", "1", "writer"),
     ("DELETE /key/app/none", "", "app writer"),
     ("DELETE /key/other/none", "", "writer"),
+    ("DELETE /key?prefix=app/none", "", "app writer"),
+    ("DELETE /key?prefix=none", "", "writer"),
+    ("PATCH /key/app/x?ttl=none", "", "app writer"),
+    ("PATCH /key/config/x?ttl=none", "", "writer"),
     ("POST /key", '{"app/x": "1"}', "app writer"),
     ("POST /key", '{"app/x": "\\u00e9"}', "app writer"),
     ("POST /key", '{"app/x": "1", "other/x": "1"}', "writer"),
@@ -129,7 +133,8 @@ def test_no_route_is_forgotten(nodes: SecureNodes) -> None:
     for rule in (rule for api in APIS for rule in api.app.url_map.iter_rules()):
         for method in (rule.methods or set()) - {"HEAD", "OPTIONS"}:
             line = f"{method} {rule.rule.replace('<segment>', 'x')}"
-            answer = nodes.connect()[0].send(request(line, "prometheus"))
+            query = "?prefix=x" if line == "DELETE /key" else ""
+            answer = nodes.connect()[0].send(request(line + query, "prometheus"))
             if not answer.startswith(b"HTTP/1.1 403 "):
                 free.add(line)
     of_the_page = {"GET /", "GET /page/x", "GET /events"}

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from hraftd.kv.commands import Command, Write
+    from hraftd.kv.commands import Operation as Part
     from hraftd.kv.conditions import Condition
     from hraftd.raft.messages import Entry
     from hraftd.simulator.world.clock import Process, World
@@ -191,7 +192,7 @@ class _Order:
             trial.changes[key] = indexes[-1:], values[-1:]
         return trial._carry_out(0, write)
 
-    def _carry_out(self, index: int, command: Write | Get) -> object:
+    def _carry_out(self, index: int, command: Write | Part) -> object:
         match command:
             case Set(pairs, ttl):
                 for key, value in pairs:
@@ -212,6 +213,8 @@ class _Order:
                     for one in (then if holds else otherwise)
                 ]
                 return Ran(holds, tuple(results))  # type: ignore[arg-type]
+            case _:
+                raise TypeError(f"no simulated client sends {command}")
 
     def _latest(self, key: str) -> Versioned | None:
         indexes, values = self.changes[key]
@@ -280,7 +283,7 @@ def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
     match command:
         case Batch(writes):
             return [(each.token, each.write) for each in writes]
-        case Once(token, write):
+        case Once(token, Set() | Delete() | Transaction() as write):
             return [(token, write)]
         case Set(pairs, ttl):
             # A simulated client sets one key at a time.
@@ -302,13 +305,11 @@ def _check_independent(index: int, writes: Sequence[Write]) -> None:
             )
 
 
-def _named(part: Write | Get, *, changed_only: bool) -> set[str]:
+def _named(part: Write | Part, *, changed_only: bool) -> set[str]:
     """Return the keys in a write, without the function that the batcher relies on."""
     match part:
         case Set(pairs):
             return {key for key, _ in pairs}
-        case Delete(key):
-            return {key}
         case Get(key):
             return set() if changed_only else {key}
         case Transaction(conditions, then, otherwise):
@@ -316,6 +317,8 @@ def _named(part: Write | Get, *, changed_only: bool) -> set[str]:
             for operation in (*then, *otherwise):
                 keys |= _named(operation, changed_only=changed_only)
             return keys
+        case _:
+            return {part.key}
 
 
 def _size_of(result: object) -> int:

@@ -15,7 +15,7 @@ import json
 from functools import cache
 
 from hraftd.values import READ_LEVELS
-from hraftd.web.openapi.schemas import SCHEMAS, Json, ref
+from hraftd.web.openapi.schemas import SCHEMAS, TTL_PATTERN, Json, ref
 from hraftd.web.parsing.target import MAX_PAGE_KEYS
 
 _STRING: Json = {"type": "string"}
@@ -28,6 +28,12 @@ _ETAG: Json = {
     "ETag": {
         "description": "The version of the key, in quotes.",
         "schema": {"type": "string", "pattern": '^"[0-9]+"$'},
+    }
+}
+_TTL_LEFT: Json = {
+    "Hraftd-TTL": {
+        "description": "Seconds until the key expires; absent if it has no TTL.",
+        "schema": {"type": "number"},
     }
 }
 
@@ -89,8 +95,9 @@ _SAME: Json = {"description": "The client has this version already."}
 # Parameters.
 
 
-def _parameter(place: str, name: str, description: str, schema: Json) -> Json:
-    required = {"required": True} if place == "path" else {}
+def _parameter(entry: str) -> Json:
+    place, name, description, schema = _PARAMETERS[entry]
+    required = {"required": True} if place == "path" or entry in _REQUIRED else {}
     described = {"name": name, "in": place, "description": description}
     return {**described, **required, "schema": schema}
 
@@ -103,7 +110,7 @@ _FLAG: Json = {"type": "string", "enum": ["", "1", "true", "yes", "0", "false", 
 _LEVEL: Json = {"type": "string", "enum": [*READ_LEVELS]}
 _LIMIT: Json = {"type": "integer", "minimum": 1, "maximum": MAX_PAGE_KEYS}
 _DURATION = _text(r"^[0-9]{1,9}(\.[0-9]{1,9})?(ms|s|m|h)?$")
-_TTL = _text(r"^[1-9][0-9]{0,7}(\.[0-9]{1,20})?$")
+_TTL = _text(TTL_PATTERN)
 _TAGS = _text(r'^(\*|(W/)?"[0-9]+"([ \t]*,[ \t]*(W/)?"[0-9]+")*)$')
 _INDEX = _text("^[0-9]{1,18}$")
 _FILE = _text(r"^[a-z-]{1,40}\.(css|js|svg)$")
@@ -124,8 +131,21 @@ _PARAMETERS = {
     ),
     "ttl": (
         *("query", "ttl"),
-        "Seconds after which the keys expire; above 0, and at most ten years.",
+        "Seconds, or a time such as 30m, after which the keys expire.",
         _TTL,
+    ),
+    "new_ttl": (
+        *("query", "ttl"),
+        "Seconds, or a time such as 30m, from now on; none removes the TTL.",
+        {"anyOf": [_TTL, {"const": "none"}]},
+    ),
+    "keep_ttl": ("query", "keep_ttl", "Leave the TTL of the key as it is.", _FLAG),
+    "raw": ("query", "raw", "Send the bare value as text/plain.", _FLAG),
+    "deleted_prefix": (
+        "query",
+        "prefix",
+        "Delete keys that begin with this.",
+        ref("Key"),
     ),
     "prefix": ("query", "prefix", "Only keys that begin with this.", _STRING),
     "after_key": ("query", "after", "Only keys that follow this one.", _STRING),
@@ -142,6 +162,7 @@ _PARAMETERS = {
         _TOKEN,
     ),
 }
+_REQUIRED = ("new_ttl", "deleted_prefix")
 
 
 # Routes.
@@ -222,24 +243,45 @@ _PATHS: Json = {
             takes="ttl token forward redirect",
             body="Pairs",
         ),
+        **_does(
+            "delete",
+            "deletePrefix: Delete all keys with a prefix, atomically",
+            "DeletedKeys",
+            errors=_WRITE,
+            takes="deleted_prefix token forward redirect",
+        ),
     },
     "/key/{key}": {
         "parameters": [ref("key", "parameters")],
         **_does(
             "get",
             "getKey: Read the value of a key",
-            _response("The value.", "Value", _ETAG),
+            {
+                "description": "The value: in JSON, or with ``raw`` as it is.",
+                "headers": _ETAG | _TTL_LEFT,
+                "content": {
+                    "application/json": {"schema": ref("Value")},
+                    "text/plain": {"schema": _STRING},
+                },
+            },
             errors="404 412 503",
-            takes="level freshness if_match if_none_match",
+            takes="raw level freshness if_match if_none_match",
             unchanged={**_SAME, "headers": _ETAG},
         ),
         **_does(
             "put",
             "setKey: Set one key to the body as it is",
             _response("Done.", "Written", _ETAG),
-            errors=f"412 {_WRITE}",
-            takes="ttl token if_match if_none_match forward redirect",
+            errors=f"409 412 {_WRITE}",
+            takes="ttl keep_ttl token if_match if_none_match forward redirect",
             body=_raw("Any UTF-8 text; Content-Type is ignored.", "text/plain"),
+        ),
+        **_does(
+            "patch",
+            "expireKey: Change the TTL of a key, but not its value or version",
+            "Written",
+            errors=f"404 412 {_WRITE}",
+            takes="new_ttl token if_match if_none_match forward redirect",
         ),
         **_does(
             "delete",
@@ -395,7 +437,7 @@ DESCRIPTION: Json = {
             code: _response(*error, _ERROR_HEADERS.get(code))
             for code, error in _ERRORS.items()
         },
-        "parameters": {name: _parameter(*one) for name, one in _PARAMETERS.items()},
+        "parameters": {entry: _parameter(entry) for entry in _PARAMETERS},
         "securitySchemes": {
             "user": {"type": "http", "scheme": "basic"},
             "password": {"type": "http", "scheme": "bearer"},

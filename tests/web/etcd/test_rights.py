@@ -93,6 +93,7 @@ class RightsTests(SynchronousTestCase):
         for user, expected in (("some", 403), ("all", 200)):
             for line, body in (
                 ("DELETE /key/etcd/lease/1", ""),
+                ("DELETE /key?prefix=etcd/lease/", ""),
                 ("PUT /key/etcd/lease/1", "5"),
                 ("POST /key", '{"etcd/lease/1": "5"}'),
             ):

@@ -1,0 +1,95 @@
+"""
+Deleting a prefix, and keeping or changing a TTL.
+
+The model in ``test_store.py`` checks their effects on keys and deadlines.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from hraftd.encoding.entries import CodecError
+from hraftd.kv.command_bytes import (
+    all_at_once,
+    decode_command,
+    encode_command,
+    sets_nothing,
+    version_of,
+)
+from hraftd.kv.commands import (
+    Command,
+    DeletePrefix,
+    Expire,
+    Once,
+    Set,
+    SetKeepingTTL,
+    Stamped,
+    Transaction,
+)
+from hraftd.kv.store import KeyValueStore
+from tests.kv.stores import restored
+
+NONE, ONE = b"\0\0\0\0", b"\0\0\0\1"
+
+
+def only(operation: Expire | SetKeepingTTL) -> Transaction:
+    return Transaction((), (operation,))
+
+
+LAYOUTS = [
+    (DeletePrefix("a"), b"F" + ONE + b"a"),
+    (only(SetKeepingTTL("a", "b")), b"W%b%bK%ba%bb%b" % (NONE, ONE, ONE, ONE, NONE)),
+    (only(Expire("a", 1)), b"W%b%bL%ba%b%b%b" % (NONE, ONE, ONE, NONE, ONE, NONE)),
+    (only(Expire("a", None)), b"W%b%bL%ba%b" % (NONE, ONE, ONE, NONE * 3)),
+]
+
+
+@pytest.mark.parametrize(("command", "encoded"), LAYOUTS)
+def test_layout_and_version(command: Command, encoded: bytes) -> None:
+    assert encode_command(command) == encoded
+    assert decode_command(encoded) == command
+    for wrapped in (command, Once("token", command), Stamped(1, Once("t", command))):
+        assert version_of(encode_command(wrapped)) == 4
+        store = KeyValueStore()
+        store.apply(1, encode_command(wrapped))
+        assert restored(store.snapshot()).version == 4
+
+
+def test_new_operations_cannot_hide_in_an_old_transaction() -> None:
+    """It would pass the version gate, and stop the older members."""
+    with pytest.raises(CodecError, match="do not fit"):
+        decode_command(b"T" + encode_command(only(Expire("a", 1)))[1:])
+
+
+def test_a_full_disk_accepts_the_deletion_of_a_prefix() -> None:
+    assert sets_nothing(encode_command(Once("token", DeletePrefix("a"))))
+    assert not sets_nothing(encode_command(only(SetKeepingTTL("a", "b"))))
+
+
+def test_watchers_do_not_see_a_new_ttl() -> None:
+    store = KeyValueStore()
+    store.apply(1, encode_command(Set((("a", "1"),))))
+    store.apply(2, encode_command(Stamped(0, only(Expire("a", 1500)))))
+    assert store.ttl("a") == 1.5
+    assert store.history.read(0, "", 1, 10, 1000) == ([], None)
+
+
+def test_many_keys_are_deleted_in_steps_and_vanish_together() -> None:
+    store = KeyValueStore()
+    pairs = tuple((f"b/{number}", "") for number in range(30_000))
+    store.apply(1, encode_command(Set((("a", ""), *pairs, ("c", "")))))
+    store.apply(2, encode_command(Stamped(0, Set(pairs[::10], 1000))))
+    retried = encode_command(Once("token", DeletePrefix("b/")))
+    steps = store.apply_in_steps(3, retried)
+    assert steps is not None
+    for _ in range(10):
+        next(steps)
+        assert (len(store), store.deadlines) == (30_002, 3000)
+    result = all_at_once(steps)
+    assert result == {"first": 3, "result": {"removed": 30_000}}
+    assert [key for key, _ in store.page("", None, 9).items] == ["a", "c"]
+    assert (store.deadlines, store.next_due, store.version) == (0, None, 4)
+
+    store.apply(4, encode_command(Set(pairs)))
+    assert all_at_once(store.apply_in_steps(5, retried)) == result
+    assert len(store) == 30_002
