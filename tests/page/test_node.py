@@ -111,6 +111,23 @@ def test_keys_by_keyboard(new_page: Callable[..., Any], node: Node) -> None:
     row.wait_for(state="detached")
 
 
+def test_ttl_is_shown_and_kept(new_page: Callable[..., Any], node: Node) -> None:
+    node.set(colour="blue")
+    page = new_page(f"http://{node.http}/")
+    page.get_by_role("button", name="colour").wait_for()
+    assert page.get_by_text("Expires in").is_hidden()
+    operation = {"set": "session/7", "value": "alice", "ttl": "30m"}
+    assert node.ask("POST", "/txn", {"then": [operation]}).status == 200
+    row = page.locator("#keys tbody tr", has_text="30 min")
+    row.wait_for()
+    look_at(page, "node-ttl")
+    page.get_by_role("button", name="session/7").click()
+    page.get_by_label("Value", exact=True).fill("bob")
+    page.get_by_role("button", name="Save …").click()
+    page.get_by_role("button", name="Yes, save it").click()
+    row.filter(has_text="bob").wait_for()
+
+
 def test_a_long_value_hides_no_key(new_page: Callable[..., Any], node: Node) -> None:
     """All keys that begin so are listed, also after a reload and after coming back."""
     node.set(long="x" * 1_000_000, longer="1", other="1")
