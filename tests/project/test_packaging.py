@@ -124,7 +124,9 @@ def test_version_and_dependencies(built: Path) -> None:
         for line in distribution.requires
         if "extra ==" not in line
     }
-    assert required == {name for row in section("libraries").values() for name in row}
+    imported = {name for row in section("libraries").values() for name in row}
+    distributions = {"dotenv": "python_dotenv", "yaml": "pyyaml"}
+    assert required == {distributions.get(name, name) for name in imported}
 
 
 def test_sdist(sdist: set[str]) -> None:
