@@ -22,6 +22,8 @@ COMMANDS = {
     "ttl": "show how long a key will live, or change that",
     "list": "list keys and their values",
     "watch": "show changes as they happen, until Ctrl-C",
+    "import": "set keys from a JSON, TOML, YAML or .env file",
+    "export": "write the keys with a prefix as JSON",
     "status": "show the state of every member",
     "nodes": "list the members, as one of them sees them",
     "remove": "remove a member; stop its process first",
@@ -39,7 +41,17 @@ COMMANDS = {
 
 #: Commands that change something.
 CHANGES = frozenset(
-    ("set", "delete", "ttl", "remove", "transfer", "restore", "secure", "user")
+    (
+        "set",
+        "delete",
+        "ttl",
+        "import",
+        "remove",
+        "transfer",
+        "restore",
+        "secure",
+        "user",
+    )
 )
 
 #: Options that may also stand before a command, and whether a value follows.

@@ -21,6 +21,7 @@ from hraftd.client import (
     Unknown,
 )
 from hraftd.commands import copies, keys, members
+from hraftd.commands.config_files import actions as config_files
 from hraftd.commands.endings import (
     FAILED,
     NOT_MET,
@@ -56,6 +57,8 @@ ACTIONS: Mapping[str, Action] = {
     "ttl": keys.ttl,
     "list": keys.list_keys,
     "watch": keys.watch,
+    "import": config_files.import_keys,
+    "export": config_files.export_keys,
     "status": members.status,
     "nodes": members.nodes,
     "remove": members.remove,
@@ -70,6 +73,8 @@ def prepare(name: str, options: Namespace, screen: Screen) -> None:
     match name:
         case "set":
             options.value = keys.read_value(options.value)
+        case "import":
+            config_files.prepare_import(options)
         case "backup":
             copies.check_backup(options, screen)
         case "restore":

@@ -1,0 +1,90 @@
+"""A parsed file, whatever its format, and the limits that all parsers share."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, TypeAlias
+
+from attrs import frozen
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+#: Levels of nesting. The parsers are recursive.
+MAX_DEPTH = 50
+#: Names and values in a file, including those inside lists.
+MAX_NODES = 400_000
+#: Bytes in a file, and characters after expanding it. This is more than a transaction
+#: holds, since keys that are up to date are not written.
+MAX_SIZE = 32 << 20
+
+TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
+TOO_MANY = f"more than {MAX_NODES:,} names and values; split the file"
+
+_JSON_LITERAL = re.compile(
+    r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?"
+)
+
+#: A line number from 1, or a function that finds it where that is expensive.
+Line: TypeAlias = "int | Callable[[], int]"
+
+
+def line_number(line: Line) -> int:
+    return line if isinstance(line, int) else line()
+
+
+class InvalidFile(Exception):
+    """A file cannot be imported; ``line`` is ``None`` if no single line is at fault."""
+
+    def __init__(self, reason: str, line: Line | None = None) -> None:
+        super().__init__(reason)
+        self.line = None if line is None else line_number(line)
+
+
+@frozen
+class Scalar:
+    """A string, or a number, date or other word in the spelling of the file."""
+
+    text: str
+    is_string: bool = True
+
+    @property
+    def is_json_literal(self) -> bool:
+        """Whether JSON allows this spelling without quotes."""
+        return not self.is_string and _JSON_LITERAL.fullmatch(self.text) is not None
+
+
+@frozen
+class Member:
+    """A value in a table, and the line of its name."""
+
+    value: Node
+    line: Line
+
+
+Table: TypeAlias = dict[str, Member]
+Node: TypeAlias = "Scalar | list[Node] | Table"
+
+
+def new_table(members: Iterable[tuple[str, Member]]) -> Table:
+    """
+    Return a table of named members.
+
+    :raises InvalidFile: if a name occurs twice.
+    """
+    table: Table = {}
+    for name, member in members:
+        if name in table:
+            raise duplicate(name, table[name].line, member.line)
+        table[name] = member
+    return table
+
+
+def duplicate(name: str, first: Line, second: Line) -> InvalidFile:
+    earlier, later = sorted(map(line_number, (first, second)))
+    return InvalidFile(f"{quoted(name)} is already set on line {earlier}", later)
+
+
+def quoted(name: str) -> str:
+    """Return a name for an error message, shortened if it is very long."""
+    return repr(name if len(name) <= 80 else f"{name[:77]}...")
