@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.client import Client, NotAllowed
+from hraftd.client import Client
 from hraftd.commands.config_files import changes, consistent_read
 from hraftd.commands.endings import FAILED, NOT_MET, USAGE
 from hraftd.gateway.limits import Limits
@@ -249,9 +249,8 @@ def test_oversized_setting_is_named_with_its_line(shell: Shell, is_key: bool) ->
     assert stored(shell) == {}
 
 
-@pytest.mark.parametrize("may_watch_all", [True, False])
 def test_export_is_one_state_despite_a_write_before_every_page(
-    shell: Shell, monkeypatch: pytest.MonkeyPatch, may_watch_all: bool
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     load(shell, dict.fromkeys("bcdefg", "old"), "--prefix p/")
 
@@ -260,32 +259,22 @@ def test_export_is_one_state_despite_a_write_before_every_page(
         if call == 1:
             await client.delete("p/b")
 
-    def watch_prefix_only(client: Client, prefix: str, **options: Any) -> Any:
-        if not prefix:
-            raise NotAllowed("no right", 403)
-        return watch(client, prefix, **options)
-
-    watch = Client.watch
-    if not may_watch_all:
-        monkeypatch.setattr(Client, "watch", watch_prefix_only)
     before_each(monkeypatch, "list", write)
     exported = json.loads(shell.run("export p/").out)
     assert exported == {"a": "3", "z": "3", **dict.fromkeys("cdefg", "old")}
 
 
-@pytest.mark.parametrize(("busy_pages", "seconds"), [(2, 2), (100, 20)])
 def test_export_finishes_when_entries_have_no_events(
-    shell: Shell, monkeypatch: pytest.MonkeyPatch, busy_pages: int, seconds: int
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It lists again, and waits for a keep-alive only if that does not help."""
+    """It does not have to wait for the watch's keep-alive."""
     values = dict.fromkeys("abc", "1")
     load(shell, values)
 
     async def write(client: Client, call: int) -> None:
-        if call < busy_pages:
-            await client.delete("absent")
+        await client.delete("absent")
 
     before_each(monkeypatch, "list", write)
     start = shell.group.clock.seconds()
     assert json.loads(shell.run("export ''").out) == values
-    assert shell.group.clock.seconds() - start < seconds
+    assert shell.group.clock.seconds() - start < 2

@@ -5,9 +5,8 @@ Each page of a listing has an index of its own. If these differ, replaying the c
 between the first and the last of them brings every page to the last index. Unlike
 listing again, that finishes however busy the cluster is.
 
-A watch proves that it has reached an index with its next event, or else with the
-keep-alive that a node sends every 15 seconds. Two things avoid that wait: watching all
-keys if the user may, and listing again if the watch is silent.
+A node tells a watch its index as soon as the watch has caught up, and then every 15
+seconds. If the node had not reached the last index yet, a new watch asks again.
 """
 
 from __future__ import annotations
@@ -18,7 +17,6 @@ from typing import TYPE_CHECKING
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from hraftd.client import NotAllowed, NotAuthenticated
 from hraftd.client.answers import pages
 
 if TYPE_CHECKING:
@@ -30,8 +28,9 @@ if TYPE_CHECKING:
 _PAGE_KEYS = 1000
 #: Seconds between checks of a watch's index, which also advances without events.
 _POLL_SECONDS = 0.02
-#: For each attempt, the seconds of silence after which it gives up.
-_SILENCES = (0.25, 0.25, inf)
+#: Seconds of silence after which a watch is opened again. The last one stays open,
+#: since a node older than 0.4.0 only sends its index every 15 seconds.
+_SILENCES = (0.1, 0.2, 0.4, 0.8, inf)
 
 
 async def read_prefix(
@@ -43,22 +42,15 @@ async def read_prefix(
     :param timeout: seconds to look for another node if the connection is lost.
     :raises Compacted: if more was written meanwhile than a node remembers.
     """
-    watched = ""
+    listed = await _list(client, prefix)
+    reached, last = listed[0].index, listed[-1].index
+    events: list[Event] = []
     for silence in _SILENCES:
-        listed = await _list(client, prefix)
-        first, last = listed[0].index, listed[-1].index
-        if first == last:
-            return _merge(listed, [], prefix)
-        try:
-            watch = client.watch(watched, after=first, patience=timeout)
-            events = await _events_until(last, watch, clock, silence)
-        except (NotAllowed, NotAuthenticated):
-            watched = prefix
-            watch = client.watch(watched, after=first, patience=timeout)
-            events = await _events_until(last, watch, clock, silence)
-        if events is not None:
-            return _merge(listed, events, prefix)
-    raise AssertionError("the last attempt does not give up")
+        if reached >= last:
+            break
+        watch = client.watch(prefix, after=reached, patience=timeout)
+        reached = max(reached, await _collect(events, last, watch, clock, silence))
+    return _merge(listed, events)
 
 
 async def _list(client: Client, prefix: str) -> list[Page]:
@@ -70,21 +62,20 @@ async def _list(client: Client, prefix: str) -> list[Page]:
     return [page async for page in listing]
 
 
-def _merge(listed: list[Page], events: list[Event], prefix: str) -> dict[str, str]:
+def _merge(listed: list[Page], events: list[Event]) -> dict[str, str]:
     values = {item.key: item.value for page in listed for item in page.items}
     for event in events:
         if event.value is None:
             values.pop(event.key, None)
-        elif event.key.startswith(prefix):
+        else:
             values[event.key] = event.value
     return values
 
 
-async def _events_until(
-    last: int, watch: Watch, clock: IReactorTime, silence: float
-) -> list[Event] | None:
-    """Return all events up to an index, or ``None`` if the watch is silent too long."""
-    events = []
+async def _collect(
+    events: list[Event], last: int, watch: Watch, clock: IReactorTime, silence: float
+) -> int:
+    """Add the events up to an index, or until a silence; return the index reached."""
 
     async def collect() -> None:
         async for event in watch:
@@ -100,4 +91,4 @@ async def _events_until(
                 reached, deadline = watch.index, clock.seconds() + silence
     # Closing the watch has ended the collection. This raises its error, if any.
     await collecting
-    return events if reached >= last else None
+    return reached
