@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from abc import abstractmethod
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
+from contextlib import suppress
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.logger import Logger
 
-from hraftd.client.errors import Closed
+from hraftd.client.errors import Closed, Unavailable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -23,6 +25,12 @@ OnChange: TypeAlias = Callable[[Any], object]
 #: How errors are reported that have no caller to go to.
 CALLBACK_FAILED = "Unhandled error in a mirror's on_change"
 MIRROR_FAILED = "A mirror has stopped following changes"
+
+_NOT_STARTED = "a mirror has keys only after start(), or inside its with block"
+_FORKED = (
+    "this mirror was started before the process was forked, and follows changes only "
+    "in the parent; start another one"
+)
 
 _log = Logger()
 
@@ -58,7 +66,9 @@ class Mirrored(Mapping[str, str]):
 
 class Mirror(Mirrored):
     """
-    A local copy of keys; made by ``Client.mirror`` for ``async with``.
+    A local copy of keys; made by ``Client.mirror``.
+
+    Use it with ``async with``, or call ``start`` to keep it.
 
     :ivar on_change: called after each change of a value.
     """
@@ -68,17 +78,40 @@ class Mirror(Mirrored):
         watch.lists_first = True
         self.on_change = on_change
         self._values: dict[str, str] = {}
-        self._error: Exception | None = RuntimeError(
-            "a mirror has keys only inside its with block"
-        )
+        #: The process that has filled the mirror; ``None`` before that.
+        self._pid: int | None = None
+        #: Why the mirror has ended; ``None`` before that.
+        self._error: Exception | None = None
+        self._filling = DeferredLock()
+        self._is_followed = False
+        #: The keys that the parent process had at the fork, if it had started.
+        self._inherited: dict[str, str] | None = None
 
     def _now(self) -> dict[str, str]:
-        if self._error is not None:
-            raise self._error
+        self._check_not_ended()
+        if self._pid != os.getpid():
+            raise RuntimeError(_NOT_STARTED if self._pid is None else _FORKED)
         return self._values
+
+    def _check_not_ended(self) -> None:
+        if self._error is not None:
+            # Otherwise each read would make the traceback longer.
+            raise self._error.with_traceback(None)
 
     def __repr__(self) -> str:
         return f"<mirror of {self._error or self._values!r}>"
+
+    def start(self) -> Deferred[Mirror]:
+        """
+        Load the keys, and follow their changes until the mirror or its client closes.
+
+        Starting a mirror that is already running does nothing.
+
+        :return: fires with this mirror when it has the keys.
+        :raises Unavailable: if no node answers in time; you can start it again.
+        :raises Closed: if the mirror or its client is closed.
+        """
+        return Deferred.fromCoroutine(self.__aenter__())
 
     async def __aenter__(self) -> Mirror:
         await self.fill()
@@ -89,25 +122,56 @@ class Mirror(Mirrored):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
+    def _inherit(self, parent: Mirror) -> bool:
+        """Take over from the parent process's mirror; return whether it had started."""
+        self._error = parent._error
+        self._inherited = parent._inherited if parent._pid is None else parent._values
+        return self._inherited is not None
+
     async def fill(self) -> None:
-        """Wait for the keys that there are."""
-        await self._watch.arrived()
-        self._update()
-        self._error = None
+        """Load the current keys, unless that has been done."""
+        async with self._filling:
+            self._check_not_ended()
+            if self._pid is None:
+                await self._load()
+                self._pid = os.getpid()
+            elif self._pid != os.getpid():
+                raise RuntimeError(_FORKED)
+
+    async def _load(self) -> None:
+        try:
+            await self._watch.arrived()
+        except StopAsyncIteration:
+            raise Closed("the mirror is closed") from None
+        except Unavailable:
+            if self._inherited is None:
+                raise
+            # A running mirror keeps its keys during an outage, even across a fork.
+            self._values = self._inherited
+        else:
+            self._update()
 
     async def follow(self, notify: Callable[[OnChange], Awaitable[object]]) -> None:
         """
-        Apply changes until the mirror is closed.
+        Apply changes until the mirror is closed; return if another call does already.
 
         :param notify: calls ``on_change`` where the program expects it.
         :raises Exception: whatever else ends it. Reading a key then raises the same
             error, so that the program never takes old values for current ones.
         """
+        if self._is_followed:
+            return
+        self._is_followed = True
+        has_changed = self._inherited not in (None, self._values)
+        self._inherited = None
         try:
             while True:
-                await self._watch.arrived()
-                if self._update() and self.on_change is not None:
+                if has_changed and self.on_change is not None:
                     await notify(self.on_change)
+                # A watch gives up only on its first connection: here, after a fork.
+                with suppress(Unavailable):
+                    await self._watch.arrived()
+                has_changed = self._update()
         except (StopAsyncIteration, CancelledError, Closed):
             self.close()
         except Exception as error:
@@ -116,12 +180,12 @@ class Mirror(Mirrored):
             raise
 
     def close(self) -> Deferred[None]:
-        """Follow the changes no more."""
+        """Stop following changes. Reading a key then raises ``Closed``."""
         self._error = Closed("the mirror is closed")
         return self._watch.close()
 
     def is_shutdown(self, error: BaseException) -> bool:
-        """Return whether ``on_change`` failed only because the block has ended."""
+        """Return whether ``on_change`` failed only because the mirror was closed."""
         return isinstance(error, Closed) and self._watch.is_closed
 
     def _update(self) -> bool:

@@ -31,6 +31,7 @@ def wait(client: blocking.Client) -> None:
     assert_type(client.update("a", lambda old: old or "", ttl="30m"), Found)
     with client.mirror("a/") as keys:
         assert_type(keys["a/b"], str)
+    assert_type(client.mirror("a/").start(), blocking.Mirror)
     assert_type(blocking.Client.from_env(level="weak"), blocking.Client)
     client.get("a", levle="none")  # type: ignore[call-arg]
     client.get(7)  # type: ignore[arg-type]

@@ -22,12 +22,14 @@ APPLICATION = """
 from hraftd.client.blocking import Client
 
 client = Client("{address}")
-client.set("color", "red")
+client.set("color", "blue")
+colors = client.mirror("color").start()
 
 def application(environ, start):
     try:
         with client.lock("locks/page", 10):
-            text = client.get("color").value
+            client.set("color", "red")
+            text = colors["color"]
     except RuntimeError as error:
         text = str(error)
     start("200 OK", [("Content-Type", "text/plain")])
@@ -57,7 +59,7 @@ UWSGI = [
 def test_each_request_is_answered(
     address: str, tmp_path: Path, module: str, line: list[str], answer: str
 ) -> None:
-    """A worker has the client that its master has used, or says what to do."""
+    """A worker has its master's client and mirror, or says what to do."""
     pytest.importorskip(module)
     own = f"127.0.0.1:{free_port()}"
     server = Program(
@@ -77,12 +79,13 @@ def test_each_request_is_answered(
                 text: str = response.read().decode()
         except URLError:
             return ""
+        assert text == "blue" or answer in text
         return text
 
     server.launch()
     try:
         for _ in range(3):
-            assert answer in until(answers, "the server answers")
+            until(lambda: answer in answers(), "the server has the answer")
     finally:
         server.send(signal.SIGINT)
         server.ended()

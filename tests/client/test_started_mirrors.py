@@ -1,0 +1,238 @@
+"""Mirrors that are started once and kept: second starts, exits and forks."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from queue import Queue
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.defer import gatherResults
+
+from hraftd.client import Closed, Unavailable, aio, blocking
+from tests.client import HEAD, A, Said, World
+from tests.client.test_documents import run
+from tests.processes import DEADLINE, until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+
+def forks(test: Callable[..., None]) -> Callable[..., None]:
+    skip = pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
+    quiet = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+    return skip(quiet(test))
+
+
+@pytest.fixture
+def client(address: str) -> Iterator[blocking.Client]:
+    with blocking.Client(address) as client:
+        client.set("k", "1")
+        yield client
+
+
+def page(value: str) -> Said:
+    keys = [{"key": "k", "value": value, "index": 5}]
+    return Said(200, {"index": 5, "keys": keys, "more": False})
+
+
+def in_child(work: Callable[[], object]) -> str:
+    """Call a function in a forked process; return the repr of its result or error."""
+    read, write = os.pipe()
+    if not (child := os.fork()):
+        try:
+            os.write(write, repr(work()).encode())
+        except BaseException as error:
+            os.write(write, repr(error).encode())
+        finally:
+            os._exit(0)
+    os.close(write)
+    with os.fdopen(read) as pipe:
+        result = pipe.read()
+    os.waitpid(child, 0)
+    return result
+
+
+def test_a_mirror_outlives_the_reference_to_its_client(
+    client: blocking.Client, address: str
+) -> None:
+    mirror = blocking.Client(address).mirror("k").start()
+    gc.collect()
+    client.set("k", "2")
+    until(lambda: mirror["k"] == "2")
+    mirror.close()
+    mirror.close()
+    for use in (mirror.items, mirror.start):
+        with pytest.raises(Closed):
+            use()
+
+
+def test_threads_may_start_the_same_mirror(client: blocking.Client) -> None:
+    seen: Queue[str] = Queue()
+    mirror = client.mirror("k", on_change=lambda keys: seen.put(keys["k"]))
+    with ThreadPoolExecutor(4) as pool:
+        starts = [pool.submit(mirror.start) for _ in range(4)]
+    assert all(start.result() is mirror for start in starts)
+    for value in "23":
+        client.set("k", value)
+        assert seen.get(timeout=DEADLINE) == value
+
+
+def test_twisted_starts_share_one_watch_and_a_failed_start_can_be_repeated() -> None:
+    world = World(A)
+    world[A].otherwise = "lost"
+    mirror = world.client.mirror("k")
+    with pytest.raises(Unavailable):
+        world.result_of(mirror.start(), 60)
+    failed_requests = len(world.asked)
+    world[A].script.extend([HEAD, page("1")])
+    first, second = world.result_of(gatherResults([mirror.start(), mirror.start()]))
+    assert first is second is mirror
+    assert mirror == {"k": "1"}
+    assert len(world.asked) == failed_requests + 2
+    mirror.close()
+    with pytest.raises(Closed):
+        world.result_of(mirror.start())
+
+
+def test_closing_a_mirror_fails_its_pending_start() -> None:
+    world = World(A)
+    world[A].otherwise = "lost"
+    mirror = world.client.mirror("k")
+    starting = mirror.start()
+    mirror.close()
+    with pytest.raises(Closed):
+        world.result_of(starting)
+
+
+def test_an_asyncio_mirror_outlives_its_loop_and_moves_to_another(
+    client: blocking.Client, address: str
+) -> None:
+    seen: asyncio.Queue[str] = asyncio.Queue()
+    mirror = aio.Client(address).mirror(
+        "k", on_change=lambda keys: seen.put_nowait(keys["k"])
+    )
+    assert asyncio.run(mirror.start()) is mirror
+    client.set("k", "2")
+    until(lambda: mirror["k"] == "2")
+
+    async def main() -> None:
+        await asyncio.gather(mirror.start(), mirror.start())
+        client.set("k", "3")
+        assert await asyncio.wait_for(seen.get(), DEADLINE) == "3"
+        await mirror.close()
+
+    asyncio.run(main())
+    with pytest.raises(Closed):
+        len(mirror)
+
+
+@forks
+@pytest.mark.parametrize("kind", ["blocking", "asyncio"])
+def test_a_mirror_continues_in_both_processes_after_a_fork(
+    client: blocking.Client, address: str, kind: str
+) -> None:
+    if kind == "blocking":
+        mirror: Any = client.mirror("k").start()
+    else:
+        mirror = asyncio.run(aio.Client(address).mirror("k").start())
+
+    def child() -> list[str]:
+        client.set("k", "2")
+        with ThreadPoolExecutor(3) as pool:
+            first_reads = list(pool.map(mirror.get, "kkk"))
+        client.set("k", "3")
+        until(lambda: mirror["k"] == "3")
+        client.close()
+        return first_reads
+
+    assert in_child(child) == repr(["2"] * 3)
+    client.set("k", "4")
+    until(lambda: mirror["k"] == "4")
+    if kind == "asyncio":
+        asyncio.run(mirror.close())
+
+
+@forks
+def test_on_change_reports_what_a_child_has_missed(client: blocking.Client) -> None:
+    parent, changed = os.getpid(), threading.Event()
+    mirror = client.mirror(
+        "k", on_change=lambda _: os.getpid() == parent or changed.set()
+    ).start()
+
+    def child() -> bool:
+        client.set("k", "2")
+        mirror.start()
+        return changed.wait(DEADLINE)
+
+    assert in_child(child) == "True"
+
+
+@forks
+def test_a_fork_neither_starts_nor_reopens_a_mirror(client: blocking.Client) -> None:
+    new, closed = client.mirror("k"), client.mirror("k").start()
+    closed.close()
+    assert "only after start()" in in_child(new.items)
+    assert in_child(closed.items).startswith("Closed(")
+
+
+@forks
+def test_a_twisted_mirror_fails_clearly_after_a_fork() -> None:
+    world = World(A)
+    world[A].script.extend([HEAD, page("1")])
+    mirror = world.result_of(world.client.mirror("k").start())
+    assert "before the process was forked" in in_child(mirror.items)
+
+
+def test_a_child_keeps_the_inherited_keys_until_an_outage_ends() -> None:
+    world = World(A)
+    world[A].script.extend([HEAD, page("1")])
+    world[A].otherwise = "lost"
+    parent = world.result_of(world.client.mirror("k").start())
+    child = world.client.mirror("k")
+    child._inherit(parent)
+    world.result_of(child.start(), 60)
+    world.pass_time(25)
+    assert child == {"k": "1"}
+    world[A].script.extend([HEAD, page("2")])
+    world.pass_time(5)
+    assert child == {"k": "2"}
+
+
+#: Programs that exit while a mirror is running.
+NEVER_CLOSED = {
+    "blocking": """
+from hraftd.client.blocking import Client
+mirror = Client(ADDRESS).mirror("k", on_change=len).start()
+""",
+    "asyncio": """
+import asyncio
+from hraftd.client.aio import Client
+mirror = asyncio.run(Client(ADDRESS).mirror("k", on_change=len).start())
+""",
+    "asyncio with a loop that stays open": """
+import asyncio
+from hraftd.client.aio import Client
+start = Client(ADDRESS).mirror("k", on_change=len).start()
+mirror = asyncio.new_event_loop().run_until_complete(start)
+""",
+    "twisted": """
+from twisted.internet import reactor
+from hraftd.client import Client
+mirror = Client(ADDRESS).mirror("k", on_change=len)
+mirror.start().addCallback(lambda _: reactor.stop())
+reactor.run()
+""",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("client")
+@pytest.mark.parametrize("kind", NEVER_CLOSED)
+def test_a_program_exits_quietly_with_a_running_mirror(address: str, kind: str) -> None:
+    program = f"ADDRESS = {address!r}{NEVER_CLOSED[kind]}print(mirror['k'])"
+    assert run(program) == "1\n"
