@@ -162,7 +162,10 @@ def _main(number: str, how: str, *numbers: str) -> None:
 
         own = f"tests/{mutant.module.split('.')[1]}"
         folders = dict.fromkeys([own, *_FOLDERS])
-        pytest.main(["-x", "-rf", "--tb=no", "-m", "not slow", *folders])
+        # hraftd has a pytest plugin, so pytest would import all its modules itself, to
+        # rewrite their assertions, and nothing would be planted.
+        options = ["-x", "-rf", "--tb=no", "--assert=plain"]
+        pytest.main([*options, "-m", "not slow", *folders])
     else:
         sys.stdout.write(json.dumps(asdict(_run_here(mutant, *map(int, numbers)))))
 

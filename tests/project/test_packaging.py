@@ -107,11 +107,13 @@ def test_wheel(wheel: set[str]) -> None:
 
 
 def test_entry_point(built: Path) -> None:
-    """There is a command ``hraftd``."""
+    """There is a command ``hraftd``, and a plugin for pytest."""
     [file] = built.glob("*.whl")
     with zipfile.ZipFile(file) as archive:
         [name] = [name for name in archive.namelist() if "entry_points" in name]
-        assert "hraftd = hraftd.__main__:main" in archive.read(name).decode()
+        entry_points = archive.read(name).decode()
+    assert "hraftd = hraftd.__main__:main" in entry_points
+    assert "[pytest11]\nhraftd = hraftd.testing.plugin" in entry_points
 
 
 def test_version_and_dependencies(built: Path) -> None:
@@ -125,6 +127,8 @@ def test_version_and_dependencies(built: Path) -> None:
         if "extra ==" not in line
     }
     imported = {name for row in section("libraries").values() for name in row}
+    # Only pytest itself loads the plugin.
+    imported.discard("pytest")
     distributions = {"dotenv": "python_dotenv", "yaml": "pyyaml"}
     assert required == {distributions.get(name, name) for name in imported}
 

@@ -1,0 +1,70 @@
+"""
+The pytest fixtures ``hraftd_client`` and ``hraftd_endpoint``.
+
+pytest imports this module for every suite wherever hraftd is installed, so everything
+else is imported inside the fixtures.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.client.blocking import Client
+    from hraftd.testing.controller import Controller
+
+#: The import path before pytest adds the suite's directories, whose modules could
+#: shadow those that a node needs.
+_IMPORT_PATH = [os.path.abspath(entry) for entry in sys.path]
+
+
+@pytest.fixture(scope="session")
+def _hraftd_controller() -> Iterator[Controller]:
+    from hraftd.testing.controller import Controller
+
+    controller = Controller(_IMPORT_PATH)
+    try:
+        yield controller
+    finally:
+        controller.close()
+
+
+@pytest.fixture
+def hraftd_endpoint(
+    _hraftd_controller: Controller, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[str]:
+    """
+    Run an empty hraftd store for this test, and return its ``host:port``.
+
+    During the test ``HRAFTD_ENDPOINTS`` has this address, and all other ``HRAFTD_``
+    variables are unset, so ``Client.from_env()`` and the ``hraftd`` command use it.
+    """
+    from hraftd.environment import ENDPOINTS
+    from hraftd.testing.controller import HostError
+
+    for name in list(os.environ):
+        if name.startswith("HRAFTD_"):
+            monkeypatch.delenv(name)
+    try:
+        endpoint = _hraftd_controller.start_node()
+    except HostError as error:
+        message = f"cannot start a hraftd node for this test: {error}"
+        raise pytest.fail.Exception(message, pytrace=False) from None
+    monkeypatch.setenv(ENDPOINTS, endpoint)
+    yield endpoint
+    _hraftd_controller.stop_node()
+
+
+@pytest.fixture
+def hraftd_client(hraftd_endpoint: str) -> Iterator[Client]:
+    """Return a blocking client of an empty hraftd store that only this test uses."""
+    from hraftd.client.blocking import Client
+
+    with Client(hraftd_endpoint, wait_for_nodes=False) as client:
+        yield client

@@ -1,0 +1,1 @@
+"""Tests of the pytest fixtures that hraftd offers."""

@@ -1,0 +1,193 @@
+"""The fixture ``hraftd_client``, in suites that pytest runs in another process."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hraftd.client.blocking import Client
+from hraftd.testing import controller
+from hraftd.testing.controller import Controller, HostError
+from tests.processes import DEADLINE, ROOT, environment, until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+PYTEST = [sys.executable, "-m", "pytest", "-q", "-W", "error", "-p", "no:cacheprovider"]
+
+#: Loads only this plugin, which is quicker, and needs no installation.
+ALONE = ["-p", "hraftd.testing.plugin"]
+NO_AUTOLOAD = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
+needs_pythonpath = pytest.mark.skipif(
+    bool(sys.flags.ignore_environment), reason="embedded Python ignores PYTHONPATH"
+)
+
+ISOLATION = """
+import os
+import pytest
+from hraftd.client import Closed
+from hraftd.client.blocking import Client
+
+left = []
+
+@pytest.mark.parametrize("round", range(3))
+def test_leaves_everything_behind(hraftd_client, hraftd_endpoint, round):
+    client = hraftd_client
+    assert client.list().items == ()
+    client.set("session", "x", ttl=60)
+    client.lock("lock", 60, wait=0).__enter__()
+    watch = client.watch().__enter__()
+    for address, mirror in left:
+        assert address != hraftd_endpoint
+        with pytest.raises(Closed):
+            len(mirror)
+    left.append((hraftd_endpoint, client.mirror().start()))
+    if round == 1:
+        client.close()
+
+def test_environment(hraftd_client, hraftd_endpoint):
+    assert hraftd_endpoint.startswith("127.0.0.1:")
+    ours = {name for name in os.environ if name.startswith("HRAFTD_")}
+    assert ours == {"HRAFTD_ENDPOINTS"}
+    with Client.from_env() as own:
+        own.set("a", "1")
+    assert hraftd_client.value("a") == "1"
+
+def test_environment_is_restored():
+    assert os.environ["HRAFTD_ENDPOINTS"] == "not an address"
+    assert os.environ["HRAFTD_SECURE"] == "missing"
+"""
+
+USERS_VARIABLES = {
+    "HRAFTD_ENDPOINTS": "not an address",
+    "HRAFTD_SECURE": "missing",
+    "HRAFTD_TYPO": "1",
+}
+
+
+def run(folder: Path, suite: str, line: list[str], **variables: str) -> str:
+    """Run a suite, and return pytest's output."""
+    (folder / "test_suite.py").write_text(suite)
+    return subprocess.run(
+        line,
+        cwd=folder,
+        env=environment(variables),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=2 * DEADLINE,
+    ).stdout
+
+
+def is_listening(address: str) -> bool:
+    host, _, port = address.partition(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
+
+def test_each_test_has_its_own_store(tmp_path: Path) -> None:
+    output = run(tmp_path, ISOLATION, PYTEST + ALONE, **NO_AUTOLOAD, **USERS_VARIABLES)
+    assert output.splitlines()[-1].startswith("5 passed in"), output
+    assert {path.name for path in tmp_path.iterdir()} <= {
+        "test_suite.py",
+        "__pycache__",
+    }
+
+
+@pytest.mark.slow
+def test_an_unused_plugin_imports_nothing_and_warns_of_nothing(tmp_path: Path) -> None:
+    """It is found by its entry point, even if hraftd was imported before pytest ran."""
+    suite = """
+import sys
+
+def test_modules():
+    loaded = {name for name in sys.modules if name.startswith(("hraftd", "twisted"))}
+    assert loaded == {"hraftd", "hraftd.testing", "hraftd.testing.plugin"}
+"""
+    main = "import hraftd, pytest, sys; pytest.main(sys.argv[1:])"
+    others = ["-p", "no:twisted", "-p", "no:schemathesis"]
+    output = run(tmp_path, suite, [sys.executable, "-c", main, *PYTEST[3:], *others])
+    assert output.splitlines()[-1].startswith("1 passed in"), output
+
+
+@pytest.mark.slow
+def test_xdist_twisted_asyncio_and_the_command(tmp_path: Path) -> None:
+    suite = """
+import asyncio, subprocess, sys
+import pytest, pytest_twisted
+from hraftd.client import Client, aio
+
+@pytest.mark.parametrize("round", range(4))
+@pytest_twisted.ensureDeferred
+async def test_twisted(hraftd_client, hraftd_endpoint, round):
+    async with Client(hraftd_endpoint) as client:
+        await client.set("a", "1", if_absent=True)
+    assert hraftd_client.value("a") == "1"
+
+def test_asyncio(hraftd_client):
+    asyncio.run(aio.Client.from_env().set("a", "1", if_absent=True))
+    assert hraftd_client.value("a") == "1"
+
+def test_command(hraftd_client):
+    subprocess.run([sys.executable, "-m", "hraftd", "set", "a", "1"], check=True)
+    assert hraftd_client.value("a") == "1"
+"""
+    output = run(tmp_path, suite, [*PYTEST[:4], "-n", "2", "-p", "no:schemathesis"])
+    assert output.splitlines()[-1].startswith("6 passed"), output
+
+
+@pytest.mark.slow
+def test_the_node_ends_when_pytest_is_killed(tmp_path: Path) -> None:
+    suite = """
+import os, pathlib, signal
+
+def test_killed(hraftd_client, hraftd_endpoint):
+    hraftd_client.set("a", "1")
+    pathlib.Path("address").write_text(hraftd_endpoint)
+    os.kill(os.getpid(), getattr(signal, "SIGKILL", signal.SIGTERM))
+"""
+    run(tmp_path, suite, PYTEST + ALONE, **NO_AUTOLOAD)
+    address = (tmp_path / "address").read_text()
+    until(lambda: not is_listening(address), "the node has ended")
+
+
+@pytest.mark.slow
+@needs_pythonpath
+def test_a_node_that_cannot_start_fails_with_the_reason(tmp_path: Path) -> None:
+    (tmp_path / "sqlite3.py").write_text("raise ImportError('no SQLite here')")
+    suite = "def test_one(hraftd_client): pass\ndef test_two(hraftd_client): pass"
+    output = run(tmp_path, suite, PYTEST + ALONE, **NO_AUTOLOAD)
+    assert "cannot start a hraftd node for this test: its process exited" in output
+    assert "ImportError: no SQLite here" in output
+    assert output.splitlines()[-1].startswith("2 errors"), output
+
+
+@pytest.mark.slow
+def test_a_killed_host_is_replaced() -> None:
+    nodes = Controller([str(ROOT)])
+    try:
+        nodes.start_node()
+        nodes._host._process.kill()
+        nodes.stop_node()
+        address = nodes.start_node()
+        with Client(address) as client:
+            client.set("a", "1")
+        nodes.stop_node()
+        assert not is_listening(address)
+    finally:
+        nodes.close()
+
+
+@pytest.mark.slow
+@needs_pythonpath
+def test_a_host_that_hangs_is_reported(tmp_path: Path, monkeypatch: Any) -> None:
+    (tmp_path / "hraftd.py").write_text("input(); input()")
+    monkeypatch.setattr(controller, "_RESPONSE_TIMEOUT", 0.1)
+    with pytest.raises(HostError, match=r"did not respond within 0\.1 s"):
+        Controller([str(tmp_path)]).start_node()
