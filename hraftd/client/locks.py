@@ -133,6 +133,8 @@ class Lock:
         self._removing: Deferred[Any] = succeed(None)
         self._told: list[Deferred[LockLost | None]] = []
         self._is_in_use = False
+        #: Called after each renewal; for ``hraftd lock``, as is ``_seconds_left``.
+        self._on_renewal: Callable[[], object] = lambda: None
 
     async def __aenter__(self) -> Lock:
         """
@@ -262,6 +264,10 @@ class Lock:
         lost = self.lost()
         lost.addCallbacks(ended, lambda failure: failure.trap(CancelledError))
         return doing.addBoth(done)
+
+    def _seconds_left(self) -> float:
+        """Return how long the lock is certainly held without another renewal."""
+        return self._valid_until - self._seconds() if self._reason is None else 0.0
 
     def _loss(self) -> LockLost | None:
         """Return why the lock is not held. Any thread may ask: this changes nothing."""
@@ -395,7 +401,9 @@ class Lock:
 
     async def _keep(self) -> None:
         """Renew the key, again and again."""
-        renewal = self._seconds() + self._ttl / 3
+        # Counted from the request that took the lock, whose answer may have been slow.
+        requested = self._valid_until + self._margin - self._ttl
+        renewal = requested + self._ttl / 3
         while True:
             await sleep_until(self._reactor, self._seconds, renewal)
             began = self._seconds()
@@ -416,6 +424,7 @@ class Lock:
             else:
                 if self.is_held:
                     self._taken(index, began)
+                    self._on_renewal()
                 # Otherwise the program may know already that the lock is lost.
 
     def _stop_keeping(self) -> None:
