@@ -20,6 +20,21 @@ NOT_MET = 3
 UNKNOWN = 4
 #: No node was reached, or the cluster cannot do it now; nothing was changed.
 UNAVAILABLE = 5
+
+# Commands that run a program pass on its status. Their own statuses are high numbers,
+# which few programs use; 125 to 127 mean the same for env, timeout and docker run.
+
+#: The lock was lost, or could not be renewed, and the program was stopped.
+LOCK_LOST = 123
+#: Another holder kept the lock for longer than ``--wait``; the program was not started.
+NOT_ACQUIRED = 124
+#: hraftd itself has failed, for example because it cannot reach the cluster.
+NOT_RUN = 125
+#: The program exists, but cannot be executed.
+NOT_EXECUTABLE = 126
+#: There is no such program.
+NOT_FOUND = 127
+
 #: Ctrl-C, as shells report it: 128 plus the number of the signal.
 INTERRUPTED = 130
 

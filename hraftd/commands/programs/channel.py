@@ -1,0 +1,97 @@
+"""
+The pair of pipes between hraftd and a guard, and the clock that both use.
+
+A message is a JSON list on one line. The guard sends ``ready`` first, and hraftd
+answers with ``start``, or closes the pipe if the program is no longer wanted.
+
+From hraftd:
+
+``["start", arguments, environment, grace, keep_leftovers, deadline]``
+    Start the program. The deadline is ``null`` or ``[terminate_at, kill_at]``.
+``["deadline", terminate_at, kill_at]``
+    Replace the deadline. This has no effect on a stop that has already begun.
+``["signal", number, from_terminal]``
+    Forward a signal to the program, unless the terminal has delivered it already.
+``["stop"]``
+    Terminate the tree, and kill it after the grace period.
+
+From the guard:
+
+``["ready"]``
+    The guard is waiting for ``start``.
+``["started", pid]``
+    The program's process exists.
+``["ended", status, expired, error]``
+    The tree is gone. The fields are those of ``supervisor.Outcome``.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from contextlib import suppress
+from typing import Any
+
+
+def now() -> float:
+    """
+    Return seconds on a clock that all processes share, and that counts suspension.
+
+    This is the clock of :func:`hraftd.clock.wakeful_seconds`, which needs Twisted.
+    """
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()
+
+
+def share(descriptor: int) -> int:
+    """Let a child process inherit a descriptor; return the number for :func:`adopt`."""
+    os.set_inheritable(descriptor, True)
+    if sys.platform == "win32":
+        import msvcrt
+
+        return msvcrt.get_osfhandle(descriptor)
+    return descriptor
+
+
+def adopt(number: int) -> int:
+    """Return the descriptor that the parent has shared, and keep it from children."""
+    if sys.platform == "win32":
+        import msvcrt
+
+        number = msvcrt.open_osfhandle(number, 0)
+    os.set_inheritable(number, False)
+    return number
+
+
+class Channel:
+    """One end of the pipes. One thread may send while another receives."""
+
+    def __init__(self, incoming: int, outgoing: int) -> None:
+        self._incoming = os.fdopen(incoming, "rb")
+        self._outgoing = os.fdopen(outgoing, "wb")
+
+    def send(self, *message: object) -> None:
+        """Send a message, or drop it if the pipe is closed."""
+        if not self._outgoing.closed:
+            with suppress(OSError):
+                self._outgoing.write(json.dumps(message).encode() + b"\n")
+                self._outgoing.flush()
+
+    def receive(self) -> list[Any] | None:
+        """Wait for the next message; return ``None``, once, when there are no more."""
+        line = self._incoming.readline()
+        if not line.endswith(b"\n"):
+            self._incoming.close()
+            return None
+        message: list[Any] = json.loads(line)
+        return message
+
+    def close(self) -> None:
+        """Stop sending, which the other end sees as the end of the messages."""
+        with suppress(OSError):
+            self._outgoing.close()

@@ -1,0 +1,64 @@
+"""Finds all descendants of a process on Linux, even those that have daemonized."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import sys
+from collections import defaultdict
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
+
+
+def _prctl(option: int, value: int) -> bool:
+    arguments = map(ctypes.c_ulong, (value, 0, 0, 0))
+    return bool(ctypes.CDLL(None).prctl(option, *arguments) == 0)
+
+
+def become_subreaper() -> bool:
+    """
+    Adopt orphaned descendants from now on, so that they remain descendants.
+
+    :return: whether that works here, and :func:`descendants` can find them.
+    """
+    if sys.platform != "linux":
+        return False
+    try:
+        # In a container, /proc may be missing or belong to another PID namespace.
+        has_proc = os.readlink("/proc/self") == str(os.getpid())
+    except OSError:
+        return False
+    return has_proc and _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def die_with_parent() -> None:
+    """Have the kernel kill this process when its parent dies."""
+    if sys.platform == "linux":
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def descendants(excluded: Collection[int] = ()) -> list[int]:
+    """
+    Return the descendants of this process, parents before their children.
+
+    :param excluded: processes to leave out, along with their descendants.
+    """
+    children = defaultdict(list)
+    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+        # The process may end at any moment.
+        with suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb") as stat:
+            # The state and the parent follow the name, which may contain anything.
+            parent = int(stat.read().rpartition(b")")[2].split()[1])
+            if pid not in excluded:
+                children[parent].append(pid)
+    found = children.pop(os.getpid(), [])
+    for pid in found:
+        found.extend(children.pop(pid, []))
+    return found
