@@ -28,6 +28,15 @@ CLIENT_VARIABLES = {
     USER: "who asks a secure cluster, as NAME:PASSWORD",
 }
 
+FENCING_TOKEN = "HRAFTD_FENCING_TOKEN"
+LOCK = "HRAFTD_LOCK"
+
+#: What ``hraftd lock`` sets for its command, and what each variable holds.
+LOCK_VARIABLES = {
+    FENCING_TOKEN: "set by hraftd lock: a number that grows with each new holder",
+    LOCK: "set by hraftd lock: the name of the lock",
+}
+
 HADDR = "HRAFTD_HADDR"
 RADDR = "HRAFTD_RADDR"
 OPTIONS = "HRAFTD_OPTIONS"
@@ -54,6 +63,7 @@ def is_known(name: str) -> bool:
     """Return whether hraftd, its systemd unit or a container platform uses a name."""
     return (
         name in CLIENT_VARIABLES
+        or name in LOCK_VARIABLES
         or name in UNIT_VARIABLES
         or re.fullmatch(_SERVICE_LINK, name) is not None
     )

@@ -15,6 +15,9 @@ A command runs in three steps, which are also a good order to read the modules i
 ``hraftd shell`` does all this for one line after another
 (:mod:`hraftd.commands.shell`).
 
+``lock``, ``run`` and ``watch`` with a command run another program
+(:mod:`hraftd.commands.programs`).
+
 Some commands ask no cluster: ``hraftd dev`` runs nodes (:mod:`hraftd.commands.dev`),
 ``secure`` and ``user`` write files (:mod:`hraftd.commands.security`). ``completion``
 and ``manual`` describe all others (:mod:`hraftd.commands.reference`).

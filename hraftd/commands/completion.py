@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from hraftd.commands.parsing import COMMON
+from hraftd.commands.parsing import COMMON, PROGRAM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -20,6 +20,10 @@ if TYPE_CHECKING:
 
 def _options(command: Command) -> str:
     return " ".join(name for option in command.options for name in option.names)
+
+
+def _with_program(commands: Sequence[Command]) -> list[str]:
+    return [command.name for command in commands if command.runs_program]
 
 
 def _bash(commands: Sequence[Command]) -> Iterator[str]:
@@ -44,6 +48,16 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
         "            ;;",
         "        esac",
         "    done",
+        "    # After --, a program and its files.",
+        f"    if [[ $command == @({'|'.join(_with_program(commands))}) ]]; then",
+        "        for ((; i < COMP_CWORD; i++)); do",
+        "            [[ ${COMP_WORDS[i]} == -- ]] || continue",
+        "            COMPREPLY=()",
+        '            ((i + 1 == COMP_CWORD)) && COMPREPLY=($(compgen -c -- "$word"))',
+        "            compopt -o default",
+        "            return",
+        "        done",
+        "    fi",
         "    case $command:$before in",
     )
     # The options that have a value, by what completes it.
@@ -110,6 +124,15 @@ def _zsh(commands: Sequence[Command]) -> Iterator[str]:
     yield "            ;;"
     yield "        esac"
     yield "    done"
+    yield "    # After --, the command line of another program."
+    yield "    local -i dashes=${words[(i)--]}"
+    programs = "|".join(_with_program(commands))
+    yield f"    if [[ $command == ({programs}) ]] && (( dashes < CURRENT )); then"
+    yield "        shift $dashes words"
+    yield "        (( CURRENT -= dashes ))"
+    yield "        _normal"
+    yield "        return"
+    yield "    fi"
     yield "    case $command in"
     for command in commands:
         yield f"    '{command.name}')"
@@ -121,7 +144,8 @@ def _zsh(commands: Sequence[Command]) -> Iterator[str]:
                 spec = f"{name}[{text}]{value}"
                 yield f"            {_quoted(spec)} \\"
         if command.name:
-            for position, one in enumerate(command.arguments, 2):
+            own = [one for one in command.arguments if one.value != PROGRAM]
+            for position, one in enumerate(own, 2):
                 yield f"            {_quoted(f'{position}:{_zsh_value(one)}')} \\"
         yield "            '1:command:_hraftd_commands'"
         yield "        ;;"
@@ -150,7 +174,9 @@ def _fish(commands: Sequence[Command]) -> Iterator[str]:
             )
         else:
             seen = f"not __fish_seen_subcommand_from {names}"
-        begin = f"complete -c hraftd -n '{seen}'"
+        dashes = "contains -- -- (commandline -opc)"
+        own = f"{seen}; and not {dashes}" if command.runs_program else seen
+        begin = f"complete -c hraftd -n '{own}'"
         for option in command.options:
             spelled = " ".join(
                 f"-l {name[2:]}" if name.startswith("--") else f"-s {name[1:]}"
@@ -167,6 +193,10 @@ def _fish(commands: Sequence[Command]) -> Iterator[str]:
                 yield f"{begin} -a '{' '.join(one.choices)}'"
             elif one.is_path and command.name:
                 yield f"{begin} -F"
+        if command.runs_program:
+            after_dashes = f"{seen}; and {dashes}"
+            programs = "(__fish_complete_command)"
+            yield f"complete -c hraftd -n '{after_dashes}' -F -a '{programs}'"
     # The directory of a node, once it looks like one.
     typed = 'string match -qr "[./~]" -- (commandline -ct)'
     seen = f"not __fish_seen_subcommand_from {names}"

@@ -8,7 +8,7 @@ from time import gmtime, strftime
 from typing import TYPE_CHECKING
 
 from hraftd.commands.parsing import COMMON
-from hraftd.environment import CLIENT_VARIABLES
+from hraftd.environment import CLIENT_VARIABLES, LOCK_VARIABLES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -78,14 +78,21 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
     for one in common.values():
         yield from _entry(one)
     yield ".SH ENVIRONMENT"
-    for name, what in CLIENT_VARIABLES.items():
+    for name, what in (CLIENT_VARIABLES | LOCK_VARIABLES).items():
         yield ".TP"
         yield f"\\fB{name}\\fR"
         yield from _paragraph(_sentence(what))
     yield ".SH EXIT STATUS"
-    yield "Of the commands that ask a cluster:"
+    epilogs = {one.name: one.epilog for one in others}
+    yield from _statuses("Of the commands that ask a cluster:", epilogs["get"])
+    for name in ("lock", "run"):
+        yield ".PP"
+        yield from _statuses(f"Of hraftd {name}:", epilogs[name])
+
+
+def _statuses(heading: str, epilog: str) -> Iterator[str]:
+    yield heading
     yield ".PP"
     yield ".nf"
-    [epilog] = {one.epilog for one in others if one.name == "get"}
     yield from map(_escaped, epilog.splitlines()[1:])
     yield ".fi"

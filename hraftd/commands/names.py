@@ -21,7 +21,9 @@ COMMANDS = {
     "delete": "delete a key, or all keys with a prefix",
     "ttl": "show how long a key will live, or change that",
     "list": "list keys and their values",
-    "watch": "show changes as they happen, until Ctrl-C",
+    "watch": "show changes as they happen, or run a command after them",
+    "lock": "run a command while holding a lock",
+    "run": "run a command with keys as environment variables",
     "import": "set keys from a JSON, TOML, YAML or .env file",
     "export": "write the keys with a prefix as JSON",
     "status": "show the state of every member",
@@ -77,13 +79,15 @@ _ELSEWHERE = {
     "leader": "status",
     "dump": "backup",
     "load": "restore",
+    "exec": "run",
+    "flock": "lock",
     "repl": "shell",
     "complete": "completion",
     "man": "manual",
 }
 
 #: What other programs call running a server, for which hraftd needs no command.
-_RUN = frozenset(("start", "run", "serve", "server", "daemon", "up"))
+_RUN = frozenset(("start", "serve", "server", "daemon", "up"))
 
 #: Dashes, and the sign for minus, that word processors and web pages put in place of a
 #: hyphen.

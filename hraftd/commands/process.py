@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, cast
 from hraftd.commands.closed_pipe import leave_unwritten
 from hraftd.commands.endings import DONE, FAILED, INTERRUPTED, UNKNOWN, Stop
 from hraftd.commands.names import CHANGES
-from hraftd.commands.parsing import read_options
+from hraftd.commands.parsing import read_options, runs_program
 from hraftd.commands.screen import NotWritten, Screen
 
 if TYPE_CHECKING:
@@ -100,8 +100,14 @@ def _on_the_reactor(name: str, options: Namespace, screen: Screen) -> int:
         with suppress(ReactorNotRunning):
             reactor.stop()
 
+    if runs_program(options):
+        from hraftd.commands.programs.signals import Signals
+
+        # The reactor has to keep running after a signal, until the program has ended.
+        options.signals = Signals(reactor)
+        options.signals.install()
     reactor.callWhenRunning(begin)
-    reactor.run()
+    cast("ReactorBase", reactor).run(installSignalHandlers=not runs_program(options))
     [result] = ended
     if not isinstance(result, Failure):
         return result

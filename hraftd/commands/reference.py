@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import frozen
 
 from hraftd.commands.names import COMMANDS
-from hraftd.commands.parsing import new_parser
+from hraftd.commands.parsing import PROGRAM, new_parser
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -61,6 +61,11 @@ class Command:
     #: More about it than one line.
     text: str = ""
 
+    @property
+    def runs_program(self) -> bool:
+        """Whether another command line may follow ``--``."""
+        return any(one.value == PROGRAM for one in self.arguments)
+
 
 def commands() -> Iterator[Command]:
     """Yield all commands of this package, in the order of their list."""
@@ -75,10 +80,15 @@ def commands() -> Iterator[Command]:
             for action in parser._actions
             if not action.option_strings
         ]
+        required = [
+            f"{action.option_strings[0]} {action.metavar}"
+            for action in parser._actions
+            if action.option_strings and action.required
+        ]
         yield Command(
             name,
             about,
-            " ".join((name, "[options]", *arguments)),
+            " ".join((name, "[options]", *required, *arguments)),
             tuple(one for one in found if one.names),
             tuple(one for one in found if not one.names),
             parser.epilog or "",

@@ -25,11 +25,13 @@ from hraftd.commands.config_files import actions as config_files
 from hraftd.commands.endings import (
     FAILED,
     NOT_MET,
+    NOT_RUN,
     UNAVAILABLE,
     UNKNOWN,
     USAGE,
     Stop,
 )
+from hraftd.commands.parsing import runs_program
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -47,9 +49,9 @@ if TYPE_CHECKING:
 SILENCE = 3.0
 
 #: Commands that may take any time, and show their progress themselves.
-_LONG = frozenset({"watch", "backup", "restore"})
+_LONG = frozenset({"watch", "lock", "run", "backup", "restore"})
 
-#: The function that runs each command on the reactor.
+#: The function that runs each command on the reactor, unless it runs a program.
 ACTIONS: Mapping[str, Action] = {
     "get": keys.get,
     "set": keys.set_key,
@@ -133,15 +135,25 @@ async def ask(
         text = f"no answer yet from {whom}; trying for {options.timeout:g} s"
         waiting = reactor.callLater(SILENCE, screen.error, text)
     try:
-        return await ACTIONS[name](client, options, screen)
+        return await _action(name, options)(client, options, screen)
     except HraftdError as error:
-        raise Stop(*_ending(error, options)) from error
+        status, line = _ending(error, options)
+        # The usual statuses could be mistaken for those of the program.
+        raise Stop(NOT_RUN if name in ("lock", "run") else status, line) from error
     except ValueError as error:
         # The client checks its arguments before it sends anything.
         raise Stop(USAGE, f"{error} (see hraftd {name} --help)") from error
     finally:
         if waiting is not None and waiting.active():
             waiting.cancel()
+
+
+def _action(name: str, options: Namespace) -> Action:
+    if runs_program(options):
+        from hraftd.commands.programs import actions
+
+        return actions.ACTIONS[name]
+    return ACTIONS[name]
 
 
 def _ending(error: HraftdError, options: Namespace) -> tuple[int, str]:

@@ -16,7 +16,7 @@ from attrs import define
 from hraftd.client.background import background
 from hraftd.commands.endings import DONE, FAILED, INTERRUPTED, USAGE, Stop
 from hraftd.commands.names import CHANGES, COMMANDS, meant_by
-from hraftd.commands.parsing import new_parser, read_options
+from hraftd.commands.parsing import new_parser, read_options, runs_program
 from hraftd.commands.running import ACTIONS, ask, new_client, prepare
 from hraftd.commands.words import Lines
 
@@ -87,6 +87,9 @@ class _Shell:
         except SystemExit:
             # After --help.
             return DONE
+        if runs_program(options):
+            # The program would compete with this shell for its input and its signals.
+            raise Stop(USAGE, "running a command works only outside of this shell")
         prepare(name, options, self.screen)
         client = self._client_for(options)
         reactor = background().reactor

@@ -47,7 +47,7 @@ def refusal_of(line: str) -> str:
 
 def test_every_command_is_there() -> None:
     """Each one that is listed has options and does something, and no other does."""
-    others = {"dev", "shell", *security.ACTIONS, *OF_NODES}
+    others = {"dev", "shell", "lock", "run", *security.ACTIONS, *OF_NODES}
     assert set(ACTIONS) | others == set(COMMANDS)
     assert set(COMMANDS) > CHANGES
 

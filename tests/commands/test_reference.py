@@ -30,6 +30,9 @@ TYPED = [
     ("hraftd --on-follower ", {"error", "redirect", "forward"}),
     ("hraftd recover --", {"--yes", "--despite-leader", "--help", "--version"}),
     ("hraftd get --timeout ", set()),
+    ("hraftd lock a --wai", {"--wait"}),
+    ("hraftd lock a -- ls --tt", set()),
+    ("hraftd run --env a -- mkfif", {"mkfifo"}),
 ]
 
 

@@ -1,0 +1,106 @@
+"""Turns keys into environment variables: ``app/db/host`` becomes ``DB_HOST``."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+#: Variables that decide which code a program runs, or which cluster it talks to.
+_PROTECTED = re.compile(
+    r"(LD|DYLD|HRAFTD)_.*|PATH|PATHEXT|COMSPEC|SYSTEMROOT|GCONV_PATH"
+    r"|BASH_ENV|IFS|PS4|SHELLOPTS|PYTHONHOME|PYTHONPATH|NODE_OPTIONS|NODE_PATH"
+    r"|PERL5LIB|PERL5OPT|RUBYLIB|RUBYOPT|CLASSPATH|JAVA_TOOL_OPTIONS"
+)
+
+#: The longest ``NAME=value``: bytes on Linux, and UTF-16 code units on Windows.
+_MAX_VARIABLE = {"linux": 131_071, "win32": 32_766}
+
+#: Bytes that each string costs besides its text: a terminator and a pointer.
+_OVERHEAD = 9
+
+#: Bytes to leave for what the system adds, such as the path of the program.
+_HEADROOM = 4096
+
+
+class UnusableKeys(Exception):
+    """The keys cannot be turned into variables. The text never contains a value."""
+
+
+def directory_prefix(prefix: str) -> str:
+    """Return ``app/`` for ``app``, which would otherwise match ``apple`` too."""
+    return f"{prefix}/" if prefix[-1:].isalnum() else prefix
+
+
+def variable_name(key: str, prefix: str) -> str:
+    """Return the name for a key, or raise :exc:`UnusableKeys`."""
+    name = re.sub("[-/.: ]", "_", key.removeprefix(prefix))
+    if not re.fullmatch("[A-Za-z_][A-Za-z0-9_]*", name):
+        raise UnusableKeys(
+            f"the key {key!r} would become {name!r}, which is not a variable name; use "
+            "ASCII letters, digits and underscores, and do not begin with a digit"
+        )
+    return name.upper()
+
+
+def to_variables(
+    values: Mapping[str, str], prefix: str, allowed: Collection[str] = ()
+) -> dict[str, str]:
+    """
+    Return the variables for the keys with a prefix.
+
+    :param allowed: protected variables that keys may set nevertheless.
+    :raises UnusableKeys: naming the first key that cannot be used.
+    """
+    keys: dict[str, str] = {}
+    for key in sorted(values):
+        name = variable_name(key, prefix)
+        if name in keys:
+            raise UnusableKeys(f"the keys {keys[name]!r} and {key!r} both set {name}")
+        if _PROTECTED.fullmatch(name) and name not in allowed:
+            raise UnusableKeys(
+                f"the key {key!r} would set {name}, which is protected; rename the key "
+                f"or add --allow {name}"
+            )
+        _check_value(key, name, values[key])
+        keys[name] = key
+    return {name: _native(values[key]) for name, key in keys.items()}
+
+
+def _check_value(key: str, name: str, value: str) -> None:
+    if "\0" in value:
+        raise UnusableKeys(
+            f"the value of {key!r} contains a NUL character, which a variable cannot"
+        )
+    entry = f"{name}={value}"
+    if sys.platform == "win32":
+        size, unit = len(entry.encode("utf-16-le")) // 2, "characters"
+    else:
+        size, unit = len(entry.encode()), "bytes"
+    if size > (limit := _MAX_VARIABLE.get(sys.platform, size)):
+        raise UnusableKeys(
+            f"the value of {key!r} is too large for a variable ({size} {unit} with its "
+            f"name; the limit is {limit})"
+        )
+
+
+def _native(value: str) -> str:
+    """Return the string that reaches the program as UTF-8, whatever the locale is."""
+    return os.fsdecode(value.encode())
+
+
+def check_total_size(arguments: Sequence[str], environment: Mapping[str, str]) -> None:
+    """Raise :exc:`UnusableKeys` if the system would refuse to start the program."""
+    if sys.platform == "win32":
+        return
+    strings = [*arguments, *map("=".join, environment.items())]
+    size = sum(len(os.fsencode(one)) + _OVERHEAD for one in strings)
+    if size > (limit := os.sysconf("SC_ARG_MAX") - _HEADROOM):
+        raise UnusableKeys(
+            f"the keys are too large for an environment ({size} bytes in all; the "
+            f"limit is {limit})"
+        )
