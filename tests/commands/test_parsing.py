@@ -267,6 +267,23 @@ def test_unknown_word(
     assert run(monkeypatch, words[0]) == f"node: {words[0]}"
 
 
+@pytest.mark.parametrize("name", __main__._NEWER_COMMANDS)
+def test_existing_data_directory_may_have_the_name_of_a_newer_command(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / name).mkdir()
+    for typed in ([name], ["--secure", "d", name], ["--id", "node0", name]):
+        monkeypatch.setattr(sys, "argv", ["hraftd", *typed])
+        started: list[list[str]] = []
+        monkeypatch.setattr(__main__, "_run_node", started.append)
+        __main__.main()
+        assert started == [typed]
+    assert run(monkeypatch, name, "a") == f"{name}: a"
+    with pytest.raises(Stop, match="required"):
+        read_options(name, [])
+
+
 @pytest.mark.parametrize(
     ("words", "shown"),
     [
