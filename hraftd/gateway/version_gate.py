@@ -82,7 +82,7 @@ class VersionGate:
         members = ", ".join(self.too_old_for(version))
         return (
             f"this needs wire version {version} on every member; upgrade or start "
-            f"{members}, and try again"
+            f"{members}"
         )
 
     def accept(self, command: bytes) -> None:

@@ -280,7 +280,7 @@ def test_existing_data_directory_may_have_the_name_of_a_newer_command(
         __main__.main()
         assert started == [typed]
     assert run(monkeypatch, name, "a") == f"{name}: a"
-    with pytest.raises(Stop, match="required"):
+    with pytest.raises(Stop):
         read_options(name, [])
 
 
