@@ -9,7 +9,7 @@ from contextlib import suppress
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredLock
+from twisted.internet.defer import CancelledError, Deferred, DeferredLock, TimeoutError
 from twisted.logger import Logger
 
 from hraftd.client.errors import Closed, Unavailable
@@ -31,6 +31,9 @@ _FORKED = (
     "this mirror was started before the process was forked, and follows changes only "
     "in the parent; start another one"
 )
+
+#: Seconds for which a forked process waits for fresh keys before it uses its parent's.
+_RELOAD_SECONDS = 1.0
 
 _log = Logger()
 
@@ -139,11 +142,14 @@ class Mirror(Mirrored):
                 raise RuntimeError(_FORKED)
 
     async def _load(self) -> None:
+        arrived = self._watch.arrived()
+        if self._inherited is not None:
+            arrived.addTimeout(_RELOAD_SECONDS, self._watch._requests.reactor)
         try:
-            await self._watch.arrived()
+            await arrived
         except StopAsyncIteration:
             raise Closed("the mirror is closed") from None
-        except Unavailable:
+        except (Unavailable, TimeoutError):
             if self._inherited is None:
                 raise
             # A running mirror keeps its keys during an outage, even across a fork.

@@ -195,7 +195,7 @@ def test_a_child_keeps_the_inherited_keys_until_an_outage_ends() -> None:
     parent = world.result_of(world.client.mirror("k").start())
     child = world.client.mirror("k")
     child._inherit(parent)
-    world.result_of(child.start(), 60)
+    world.result_of(child.start(), 2)
     world.pass_time(25)
     assert child == {"k": "1"}
     world[A].script.extend([HEAD, page("2")])
