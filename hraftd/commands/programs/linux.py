@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
@@ -20,6 +20,20 @@ _PR_SET_CHILD_SUBREAPER = 36
 def _prctl(option: int, value: int) -> bool:
     arguments = map(ctypes.c_ulong, (value, 0, 0, 0))
     return bool(ctypes.CDLL(None).prctl(option, *arguments) == 0)
+
+
+def without_coerced_locale(environment: Mapping[str, str]) -> dict[str, str]:
+    """
+    Return an environment without the ``LC_CTYPE`` that Python adds in the C locale.
+
+    See PEP 538. Where ``/proc`` does not tell what this process started with, it stays.
+    """
+    restored = dict(environment)
+    with suppress(OSError), open("/proc/self/environ", "rb") as file:
+        was_given = b"\0LC_CTYPE=" in b"\0" + file.read()
+        if not was_given and restored.get("LC_CTYPE") == os.environ.get("LC_CTYPE"):
+            restored.pop("LC_CTYPE", None)
+    return restored
 
 
 def become_subreaper() -> bool:

@@ -10,7 +10,9 @@ Elsewhere the tree is a process group of its own, which borrows the terminal.
 
 from __future__ import annotations
 
+import errno
 import os
+import shutil
 import signal
 import time
 from contextlib import suppress
@@ -45,6 +47,18 @@ def _send(pids: Iterable[int], number: int) -> None:
         # It has ended, or it belongs to another user.
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
+
+
+def _replace_process(arguments: Sequence[str], environment: Mapping[str, str]) -> None:
+    """Execute a program as the C library's ``execvp`` does."""
+    try:
+        os.execvpe(arguments[0], list(arguments), environment)
+    except OSError as error:
+        script = shutil.which(arguments[0], path=environment.get("PATH"))
+        if error.errno != errno.ENOEXEC or script is None:
+            raise
+        # A script without #!. The shell reads that file, not the arguments.
+        os.execve("/bin/sh", ["sh", "--", script, *arguments[1:]], environment)
 
 
 def _reap_children() -> bool:
@@ -148,7 +162,7 @@ class PosixTree:
                     # The shell would not notice Ctrl-Z, and the terminal would hang.
                     signal.signal(signal.SIGTSTP, signal.SIG_IGN)
                 signal.pthread_sigmask(signal.SIG_SETMASK, ())
-                os.execvpe(arguments[0], list(arguments), environment)
+                _replace_process(arguments, environment)
         except OSError as error:
             os.write(report_error, str(error.errno).encode())
         finally:

@@ -101,7 +101,7 @@ class Supervisor:
         except OSError as error:
             self._ended.callback(Outcome(NOT_RUN, error=f"cannot be started: {error}"))
             return self._ended
-        self._request = arguments, environment
+        self._request = arguments, linux.without_coerced_locale(environment)
         self._signals.listeners.append(self._forward)
         arguments_of_thread = self._guard, self._channel, strangers
         Thread(target=self._follow, args=arguments_of_thread, daemon=True).start()

@@ -52,6 +52,15 @@ def test_run_sets_variables(hraftd: Hraftd, client: Client, job: Job, key: str) 
 
 
 @slow
+@linux_only
+def test_python_adds_no_locale_to_a_bare_environment(address: str, key: str) -> None:
+    line = real.command("lock", key, "--endpoint", address, "--", "/usr/bin/env")
+    ran = real.run_line(line, env={})
+    names = {variable.partition("=")[0] for variable in ran.stdout.splitlines()}
+    assert names == {"HRAFTD_FENCING_TOKEN", "HRAFTD_LOCK"}
+
+
+@slow
 def test_lock_is_shared_with_python_clients(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:

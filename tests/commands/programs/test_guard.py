@@ -176,6 +176,15 @@ def test_a_file_that_is_not_executable_gives_126(guard: Guard) -> None:
     assert guard.outcome() == Outcome(126, error="Permission denied")
 
 
+@posix_only
+def test_a_script_without_a_shebang_runs_in_sh(guard: Guard, tmp_path: Path) -> None:
+    script = tmp_path / "script"
+    script.write_text("test \"$1\" = '$(exit) *' && exit 9\n")
+    script.chmod(0o755)
+    guard.start([str(script), "$(exit) *"])
+    assert guard.outcome() == Outcome(9)
+
+
 def test_arguments_do_not_pass_through_a_shell(guard: Guard, tmp_path: Path) -> None:
     text, out = '$HOME %PATH% "a b" & *', tmp_path / "out"
     code = "import sys; open(sys.argv[1], 'w').write(sys.argv[2])"
