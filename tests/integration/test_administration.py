@@ -167,6 +167,7 @@ def test_some_of_the_keys(processes: Processes, tmp_path: Path) -> None:
         here = here.replace("localhost:11000", node.http)
         done = real.run_line([sys.executable, "-c", here])
         assert (done.returncode, done.stderr) == (0, "")
+    run("delete", "--prefix", "session/", "--endpoint", node.http)
     left = node.ask("GET", "/key").content["keys"]
     assert {one["key"]: one["value"] for one in left} == {
         "config/color": "red",

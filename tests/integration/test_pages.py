@@ -133,6 +133,16 @@ def prepare(terminal: Terminal, part: str) -> None:
         case "docs/embedding.rst":
             [program] = blocks(text_of(part), "python")
             (terminal.folder / "total.py").write_text(terminal.here(program))
+        case "docs/config-files.rst":
+            start_cluster(terminal)
+            terminal.type(Command("hraftd set staging/debug yes"))
+            (terminal.folder / "app.toml").write_text("[db]\nport = 5432\n")
+            for tool in ("consul", "etcdctl"):
+                # Each prints what the real program printed.
+                sample = ROOT / f"tests/commands/config_samples/{tool}.json"
+                script = terminal.folder / "bin" / tool
+                script.write_text(f"#!/bin/sh\ncat '{sample}'\n")
+                script.chmod(0o755)
         case "docs/etcd.rst":
             terminal.type(Command("hraftd secure secure"))
         case "docs/recipes.rst":

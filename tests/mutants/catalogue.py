@@ -561,8 +561,8 @@ MUTANTS = (
     Mutant(
         "a snapshot after a batch has the old format",
         "hraftd.kv.store",
-        "                self._contents.version = max(self.version, BATCH_VERSION)\n",
-        "",
+        "        self._require(version_of(encoded))\n        result: Result",
+        "        result: Result",
         "hraftd",
     ),
     # Votes of members that do not answer.
