@@ -191,9 +191,13 @@ def test_a_question_comes_again(
     question = page.locator("#caption p", has_text="1 of 11.")
     question.wait_for()
     wires = page.locator("#ring .grip").all()
+    # The question disappears when the leader steps down, so answer it before the wires
+    # are cut, and keep its write from being committed.
+    page.route("**/txn?forward", lambda route: route.abort(), times=1)
+    page.get_by_role("button", name="2", exact=True).click()
+    page.locator("#caption p", has_text="You say 2.").wait_for()
     for wire in wires:
         wire.click(force=True)
-    page.get_by_role("button", name="2", exact=True).click()
     page.locator("#headline", has_text="Nobody leads").wait_for()
     for wire in [*wires, *wires]:
         wire.click(force=True)
@@ -201,7 +205,7 @@ def test_a_question_comes_again(
     page.get_by_role("button", name="2", exact=True).click()
     page.locator("#caption p", has_text="Right: 2.").wait_for()
     page.close()
-    # The browser has complained that the outcome of the write is unknown.
+    # The browser has complained about the failed write.
     page.complaints.clear()
 
 
