@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from twisted.application.internet import TimerService
 from twisted.logger import Logger
 
 from hraftd.interfaces import StorageError
 from hraftd.kv.command_bytes import sets_nothing
+from hraftd.periodic import Periodic
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -45,7 +45,7 @@ _NO_RESERVE = (
 
 def disk_room(
     server: RaftServer, storage: SqliteStorage, clock: IReactorTime
-) -> TimerService:
+) -> Periodic:
     """Return what has a server be careful while the disk has no room."""
     begun = next_hand_over = clock.seconds()
     was_full: bool | None = False
@@ -81,6 +81,4 @@ def disk_room(
             return None
         return storage.look_for_room().addCallbacks(looked, failed)
 
-    service = TimerService(_LOOK_SECONDS, look)
-    service.clock = clock
-    return service
+    return Periodic(clock, _LOOK_SECONDS, look)

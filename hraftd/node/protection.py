@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from twisted.application.internet import TimerService
 from twisted.logger import Logger
 
 from hraftd.addresses import (
@@ -22,6 +21,7 @@ from hraftd.addresses import (
 from hraftd.node.listening import CannotStart
 from hraftd.paths import exists
 from hraftd.peers.log_limits import LogLimits
+from hraftd.periodic import Periodic
 from hraftd.storage.database_file import sync_directory
 
 if TYPE_CHECKING:
@@ -122,16 +122,14 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
     ]
 
 
-def reminders(clock: IReactorTime, look: Callable[[], list[str]]) -> TimerService:
+def reminders(clock: IReactorTime, look: Callable[[], list[str]]) -> Periodic:
     """Return what logs these weaknesses when a node starts, and then daily."""
 
     def remind() -> None:
         for what in look():
             _log.warn("{what}", what=what)
 
-    service = TimerService(_DAY, remind)
-    service.clock = clock
-    return service
+    return Periodic(clock, _DAY, remind)
 
 
 def _is_reachable(endpoint: str) -> bool:

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
 from twisted.application.service import Service
-from twisted.internet.task import LoopingCall
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
+from hraftd.periodic import Periodic
 from hraftd.security import contexts
 from hraftd.security.access import of_contents
 from hraftd.security.directory import read_directory
@@ -212,8 +212,7 @@ class NodeSecurity(Service):
         self.current = Credentials.of(self._seen, self._names)
         self.outdated = self.current.certificates.trouble
         self._listeners: list[Callable[[], object]] = []
-        self._looking = LoopingCall(self._look)
-        self._looking.clock = reactor
+        self._looking = Periodic(reactor, LOOK_SECONDS, self._look)
 
     def access(self) -> Access:
         """Return how the node asks the HTTP ports of others now."""
@@ -249,12 +248,11 @@ class NodeSecurity(Service):
 
     def startService(self) -> None:
         Service.startService(self)
-        self._looking.start(LOOK_SECONDS)
+        self._looking.startService()
 
     def stopService(self) -> None:
         Service.stopService(self)
-        if self._looking.running:
-            self._looking.stop()
+        self._looking.stopService()
 
     def _look(self) -> Deferred[None]:
         # In a thread, as a disk may hang, and making a certificate takes a while.

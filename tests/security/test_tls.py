@@ -167,7 +167,9 @@ async def test_what_is_written_before_the_end_arrives() -> None:
 async def test_answers_that_wait_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """They arrive before whatever is written after them, and before the end."""
     waiting: list[Any] = []
-    monkeypatch.setattr("hraftd.tuning._serving", Mock(soon=waiting.append))
+    monkeypatch.setattr(
+        "hraftd.tuning._serving", Mock(get=lambda _: Mock(soon=waiting.append))
+    )
     server, client = await connected()
     client.transport.write(b"x")
     await server.made[0].hear(1)
