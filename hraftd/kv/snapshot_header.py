@@ -16,10 +16,16 @@ from hraftd.kv.lifetimes import MAX_MILLISECONDS
 #: number.
 FORMAT = 3
 VERSIONED_FORMAT = 4
+JOURNAL_FORMAT = 5
 
 _HEADER = Struct(">BQQQQ")
 _VERSIONED_HEADER = Struct(">BQQQQI")
-_HEADERS = {FORMAT: _HEADER, VERSIONED_FORMAT: _VERSIONED_HEADER}
+_JOURNAL_HEADER = Struct(">BQQQQIQ")
+_HEADERS = {
+    FORMAT: _HEADER,
+    VERSIONED_FORMAT: _VERSIONED_HEADER,
+    JOURNAL_FORMAT: _JOURNAL_HEADER,
+}
 
 
 class Header(msgspec.Struct, frozen=True):
@@ -31,11 +37,16 @@ class Header(msgspec.Struct, frozen=True):
     clock: int = 0
     #: The oldest wire version whose servers can hold the state.
     version: int = FIRST_VERSION
+    journal_items: int = 0
 
 
 def encode_header(header: Header) -> bytes:
     """Return a header in the oldest format that can hold it."""
     numbers = header.keys, header.tokens, header.deadlines, header.clock
+    if header.journal_items:
+        return _JOURNAL_HEADER.pack(
+            JOURNAL_FORMAT, *numbers, header.version, header.journal_items
+        )
     if header.version == FIRST_VERSION:
         return _HEADER.pack(FORMAT, *numbers)
     return _VERSIONED_HEADER.pack(VERSIONED_FORMAT, *numbers, header.version)
@@ -60,8 +71,8 @@ def read_header(piece: bytes) -> tuple[Header, int]:
         raise CodecError("the snapshot lacks its format byte")
     if piece[0] not in _HEADERS:
         reason = (
-            f"the snapshot is of format {piece[0]}, this version reads {FORMAT} and "
-            f"{VERSIONED_FORMAT}"
+            f"the snapshot is of format {piece[0]}, this version reads {FORMAT} to "
+            f"{JOURNAL_FORMAT}"
         )
         if 0 < piece[0] < FORMAT:
             # From before the first release, which still reads it.
@@ -73,8 +84,10 @@ def read_header(piece: bytes) -> tuple[Header, int]:
         raise CodecError("the snapshot breaks off in its header") from error
     if header.clock > MAX_MILLISECONDS:
         raise CodecError(f"no clock can be at {header.clock}")
-    if piece[0] == VERSIONED_FORMAT and header.version < BATCH_VERSION:
-        raise CodecError(f"a snapshot of format 4 cannot have version {header.version}")
+    if piece[0] != FORMAT and header.version < BATCH_VERSION:
+        raise CodecError(
+            f"a snapshot of format {piece[0]} cannot have version {header.version}"
+        )
     if header.version > NEWEST_VERSION:
         raise CodecError(
             f"the snapshot needs wire version {header.version}, and this version of "

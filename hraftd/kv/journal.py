@@ -1,0 +1,95 @@
+"""
+Where an application's object meets the state machine (:mod:`hraftd.replicated`).
+
+The store never runs an application's code. It keeps a *journal* of opaque bytes: a
+checkpoint of the object, and the entries that were committed after it. The application
+follows the journal at its own pace, and from time to time replaces the entries that it
+has applied with a new checkpoint.
+
+Snapshots, backups, restores and ``hraftd recover`` therefore work without the
+application's class, and take no longer than copying bytes. Members may hold different
+checkpoints, but their journals all describe the same sequence of entries.
+
+In a snapshot the journal is a list of named items: ``head``, then any number of
+``checkpoint`` and ``entry`` items. The head is the epoch and the start, as big-endian
+64-bit numbers, followed by the application's name in UTF-8.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import TYPE_CHECKING
+
+from attrs import Factory, define
+
+from hraftd.encoding.entries import CodecError
+
+if TYPE_CHECKING:
+    from hraftd.kv.commands import JournalEntry
+
+_HEAD = Struct(">QQ")
+
+
+@define(eq=False)
+class Journal:
+    """A checkpoint and the entries after it. A *position* counts entries."""
+
+    #: Set by the first entry; ``None`` in a cluster that stores only keys.
+    application: str | None = None
+    #: The index of the latest restore, or 0. Positions compare only within an epoch.
+    epoch: int = 0
+    #: The number of entries that the checkpoint includes.
+    start: int = 0
+    checkpoint: list[bytes] = Factory(list)
+    entries: list[bytes] = Factory(list)
+
+    @property
+    def end(self) -> int:
+        """The position after the last entry."""
+        return self.start + len(self.entries)
+
+    def append(self, entry: JournalEntry) -> None:
+        """Add an entry, unless it predates a restore or is another application's."""
+        if entry.epoch == self.epoch and self.application in (None, entry.application):
+            self.application = entry.application
+            self.entries.append(entry.payload)
+
+    def compact(self, epoch: int, position: int, checkpoint: list[bytes]) -> None:
+        """Replace the entries before a position, unless the checkpoint is outdated."""
+        if epoch == self.epoch and self.start < position <= self.end:
+            del self.entries[: position - self.start]
+            self.start, self.checkpoint = position, checkpoint
+
+    def items(self) -> list[tuple[str, bytes]]:
+        """Return the journal for a snapshot; no items if there is no application."""
+        if self.application is None:
+            return []
+        return [
+            ("head", _HEAD.pack(self.epoch, self.start) + self.application.encode()),
+            *(("checkpoint", chunk) for chunk in self.checkpoint),
+            *(("entry", entry) for entry in self.entries),
+        ]
+
+    @property
+    def item_count(self) -> int:
+        """The length of :meth:`items`."""
+        if self.application is None:
+            return 0
+        return 1 + len(self.checkpoint) + len(self.entries)
+
+    def load(self, name: bytes, data: bytes) -> None:
+        """
+        Add the next of the :meth:`items` from a snapshot.
+
+        :raises CodecError: if it is malformed or out of order.
+        """
+        has_head = self.application is not None
+        if name == b"head" and not has_head and len(data) > _HEAD.size:
+            self.epoch, self.start = _HEAD.unpack_from(data)
+            self.application = data[_HEAD.size :].decode()
+        elif name == b"checkpoint" and has_head and not self.entries:
+            self.checkpoint.append(data)
+        elif name == b"entry" and has_head:
+            self.entries.append(data)
+        else:
+            raise CodecError("the application's journal in the snapshot is malformed")
