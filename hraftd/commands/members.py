@@ -157,7 +157,9 @@ def _show(
 ) -> None:
     answering = f"{sum(one['reachable'] for one in members)} of {len(members)}"
     # Two short lines, so that they fit into a terminal.
-    screen.line(f"Cluster {seen['cluster']}" if seen["cluster"] else "No cluster yet")
+    cluster = f"Cluster {seen['cluster']}" if seen["cluster"] else "No cluster yet"
+    application = seen.get("application")
+    screen.line(f"{cluster}, replicating {application}" if application else cluster)
     # Nodes of earlier versions do not say how many may fail.
     tolerated = leader and leader.get("failures_tolerated")
     more = "" if tolerated is None else f"; can lose {tolerated or 'no'} more"

@@ -61,3 +61,5 @@ class Settings:
     audit_log: Path | None = None
     #: The election timeout, and the other timeouts and limits of the algorithm.
     timing: Timing = field(factory=Timing)
+    #: The name of the class that a member of :mod:`hraftd.replicated` replicates.
+    application: str | None = None

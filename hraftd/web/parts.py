@@ -40,6 +40,8 @@ class Parts:
     permissions: Permissions | None
     #: Returns what weakens the protection of the node.
     weaknesses: Callable[[], list[str]]
+    #: The name of the class that the node replicates, if any.
+    application: str | None = None
 
     def connect(self) -> Connections:
         """Return what makes requests to other nodes, as the administrator."""

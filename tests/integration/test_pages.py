@@ -131,8 +131,9 @@ def prepare(terminal: Terminal, part: str) -> None:
             shutil.copy(ROOT / "setup.py", terminal.folder)
             (terminal.folder / "DIR").symlink_to(".")
         case "docs/embedding.rst":
-            [program] = blocks(text_of(part), "python")
-            (terminal.folder / "total.py").write_text(terminal.here(program))
+            jobs, _, total = blocks(text_of(part), "python")
+            (terminal.folder / "jobs.py").write_text(terminal.here(jobs))
+            (terminal.folder / "total.py").write_text(terminal.here(total))
         case "docs/config-files.rst":
             start_cluster(terminal)
             terminal.type(Command("hraftd set staging/debug yes"))

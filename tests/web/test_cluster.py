@@ -45,6 +45,7 @@ class StatusTests(AgainstScript):
                 {"id": "node2", "address": "localhost:12002"},
             ],
             "cluster": "cluster",
+            "application": None,
             "founder": None,
             "waits_for": None,
             "leaderless": None,

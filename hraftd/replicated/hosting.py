@@ -1,0 +1,137 @@
+"""
+Runs nodes inside another program, without changing that program's environment.
+
+All members of a process share one thread with a private reactor. It is not the thread
+of hraftd's clients, where a slow command could delay the renewal of a lock. Twisted's
+global reactor is not installed, no signal handler is set, and log messages go to the
+standard logger ``hraftd``.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+import sys
+from functools import cache
+from importlib import import_module
+from threading import Lock
+from typing import TYPE_CHECKING, Any
+
+import twisted.internet
+from twisted.logger import formatEvent, globalLogPublisher
+
+from hraftd.client.background import Background
+from hraftd.node.options import Exit, Options
+from hraftd.tuning import read_quickly
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from twisted.logger import LogEvent
+
+    from hraftd.node.settings import Settings
+
+logger = logging.getLogger("hraftd")
+
+_GLOBAL_REACTOR = "twisted.internet.reactor"
+
+_creating = Lock()
+
+
+def member_thread() -> Background:
+    """Return the thread in which the members of this process run."""
+    with _creating:
+        return _thread_of(os.getpid())
+
+
+@cache
+def _thread_of(process: int) -> Background:
+    _import_klein()
+    background = Background()
+    read_quickly(background.reactor)
+    return background
+
+
+class _LazyReactor:
+    """Stands for the global reactor, and installs it only when it is used."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(import_module(_GLOBAL_REACTOR), name)
+
+
+def _import_klein() -> None:
+    """Import Klein, which would install the global reactor just for ``Klein.run``."""
+    if _GLOBAL_REACTOR in sys.modules:
+        return
+    namespace, stand_in = vars(twisted.internet), _LazyReactor()
+    namespace["reactor"] = stand_in
+    try:
+        import_module("klein")
+    finally:
+        if namespace["reactor"] is stand_in:
+            del namespace["reactor"]
+
+
+@cache
+def forward_log() -> None:
+    """Pass hraftd's log events on to :mod:`logging` from now on."""
+    observer: Any = _to_logging
+    globalLogPublisher.addObserver(observer)
+
+
+def _to_logging(event: LogEvent) -> None:
+    if not event.get("log_namespace", "").startswith("hraftd"):
+        return
+    level = logging.getLevelNamesMapping()[event["log_level"].name.upper()]
+    if logger.isEnabledFor(level):
+        failure = event.get("log_failure")
+        logger.log(level, "%s", formatEvent(event), exc_info=failure and failure.value)
+
+
+def parse_settings(
+    data: str | os.PathLike[str] | None, given: Mapping[str, object]
+) -> Settings:
+    """
+    Return what keyword arguments mean as the options of a node.
+
+    :raises TypeError: for an unknown option.
+    :raises ValueError: for an invalid value.
+    """
+    options = Options()
+    known = {option.rstrip("=") for option in options.longOpt}
+    known -= {"help", "version", "inmem", "log-level"}
+    words = []
+    for name, value in given.items():
+        option = name.replace("_", "-")
+        if option not in known:
+            raise TypeError(f"a member has no option {name!r}")
+        if name in ("haddr", "raddr") and isinstance(value, str):
+            value = _with_port(value)
+        if isinstance(value, list | tuple):
+            value = ",".join(map(str, value)) or None
+        if value is True:
+            words.append(f"--{option}")
+        elif value is not None and value is not False:
+            words.append(f"--{option}={value}")
+    if data is None:
+        words.append("--inmem")
+    elif os.fspath(data):
+        words.append(os.path.abspath(os.path.expanduser(data)))
+    else:
+        raise ValueError("data is empty; name a directory, or pass None for memory")
+    try:
+        options.parseOptions(words)
+    except Exit as error:
+        raise ValueError(str(error.__cause__ or error)) from None
+    assert options.settings is not None
+    return options.settings
+
+
+def _with_port(address: str) -> str:
+    """Replace port 0 with a free port, since other members have to be told one."""
+    host, _, port = address.rpartition(":")
+    if port != "0":
+        return address
+    with socket.create_server((host, 0)) as probe:
+        return f"{host}:{probe.getsockname()[1]}"
