@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from benchmarks.headline import update_readme
+from benchmarks.library_page import update_page
 from benchmarks.load import Load
 from benchmarks.loads import GROUPS, MEASUREMENTS, PUBLISHED
 from benchmarks.measurements import Trial
@@ -62,6 +63,11 @@ def _parser() -> argparse.ArgumentParser:
         help="where clusters keep their data [/tmp]",
     )
     add("--output", type=Path, metavar="DIR", help="where to write the results")
+    add(
+        "--publish",
+        action="store_true",
+        help="replace the table of the library scenario in the documentation",
+    )
     add("--list", action="store_true", help="print the names and exit")
     add(
         "--report-only",
@@ -140,6 +146,15 @@ def _report(results: Results, folder: Path) -> None:
             print(f"the README was not updated: {error}")
 
 
+def _publish(results: Results) -> None:
+    page = _DOCS / "index.rst"
+    try:
+        update_page(results, page)
+    except (LookupError, OSError) as error:
+        sys.exit(f"benchmarks: the documentation was not updated: {error}")
+    print(f"updated {page}")
+
+
 def _read(file: Path) -> Results:
     try:
         results = Results(json.loads(file.read_text("utf-8")))
@@ -156,7 +171,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(_list())
         return 0
     if given.report_only is not None:
-        _report(_read(given.report_only), given.output or given.report_only.parent)
+        results = _read(given.report_only)
+        _report(results, given.output or given.report_only.parent)
+        if given.publish:
+            _publish(results)
         return 0
     if not given.data.is_dir():
         sys.exit(f"benchmarks: --data {given.data} is not a directory")
@@ -179,6 +197,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
     print()
     _report(results, folder)
+    if given.publish:
+        _publish(results)
     return 0
 
 

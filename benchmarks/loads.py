@@ -9,6 +9,7 @@ from attrs import evolve
 from benchmarks.clients import ClientCalls
 from benchmarks.distance import CatchUp, LargeWrites, Latency
 from benchmarks.failover import Failover
+from benchmarks.library import TUNED, LibraryCalls
 from benchmarks.load import Load
 from benchmarks.measurements import Measurement, Setting
 from benchmarks.recovery import Recovery
@@ -21,7 +22,15 @@ from hraftd.kv.tokens import MAX_TOKENS
 if TYPE_CHECKING:
     from benchmarks.scenario import Scenario
 
-__all__ = ["CLIENTS", "GROUPS", "LOADS", "MEASUREMENTS", "PUBLISHED", "SCENARIOS"]
+__all__ = [
+    "CLIENTS",
+    "GROUPS",
+    "LIBRARY",
+    "LOADS",
+    "MEASUREMENTS",
+    "PUBLISHED",
+    "SCENARIOS",
+]
 
 _STORES = ("hraftd", "etcd", "pysyncobj")
 _DURABLE = ("hraftd", "etcd")
@@ -212,10 +221,34 @@ SCENARIOS: dict[str, tuple[Scenario, ...]] = {
     ),
 }
 
+
+def _library_calls(role: str, callers: int, targets: dict[str, float]) -> LibraryCalls:
+    return LibraryCalls(
+        f"library-{role}-{callers}",
+        f"{callers} at {'the' if role == 'leader' else 'a'} {role}",
+        ("hraftd", "pysyncobj"),
+        callers=callers,
+        at_follower=role == "follower",
+        targets=targets,
+    )
+
+
+#: Like the scenarios, these only run when they are named.
+LIBRARY = (
+    _library_calls("leader", 1, {"pysyncobj": 5}),
+    _library_calls("leader", 32, {"pysyncobj": 5, TUNED: 1}),
+    _library_calls("follower", 1, {"pysyncobj": 5}),
+    _library_calls("follower", 32, {"pysyncobj": 5, TUNED: 1}),
+)
+
 #: The groups of a full run, whose figures are written to the documentation.
 PUBLISHED: dict[str, tuple[Measurement, ...]] = {**LOADS, "clients": CLIENTS}
 
-GROUPS: dict[str, tuple[Measurement, ...]] = {**PUBLISHED, **SCENARIOS}
+GROUPS: dict[str, tuple[Measurement, ...]] = {
+    **PUBLISHED,
+    **SCENARIOS,
+    "library": LIBRARY,
+}
 
 MEASUREMENTS: dict[str, Measurement] = {
     measurement.name: measurement for group in GROUPS.values() for measurement in group

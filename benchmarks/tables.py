@@ -12,7 +12,7 @@ from attrs import frozen
 
 from benchmarks.clients import REFERENCE
 from benchmarks.load import BASELINE
-from benchmarks.loads import CLIENTS, LOADS, SCENARIOS
+from benchmarks.loads import CLIENTS, LIBRARY, LOADS, SCENARIOS
 from benchmarks.measurements import NEVER
 from benchmarks.systems.hraftd import OTHER_CHECKOUT
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from benchmarks.results import Results, Summary
     from benchmarks.scenario import Scenario
 
-__all__ = ["Table", "details", "number", "tables"]
+__all__ = ["Table", "details", "library_table", "number", "tables"]
 
 _ALL_LOADS = [load for group in LOADS.values() for load in group]
 
@@ -190,6 +190,19 @@ def _scenarios(results: Results, title: str, scenarios: Sequence[Scenario]) -> T
     return Table(title, rows)
 
 
+def library_table(results: Results) -> Table:
+    """Return a row for each contender of the library scenario."""
+    rows = [["Callers", "System", "Calls/s", "Median, ms", "Ratio", "Target"]]
+    for calls in LIBRARY:
+        for name in results.contenders(calls.name):
+            cells = _medians(results, calls.name, name, "rate", "p50_ms")
+            is_other = name != "hraftd"
+            ratio = results.ratio(calls.name, "hraftd", name) if is_other else None
+            verdict = _at_least(calls.targets.get(name), ratio)
+            rows.append([calls.title, name, *cells, _range(ratio), verdict])
+    return Table("Calls to a replicated counter", rows)
+
+
 def details(results: Results) -> list[Table]:
     """Return the figures of every cluster under load, which only a terminal shows."""
     columns = {
@@ -222,5 +235,6 @@ def tables(results: Results) -> list[Table]:
         _beside_other_checkout(results),
         _beside_pysyncobj(results),
         *(_scenarios(results, name, group) for name, group in SCENARIOS.items()),
+        library_table(results),
     ]
     return [table for table in found if len(table.rows) > 1]

@@ -44,6 +44,7 @@ SHORTER = {
     "benchmarks( --beside DIR)?": "post --systems hraftd --rounds 1",
     "benchmarks .* --systems .*": "--rounds 1",
     "benchmarks (crashes|slow-disks|distance) .*": "--list",
+    "benchmarks library": "--systems hraftd --rounds 1",
     "--minutes 60 --jobs 4": "--minutes 0.02 --jobs 2 --seed 1",
     r"hraftd\.simulator": "--seed 1",
     r"tests\.specification( --seed .*)?": "--schedules 1 --seed 1",

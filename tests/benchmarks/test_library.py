@@ -1,0 +1,129 @@
+"""The library scenario: its figures, its check of the counter, and its table."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from itertools import count
+from typing import TYPE_CHECKING
+
+import pytest
+
+if not sys.platform.startswith("linux"):
+    pytest.skip("the benchmarks need Linux", allow_module_level=True)
+
+from benchmarks import __main__ as command_line
+from benchmarks.library import TUNED, CounterCluster
+from benchmarks.library_node import time_calls
+from benchmarks.loads import LIBRARY, MEASUREMENTS
+from benchmarks.measurements import Trial
+from benchmarks.processes import ROOT
+from benchmarks.systems import SYSTEMS
+from benchmarks.tables import library_table
+from tests.benchmarks.test_report import results, turn
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from benchmarks.results import Results
+
+RATES = {"hraftd": 900.0, "pysyncobj": 100.0, TUNED: 1000.0}
+
+
+def complete_run() -> Results:
+    run = results(
+        *(
+            turn(calls.name, contender, rate=rate, p50_ms=2.0)
+            for calls in LIBRARY
+            for contender, rate in RATES.items()
+        )
+    )
+    run.record["machine"].update(Python="3.11", processor="Z80", disk="tape")
+    run.record["versions"].update(pysyncobj="0.3")
+    return run
+
+
+def test_failed_calls_are_not_counted_as_answered() -> None:
+    numbers = count()
+
+    def call() -> None:
+        if next(numbers) % 2:
+            raise TimeoutError
+
+    figures = time_calls(call, (TimeoutError,), callers=1, seconds=0.1)
+    assert figures["calls"] + figures["errors"] == next(numbers)
+    assert figures["calls"] - figures["errors"] in (0, 1)
+    assert figures["rate"] <= figures["calls"] / 0.1
+
+
+def test_targets_are_judged_by_ratios_within_rounds() -> None:
+    rates = {"hraftd": (600, 1800), "pysyncobj": (100, 200), TUNED: (1200, 1800)}
+    run = results(
+        *(
+            turn("library-leader-32", name, number, rate=float(rate), p50_ms=2.0)
+            for name, both in rates.items()
+            for number, rate in enumerate(both, 1)
+        )
+    )
+    assert [row[1:] for row in library_table(run).rows[1:]] == [
+        ["hraftd", "1,200", "2.00", "-", "-"],
+        ["pysyncobj", "150", "2.00", "7.50 (6.00 to 9.00)", "5, met"],
+        [TUNED, "1,500", "2.00", "0.75 (0.50 to 1.00)", "1, **missed**"],
+    ]
+
+
+def test_only_a_complete_run_is_published(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(command_line, "_DOCS", tmp_path)
+    page = tmp_path / "index.rst"
+    shutil.copy(ROOT / "docs" / "benchmarks" / "index.rst", page)
+    before = page.read_text("utf-8")
+    file = tmp_path / "run" / "results.json"
+    file.parent.mkdir()
+
+    def publish(run: Results) -> None:
+        file.write_text(json.dumps(run.record))
+        command_line.main(["--report-only", str(file), "--publish"])
+
+    failed, partial = complete_run(), complete_run()
+    failed.record["problems"].append("the counters differ")
+    del partial.record["turns"][-3:]
+    for run, reason in ((failed, "counters differ"), (partial, "was not measured")):
+        with pytest.raises(SystemExit, match=reason):
+            publish(run)
+    assert page.read_text("utf-8") == before
+
+    publish(complete_run())
+    after = page.read_text("utf-8")
+    assert library_table(complete_run()).as_rst() in after
+    assert after.count("csv-table") == before.count("csv-table")
+
+
+@pytest.mark.slow
+def test_contenders_take_turns_and_every_call_succeeds(tmp_path: Path) -> None:
+    pytest.importorskip("pysyncobj")
+    systems = [SYSTEMS["hraftd"], SYSTEMS["pysyncobj"]]
+    trial = Trial(1, tmp_path, rounds=2)
+    turns = list(MEASUREMENTS["library-follower-1"].measure(systems, trial))
+    assert [each.contender for each in turns] == [*RATES, *reversed(RATES)]
+    for each in turns:
+        assert each.figures["rate"] > 0 == each.figures["errors"]
+        assert each.figures["p50_ms"] > 0
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_a_lost_or_repeated_call_is_noticed(tmp_path: Path) -> None:
+    with CounterCluster(tmp_path) as cluster:
+        cluster.start(3)
+        calls = cluster.call(cluster.until_led(), callers=4, seconds=0.2)["calls"]
+        cluster.verify()
+        for miscount in (calls - 1, calls + 1):
+            cluster.answered = miscount
+            with pytest.raises(ValueError, match=f"after {miscount} answered"):
+                cluster.verify(seconds=0.2)
+        # A call that failed may have run.
+        cluster.answered, cluster.failed = calls - 1, 1
+        cluster.verify()
