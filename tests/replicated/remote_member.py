@@ -1,0 +1,102 @@
+"""
+A member in a process of its own, which a test controls over XML-RPC on loopback.
+
+Its arguments are the port for that, and the member's options as JSON.
+"""
+
+import gc
+import json
+import logging
+import sys
+from dataclasses import dataclass, field
+from socketserver import ThreadingMixIn
+from xmlrpc.server import SimpleXMLRPCServer
+
+from hraftd.replicated import Failed, Member, Unknown, command
+
+
+@dataclass
+class Record:
+    number: int
+    name: str
+
+
+@dataclass
+class Archive:
+    tags: list[str] = field(default_factory=list)
+    records: list[Record] = field(default_factory=list)
+
+    @command
+    def append(self, tag: str) -> int:
+        self.tags.append(tag)
+        return len(self.tags)
+
+    @command
+    def add_records(self, records: list[Record]) -> int:
+        self.records += records
+        return len(self.records)
+
+
+def numbered(start, count):
+    return (Record(number, f"r{number}") for number in range(start, start + count))
+
+
+class Controls:
+    """What a test can ask for. Each answer is an outcome and a value."""
+
+    def __init__(self, member):
+        self._member = member
+
+    def _dispatch(self, name, arguments):
+        try:
+            return "answered", getattr(self, name)(*arguments)
+        except Failed as error:
+            return "failed", str(error)
+        except Unknown as error:
+            return "unknown", str(error)
+
+    def append(self, tag):
+        return self._member.call(Archive.append, tag)
+
+    def count_tags(self):
+        return self._member.read(lambda archive: len(archive.tags))
+
+    def tags(self):
+        return self._member.read(lambda archive: archive.tags)
+
+    def add_records(self, start, count):
+        return self._member.call(Archive.add_records, list(numbered(start, count)))
+
+    def sample_records(self, step):
+        """Return how many records there are, and one in every so many."""
+        return self._member.read(lambda it: (len(it.records), it.records[::step]))
+
+    def disable_gc(self):
+        gc.disable()
+        return True
+
+    def request_checkpoint(self):
+        """Ask for one now, not in a minute; return the position that it will cover."""
+        self._member._service._sender.wants_checkpoint = True
+        return self._member._node.requests.store.journal.end
+
+    def checkpoint_position(self):
+        return self._member._node.requests.store.journal.start
+
+
+class Server(ThreadingMixIn, SimpleXMLRPCServer):
+    daemon_threads = True
+
+
+def main(port, options):
+    logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(message)s")
+    with (
+        Member(Archive, **json.loads(options)) as member,
+        Server(("127.0.0.1", int(port)), logRequests=False) as server,
+    ):
+        server.register_instance(Controls(member))
+        server.serve_forever()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

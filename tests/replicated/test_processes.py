@@ -1,0 +1,292 @@
+"""Members in processes of their own: crashes, strangers, and a large object."""
+
+import json
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from http.client import HTTPException
+from itertools import count
+from threading import Event, Lock
+from xml.parsers.expat import ExpatError
+from xmlrpc.client import ResponseError, ServerProxy
+
+import pytest
+from attrs import define, field
+
+from tests.integration.releases import released
+from tests.integration.secure import run, speaking_tls
+from tests.nodes import Node, leader_among
+from tests.ports import free_port
+from tests.processes import DEADLINE, PAUSE, until
+from tests.replicated.clusters import processes, until_voters
+
+__all__ = ["processes", "released", "speaking_tls"]
+
+pytestmark = pytest.mark.slow
+
+
+@define(eq=False)
+class RemoteMember(Node):
+    """A process that runs :mod:`tests.replicated.remote_member`."""
+
+    settings: dict = field(factory=dict)
+    control_port: int = field(factory=free_port)
+
+    def arguments(self):
+        options = {"id": self.id, "data": str(self.data_dir), "join": self.join}
+        options |= {"haddr": self.http, "raddr": self.raft, **self.settings}
+        module = "tests.replicated.remote_member"
+        port = str(self.control_port)
+        return [sys.executable, "-m", module, port, json.dumps(options)]
+
+    def attempt(self, name, *arguments):
+        """Make one request, and return its outcome and value."""
+        try:
+            with ServerProxy(f"http://127.0.0.1:{self.control_port}") as proxy:
+                return getattr(proxy, name)(*arguments)
+        except (OSError, HTTPException, ExpatError, ResponseError):
+            return "disconnected", None
+
+    def request(self, name, *arguments):
+        """Repeat a request until it is answered, and return its value."""
+
+        def answered():
+            assert self.is_running, f"{self.id} has ended"
+            outcome, value = self.attempt(name, *arguments)
+            return outcome == "answered" and [value]
+
+        return until(answered, f"{self.id} answers {name}")[0]
+
+
+def start_members(processes, names, **settings):
+    """Begin a cluster of these members, or add them to the existing one."""
+    members = []
+    for name in names:
+        join = [node.http for node in processes.nodes]
+        member = RemoteMember(processes._directory / name, name, join=join)
+        member.settings = settings
+        processes.nodes.append(member)
+        members.append(member)
+        member.launch()
+    return members
+
+
+def take_snapshots(members):
+    """Return the size of the smallest snapshot, in bytes."""
+    answers = [each.ask("POST", "/snapshot", timeout=DEADLINE) for each in members]
+    assert [answer.status for answer in answers] == [200] * len(members)
+    return min(answer.content["bytes"] for answer in answers)
+
+
+def assert_no_copy_differs(members):
+    for member in members:
+        assert "differs" not in member.log
+
+
+class Traffic:
+    """Calls and reads at many members at once, and the history of their outcomes."""
+
+    def __init__(self, pool):
+        self._pool, self._threads = pool, []
+        self._stopping, self._lock = Event(), Lock()
+        #: By tag, the outcome of its call and the position that the call returned.
+        self.calls = {}
+        #: How often each member has had each outcome, of a ``call`` or a ``read``.
+        self.counts = Counter()
+        #: The seconds that each answered call took.
+        self.latencies = []
+        #: The most tags that any answer has shown so far.
+        self._highest = 0
+
+    @classmethod
+    @contextmanager
+    def running(cls):
+        with ThreadPoolExecutor(16) as pool:
+            traffic = cls(pool)
+            try:
+                yield traffic
+            finally:
+                traffic._stopping.set()
+        for thread in traffic._threads:
+            thread.result()
+
+    def add(self, member, callers=2):
+        for step in [self._read, *(self._call for _ in range(callers))]:
+            prefix = f"{member.id}{len(self._threads)}"
+            self._threads.append(self._pool.submit(self._repeat, step, member, prefix))
+
+    def _repeat(self, step, member, prefix):
+        for number in count():
+            outcome = step(member, f"{prefix}.{number}")
+            # Leave the processor to a member that is starting.
+            backoff = 10 if outcome == "disconnected" else 1
+            if self._stopping.wait(backoff * PAUSE):
+                return
+
+    def _call(self, member, tag):
+        began = time.monotonic()
+        outcome, position = self.calls[tag] = member.attempt("append", tag)
+        if outcome == "answered":
+            self.latencies.append(time.monotonic() - began)
+        self._record(member, "call", outcome, position)
+        return outcome
+
+    def _read(self, member, _):
+        least = self._highest
+        outcome, length = member.attempt("count_tags")
+        assert outcome != "answered" or length >= least, f"stale read at {member.id}"
+        self._record(member, "read", outcome, length)
+        return outcome
+
+    def _record(self, member, kind, outcome, length):
+        with self._lock:
+            self.counts[member.id, kind, outcome] += 1
+            if outcome == "answered":
+                self._highest = max(self._highest, length)
+
+    def until_more(self, members, outcome="answered", times=10):
+        """Wait for so many further calls and reads with an outcome at each member."""
+        keys = [(m.id, kind, outcome) for m in members for kind in ("call", "read")]
+        goals = {key: self.counts[key] + times for key in keys}
+
+        def reached():
+            for thread in self._threads:
+                if thread.done():
+                    thread.result()
+            return all(self.counts[key] >= goal for key, goal in goals.items())
+
+        until(reached, f"more requests are {outcome}")
+
+    def verify(self, members):
+        """Compare the members' copies with each other, and with the history."""
+        tags, *others = [member.request("tags") for member in members]
+        assert all(other == tags for other in others), "copies differ"
+        positions = {tag: position for position, tag in enumerate(tags, 1)}
+        assert len(positions) == len(tags), "a call ran twice"
+        assert positions.keys() <= self.calls.keys()
+        for tag, (outcome, position) in self.calls.items():
+            if outcome == "answered":
+                assert positions.get(tag) == position, f"{tag} was lost or moved"
+            elif outcome == "failed":
+                assert tag not in positions, f"{tag} failed, but ran"
+        assert_no_copy_differs(members)
+        print("calls:", Counter(outcome for outcome, _ in self.calls.values()))
+
+
+@pytest.fixture
+def secure_directory(tmp_path):
+    run("secure", str(tmp_path / "secure"))
+    return tmp_path / "secure"
+
+
+def restart(killed):
+    """Kill these members at the same time, and start them again."""
+    for member in killed:
+        member.process.kill()
+    for member in killed:
+        member.ended()
+    for member in killed:
+        member.launch()
+
+
+@pytest.mark.parametrize("is_secure", [False, True], ids=["plain", "tls"])
+def test_calls_run_exactly_once_through_crashes(processes, request, is_secure):
+    settings = {"timeout": 1.5, "snapshot_threshold": 100, "snapshot_trailing": 10}
+    if is_secure:
+        request.getfixturevalue("speaking_tls")
+        settings["secure"] = str(request.getfixturevalue("secure_directory"))
+    members = start_members(processes, "abc", **settings)
+    until_voters(members)
+    assert (members[0].status()["users"] is not None) == is_secure
+
+    with Traffic.running() as traffic:
+        for member in members:
+            traffic.add(member)
+        traffic.until_more(members)
+        for _ in range(2):
+            restart([leader_among(members)])
+            traffic.until_more(members)
+
+        # The third leader dies with a follower, so that some calls are certain to fail.
+        leader = leader_among(members)
+        follower, survivor = (member for member in members if member is not leader)
+        leader.kill()
+        follower.kill()
+        traffic.until_more([survivor], "failed", times=1)
+        restart([leader, follower])
+        traffic.until_more(members)
+
+        take_snapshots(members)
+        [fourth] = start_members(processes, "d", **settings)
+        members.append(fourth)
+        traffic.add(fourth)
+        traffic.until_more(members)
+        until_voters(members)
+        assert "restored the leader's snapshot" in fourth.log
+
+        restart(members)
+        traffic.until_more(members)
+    traffic.verify(members)
+
+
+def assert_stranger_is_refused(processes, refusal, **more):
+    [member] = start_members(processes, "a")
+    member.request("append", "before")
+    stranger = processes.start("stranger", join=[member.http], **more)
+    until(lambda: refusal in stranger.log, "the stranger is refused")
+
+    member.request("append", "after")
+    assert [each["id"] for each in member.status()["members"]] == ["a"]
+    assert stranger.status()["members"] == []
+    # Even a brief membership would have left an entry in its log.
+    assert stranger.status()["last_log_index"] == 0
+
+
+def test_a_plain_node_cannot_join(processes):
+    refusal = "it replicates Archive, but this node replicates only keys"
+    assert_stranger_is_refused(processes, refusal)
+
+
+def test_a_released_node_cannot_join(processes, released):
+    refusal = "stranger replicates only keys, but a replicates Archive"
+    prefix = sys.executable, str(released)
+    assert_stranger_is_refused(processes, refusal, prefix=prefix)
+
+
+def test_a_million_records_cause_no_election(processes):
+    total, batch, step = 1_000_000, 10_000, 9_999
+    settings = {"timeout": DEADLINE, "election_timeout": "1s", "snapshot_trailing": 1}
+    members = start_members(processes, "abc", **settings)
+    until_voters(members)
+    for member in members:
+        # A full garbage collection of so many records stops all threads, on a busy
+        # machine for longer than the election timeout. Our own pauses are tested here.
+        member.request("disable_gc")
+    leader = leader_among(members)
+    term = leader.status()["term"]
+    for start in range(0, total, batch):
+        assert leader.request("add_records", start, batch) == start + batch
+
+    with Traffic.running() as traffic:
+        for member in members:
+            member.request("count_tags")
+            traffic.add(member, callers=1)
+        position = leader.request("request_checkpoint")
+        until(
+            lambda: all(m.request("checkpoint_position") >= position for m in members),
+            "a checkpoint holds all records",
+        )
+    print(f"longest call during a checkpoint: {max(traffic.latencies):.2f} s")
+
+    assert take_snapshots(members) > 10 * total
+    [fourth] = start_members(processes, "d", **settings)
+    members.append(fourth)
+    sample = [{"number": n, "name": f"r{n}"} for n in range(0, total, step)]
+    for member in members:
+        assert member.request("sample_records", step) == [total, sample]
+    until_voters(members)
+    assert "restored the leader's snapshot" in fourth.log
+    traffic.verify(members)
+    assert [member.status()["term"] for member in members] == [term] * 4
