@@ -38,6 +38,15 @@ class AloneTests(SynchronousTestCase):
         self.failureResultOf(answer, LeadershipLost)
         assert len(self.group.failures) == 1
 
+    def test_a_call_for_the_next_turn_can_ask_for_another_turn(self) -> None:
+        called = []
+        self.group.turn()
+        self.server.at_next_turn(
+            lambda: self.server.at_next_turn(lambda: called.append(1))
+        )
+        self.group.turn()
+        assert called == [1]
+
     def test_storage_that_raises(self) -> None:
         """A storage that refuses at once, instead of later, is as fatal."""
 
