@@ -16,6 +16,8 @@ from msgspec import inspect as types
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+_HOOKS = "__post_init__", "__attrs_post_init__"
+
 
 def layout_of(annotation: object, path: str) -> frozenset[str]:
     """
@@ -65,6 +67,11 @@ def _lines(info: types.Type, path: str, parents: tuple[type, ...]) -> Iterator[s
             | types.TypedDictType()
             | types.NamedTupleType()
         ):
+            if any(hasattr(info.cls, hook) for hook in _HOOKS):
+                raise TypeError(
+                    f"{path}: {info.cls.__name__} must not have a post-init method, "
+                    "which would run again whenever a member decodes it"
+                )
             if info.cls not in parents:
                 for field in info.fields:
                     inner_path = f"{path}.{field.name}"

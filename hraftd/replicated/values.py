@@ -1,0 +1,111 @@
+"""
+Checks that values survive being encoded and decoded, and repairs one way they do not.
+
+MessagePack has fewer types than Python, so an annotation such as ``dict[str, Any]``
+cannot bring everything back. A member that decoded a value would then behave
+differently from one that still has the original.
+"""
+
+from __future__ import annotations
+
+from dataclasses import fields, is_dataclass
+from functools import cache
+from typing import Any
+
+import msgspec
+from msgspec.msgpack import decode
+
+#: What encoding a user's value, or decoding it again, can raise.
+ENCODING_ERRORS = (
+    *(msgspec.MsgspecError, TypeError, ValueError),
+    *(AttributeError, OverflowError, RuntimeError),
+)
+
+#: How deeply values may be nested. Every member has to be able to decode them, however
+#: much of its stack is in use.
+MAX_DEPTH = 100
+
+ATOMS = frozenset({type(None), bool, int, float, str, bytes})
+
+
+@cache
+def _field_names(cls: Any) -> tuple[str, ...]:
+    """Return the fields of a dataclass, attrs class or Struct; none for other types."""
+    if hasattr(cls, "__attrs_attrs__"):
+        return tuple(field.name for field in cls.__attrs_attrs__)
+    if is_dataclass(cls):
+        return tuple(field.name for field in fields(cls))
+    return getattr(cls, "__struct_fields__", ())
+
+
+def _children(value: Any) -> list[Any]:
+    if isinstance(value, list | tuple):
+        return [*value]
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    cls: Any = type(value)
+    return [getattr(value, name, None) for name in _field_names(cls)]
+
+
+def check_types(
+    original: object, decoded: object, *, any_container: bool = False, depth: int = 0
+) -> None:
+    """
+    Raise :exc:`TypeError` if any part of a value has come back as another type.
+
+    :param any_container: accept a tuple that became a list, or a subclass of ``dict``
+        that became a dict.
+    """
+    before, after = type(original), type(decoded)
+    if before is not after and (before, after) != (int, float):
+        family = dict if isinstance(decoded, dict) else (list, tuple)
+        is_container = isinstance(original, family) and isinstance(decoded, family)
+        if not (any_container and is_container):
+            raise TypeError(
+                f"a value of type {before.__name__} would come back as "
+                f"{after.__name__}; use exactly the annotated type"
+            )
+    if after in ATOMS:
+        return
+    if depth >= MAX_DEPTH:
+        raise TypeError(f"it is nested more than {MAX_DEPTH} levels deep")
+    if isinstance(original, dict) and isinstance(decoded, dict):
+        if original.keys() == decoded.keys():
+            # A TypedDict comes back in the order of its annotations.
+            decoded = {key: decoded[key] for key in original}
+        elif len(original) != len(decoded):
+            raise TypeError("a dict would lose some of its keys")
+    for pair in zip(_children(original), _children(decoded), strict=False):
+        check_types(*pair, any_container=any_container, depth=depth + 1)
+
+
+def fields_differ(before: bytes, after: bytes) -> bool:
+    """
+    Whether decoding and encoding again has dropped or added fields.
+
+    This finds less than :func:`check_types`, but needs only bytes and is much faster.
+    """
+    return before != after and _count(decode(before)) != _count(decode(after))
+
+
+def _count(value: object) -> int:
+    return 1 + sum(map(_count, _children(value)))
+
+
+def fill_defaults(value: Any) -> Any:
+    """
+    Store the defaults of fields that older data lacked, and return the value.
+
+    msgspec leaves such a field of a dataclass to the class attribute, and then omits it
+    when it encodes the instance. Equal objects would have different checksums.
+    """
+    cls: Any = type(value)
+    if cls in ATOMS:
+        return value
+    if hasattr(cls, "__dataclass_fields__") and hasattr(value, "__dict__"):
+        for name in _field_names(cls):
+            if name not in value.__dict__:
+                object.__setattr__(value, name, getattr(value, name))
+    for child in _children(value):
+        fill_defaults(child)
+    return value
