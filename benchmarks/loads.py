@@ -17,7 +17,7 @@ from benchmarks.relay_server import Link
 from benchmarks.requests import Kind
 from benchmarks.slow_disks import HungLeader, SlowFailover, SlowLeader
 from benchmarks.systems.hraftd import Features
-from hraftd.kv.tokens import MAX_TOKENS
+from hraftd.kv.idempotency import MAX_TOKENS
 
 if TYPE_CHECKING:
     from benchmarks.scenario import Scenario

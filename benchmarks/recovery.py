@@ -20,7 +20,7 @@ from benchmarks.measurements import MIB, Trial
 from benchmarks.requests import key_name, value_of
 from benchmarks.scenario import Scenario
 from benchmarks.systems.hraftd import HraftdCluster
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.raft.messages import Entry, HardState, NoOp

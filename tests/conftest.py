@@ -42,7 +42,7 @@ settings.load_profile("hraftd")
 #: Folders and files whose tests start many processes, or try many cases of one kind.
 _SLOW = {
     *("crashes", "faults", "fuzz", "integration", "mutants", "page"),
-    *("client/test_processes.py", "commands/test_dev.py"),
+    *("client/test_processes.py", "cli/test_dev.py"),
     *("project/test_docs_as_html.py", "project/test_packaging.py"),
     # The judge of histories is seldom changed, and has to be tried a lot.
     "project/test_linearizability.py",
@@ -58,7 +58,7 @@ _LONGEST = (
     *("project/test_docs_as_html.py", "crashes/test_power_cuts.py"),
     *("integration/test_patroni.py", "integration/test_membership.py"),
     *("integration/test_upgrade.py", "faults/test_degraded.py"),
-    *("client/test_processes.py", "commands/test_dev.py", "page/test_tour.py"),
+    *("client/test_processes.py", "cli/test_dev.py", "page/test_tour.py"),
     *("integration/test_change_over.py", "crashes/test_failing_disk.py"),
     *("integration/test_stopping.py", "fuzz/test_share.py"),
     *("integration/test_etcd_upgrade.py", "faults/test_etcd_histories.py"),

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, evolve, field, frozen
 from twisted.internet.defer import Deferred, fail
 
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.kv.records import MANY_KEYS
 from hraftd.kv.snapshot import PIECE_BYTES
@@ -27,7 +27,7 @@ from hraftd.raft.configuration import Server
 from hraftd.raft.ready import Timing
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import TELL_SECONDS, TICK
-from hraftd.server.votes import VotePolicy
+from hraftd.server.voter_management import VotePolicy
 from hraftd.simulator.checks.monitor import Monitor, MonitoredStore
 from hraftd.simulator.trace import Transcript
 from hraftd.simulator.world.clock import Process, ProcessClock, World

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.client.attempts import Call, Requests
     from hraftd.client.background import Background
+    from hraftd.client.retry import Call, Requests
 
 _T = TypeVar("_T")
 

@@ -2,14 +2,14 @@
 The client itself: everything that a program can ask of a cluster.
 
 Most methods are in :mod:`hraftd.client.keys` and :mod:`hraftd.client.cluster`. How a
-request is retried is in :mod:`hraftd.client.attempts`.
+request is retried is in :mod:`hraftd.client.retry`.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
-from hraftd.client.attempts import Requests
+from hraftd.client.auth import choose_access
 from hraftd.client.cluster import ClusterMethods
 from hraftd.client.connections import Connections
 from hraftd.client.elections import Election
@@ -19,7 +19,7 @@ from hraftd.client.keys import KeyIterators
 from hraftd.client.locks import Lock
 from hraftd.client.methods import RequestMethod, described, result_type
 from hraftd.client.presence import Presence
-from hraftd.client.trust import choose_access
+from hraftd.client.retry import Requests
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
     from twisted.web.iweb import IAgent
 
-    from hraftd.client.asking import Duration
     from hraftd.client.methods import AnyMethod
+    from hraftd.client.request import Duration
     from hraftd.security.access import Latest
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from hraftd.client.answers import Found
+    from hraftd.client.responses import Found
 
 __all__ = [
     "Closed",

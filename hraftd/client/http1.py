@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from attrs import frozen
 
-from hraftd.client.answers import NotUnderstood
+from hraftd.client.responses import NotUnderstood
 from hraftd.client.transport_errors import NoResponse, NotHttp, TruncatedResponse
 
 if TYPE_CHECKING:
-    from hraftd.client.asking import Ask
+    from hraftd.client.request import Ask
 
 _T = TypeVar("_T")
 

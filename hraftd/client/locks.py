@@ -15,7 +15,7 @@ noticing. No lock over a network can prevent that. Two things help:
   have expired, without asking the cluster. ``is_held``, ``check``, ``lost`` and
   ``guard`` report that.
 
-Programs that wait for a lock stand in line (:mod:`hraftd.client.lines`).
+Programs that wait for a lock stand in line (:mod:`hraftd.client.lock_queue`).
 """
 
 from __future__ import annotations
@@ -37,8 +37,6 @@ from twisted.internet.defer import (
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from hraftd.client.asking import checked_timeout, in_path, in_seconds, renewable, utf8
-from hraftd.client.blocks import before_end, renew, take_back, uncancelled
 from hraftd.client.errors import (
     Failed,
     HraftdError,
@@ -48,7 +46,9 @@ from hraftd.client.errors import (
     Unavailable,
     Unknown,
 )
-from hraftd.client.lines import Place
+from hraftd.client.keepalive import before_end, renew, take_back, uncancelled
+from hraftd.client.lock_queue import Place
+from hraftd.client.request import checked_timeout, in_path, in_seconds, renewable, utf8
 from hraftd.client.transactions import Absent, Delete, Get, HasValue, Set
 from hraftd.clock import sleep_until
 
@@ -57,9 +57,9 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IDelayedCall
 
-    from hraftd.client.answers import Found
-    from hraftd.client.asking import Duration
     from hraftd.client.keys import KeyIterators
+    from hraftd.client.request import Duration
+    from hraftd.client.responses import Found
     from hraftd.client.transactions import Condition
 
 _T = TypeVar("_T")

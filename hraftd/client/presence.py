@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from hraftd.client.asking import in_path, renewable, utf8
-from hraftd.client.blocks import before_end, renew, take_back, uncancelled
 from hraftd.client.errors import Closed, HraftdError, NotMet
+from hraftd.client.keepalive import before_end, renew, take_back, uncancelled
+from hraftd.client.request import in_path, renewable, utf8
 from hraftd.client.transactions import Delete, HasValue
 from hraftd.clock import sleep_until
 
 if TYPE_CHECKING:
-    from hraftd.client.asking import Duration
     from hraftd.client.keys import KeyIterators
+    from hraftd.client.request import Duration
 
 _log = getLogger("hraftd.client")
 

@@ -2,7 +2,7 @@
 The transport for ordinary requests: it runs in the caller's thread or event loop.
 
 It takes a connection from the pool or has one opened, sends a request, and reads the
-whole response. It never retries: :mod:`hraftd.client.attempts` decides that.
+whole response. It never retries: :mod:`hraftd.client.retry` decides that.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionClosed
 from twisted.python.failure import Failure
 
-from hraftd.client.answers import NotUnderstood, Reply
 from hraftd.client.http1 import ResponseParser, encode_request
 from hraftd.client.pool import ConnectionPool
+from hraftd.client.responses import NotUnderstood, Reply
 from hraftd.client.transport_errors import (
     DeadlinePassed,
     NoResponse,
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.client.asking import Ask
     from hraftd.client.http1 import Response
+    from hraftd.client.request import Ask
     from hraftd.client.sockets import Connection
     from hraftd.client.waiters import Waiter
     from hraftd.security.access import Latest

@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, assert_never
 
 from attrs import field, frozen
 
-from hraftd.client.answers import (
+from hraftd.client.request import checked_ttl, in_json, ttl_options, utf8
+from hraftd.client.responses import (
     Found,
     NotUnderstood,
     found_or_none,
     index_in,
     read,
 )
-from hraftd.client.asking import checked_ttl, in_json, ttl_options, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from hraftd.client.answers import Reply
-    from hraftd.client.asking import Duration
+    from hraftd.client.request import Duration
+    from hraftd.client.responses import Reply
 
 
 @frozen

@@ -13,8 +13,8 @@ from ssl import SSLError
 from twisted.internet import defer
 from twisted.internet import error as twisted_errors
 
-from hraftd.client.answers import NotUnderstood
-from hraftd.client.trust import advice, has_hung_up
+from hraftd.client.auth import advice, has_hung_up
+from hraftd.client.responses import NotUnderstood
 
 
 class _NoReply(Exception):

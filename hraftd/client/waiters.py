@@ -1,7 +1,7 @@
 """
 How a request waits: the only part of it that differs between the three clients.
 
-A request is one coroutine (:mod:`hraftd.client.attempts`) that awaits nothing but its
+A request is one coroutine (:mod:`hraftd.client.retry`) that awaits nothing but its
 :class:`Waiter`. Twisted's waiter is here. Those of the other clients are in
 :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`.
 """

@@ -19,20 +19,20 @@ from attrs import frozen
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 
-from hraftd.client.answers import NotUnderstood, index_in, pages
-from hraftd.client.asking import Ask, RequestKind, checked_timeout, query, utf8
-from hraftd.client.attempts import pause_after
 from hraftd.client.bodies import AnswerBody
-from hraftd.client.changes import Changes, Event
 from hraftd.client.connections import AnswerLost, NotSent
 from hraftd.client.errors import Compacted, Unavailable, refusal
+from hraftd.client.request import Ask, RequestKind, checked_timeout, query, utf8
+from hraftd.client.responses import NotUnderstood, index_in, pages
+from hraftd.client.retry import pause_after
+from hraftd.client.sse import Changes, Event
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
-    from hraftd.client.answers import Page, Reply
-    from hraftd.client.asking import Duration
-    from hraftd.client.attempts import Requests
+    from hraftd.client.request import Duration
+    from hraftd.client.responses import Page, Reply
+    from hraftd.client.retry import Requests
 
 #: Timeout in seconds for the beginning of an answer.
 OPEN_SECONDS = 5.0

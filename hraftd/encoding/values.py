@@ -6,7 +6,7 @@ A plain value is anything that JSON can express: text, a number, a truth value,
 text to each other. Here text takes exactly as many bytes as in UTF-8, so its size is
 known before it is encoded; JSON writes some characters as six bytes. A result that may
 have to be returned again, for a repeated request, is kept in the same byte form
-(:mod:`hraftd.kv.tokens`).
+(:mod:`hraftd.kv.idempotency`).
 
 A value is one letter for its kind, and its content. Numbers are big-endian; lengths and
 counts are unsigned and have 32 bits::

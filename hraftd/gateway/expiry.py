@@ -2,7 +2,7 @@
 The clock of the cluster, by which keys expire.
 
 What time it is for the cluster is said by entries of the log alone, and what is due is
-removed by such an entry, see :mod:`hraftd.kv.lifetimes`. This module proposes these
+removed by such an entry, see :mod:`hraftd.kv.ttl`. This module proposes these
 entries. It does not matter what wall clocks show or who sets them: a node only measures
 how much time has *passed* since the last entry that told the time.
 
@@ -34,7 +34,7 @@ from twisted.logger import Logger
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
 from hraftd.etcd import leases
-from hraftd.kv.command_bytes import encode_command, needs_stamp, stamped
+from hraftd.kv.codec import encode_command, needs_stamp, stamped
 from hraftd.kv.commands import Stamped
 from hraftd.raft.errors import NotLeader, TransferInProgress
 

@@ -3,7 +3,7 @@ Keeps new kinds of commands out of the log until every member can apply them.
 
 A server that meets a command it does not know has to stop, since skipping it would make
 its data differ. So each command has the oldest wire version whose servers understand it
-(:func:`hraftd.kv.command_bytes.version_of`), and there are two rules:
+(:func:`hraftd.kv.codec.version_of`), and there are two rules:
 
 1. The leader accepts a command only if every member has been seen to speak its version.
    The node that creates the command checks that too, and uses older commands meanwhile.
@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from hraftd.errors import Overloaded
-from hraftd.kv.command_bytes import version_of
+from hraftd.kv.codec import version_of
 from hraftd.kv.commands import FIRST_VERSION
 from hraftd.kv.staged_backup import AHEAD_VERSION
 

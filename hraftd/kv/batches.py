@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BatchedWrite, Delete, Once, Set
-from hraftd.kv.contents import run
+from hraftd.kv.idempotency import digest_of
 from hraftd.kv.records import INDEX_BYTES, Versioned, written_index
 from hraftd.kv.results import (
     MAX_RESULT_BYTES,
@@ -26,12 +26,12 @@ from hraftd.kv.results import (
     TooLarge,
     encode_result,
 )
-from hraftd.kv.tokens import digest_of
+from hraftd.kv.state import run
 
 if TYPE_CHECKING:
     from hraftd.kv.commands import Batch, Write
-    from hraftd.kv.contents import Changes, Contents
     from hraftd.kv.results import Result, WriteResult
+    from hraftd.kv.state import Changes, Contents
 
 
 def batched(write: Write, token: str | None) -> BatchedWrite:

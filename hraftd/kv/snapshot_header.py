@@ -9,7 +9,7 @@ import msgspec
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.commands import BATCH_VERSION, FIRST_VERSION, NEWEST_VERSION
-from hraftd.kv.lifetimes import MAX_MILLISECONDS
+from hraftd.kv.ttl import MAX_MILLISECONDS
 
 #: The first byte of the first piece. Format 3 is that of hraftd 0.1.0, the first
 #: release: it is read for ever. A layout that older servers cannot read gets another

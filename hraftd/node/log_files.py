@@ -10,7 +10,7 @@ from itertools import pairwise
 from threading import Event, Lock
 from typing import IO, TYPE_CHECKING
 
-from hraftd.paths import exists
+from hraftd.common.paths import exists
 
 if TYPE_CHECKING:
     from pathlib import Path

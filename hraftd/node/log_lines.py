@@ -15,6 +15,7 @@ from typing import IO, TYPE_CHECKING, Any
 from twisted.logger import ILogObserver, LogLevel, eventAsText, formatTime
 from zope.interface import implementer
 
+from hraftd.common.paths import exists
 from hraftd.node.log_files import (
     RotatingFile,
     Stream,
@@ -23,7 +24,6 @@ from hraftd.node.log_files import (
     write_all,
 )
 from hraftd.node.log_writer import LogLine, LogOutput, LogWriter
-from hraftd.paths import exists
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -12,7 +12,7 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.raft.ready import Timing
 from hraftd.server.leases import LeasePolicy
 from hraftd.server.snapshots import SnapshotPolicy
-from hraftd.server.votes import VotePolicy
+from hraftd.server.voter_management import VotePolicy
 
 if TYPE_CHECKING:
     from pathlib import Path

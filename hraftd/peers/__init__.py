@@ -26,5 +26,5 @@ To learn how it is used, read in this order:
    what arrives, and hands it to the server.
 
 The rest can wait: :mod:`~hraftd.peers.arguments` has the types of arguments, and
-:mod:`~hraftd.peers.log_limits` keeps strangers from filling the log.
+:mod:`~hraftd.common.log_throttle` keeps strangers from filling the log.
 """

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.addresses import parse_address
+from hraftd.common.addresses import parse_address
 from hraftd.peers.schema import StrictArgument
 from hraftd.raft.configuration import check_server_id
 from hraftd.raft.snapshot_digest import DIGEST_BYTES

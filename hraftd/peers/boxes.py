@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.interfaces import ISystemHandle, ITCPTransport
 from twisted.internet.protocol import Protocol, connectionDone
 
-from hraftd.tuning import send_at_once
+from hraftd.common.reactor_patches import send_at_once
 
 if TYPE_CHECKING:
     from twisted.python.failure import Failure

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any
 import twisted.internet
 from twisted.logger import formatEvent, globalLogPublisher
 
+from hraftd.cli.node_options import Exit, Options
 from hraftd.client.background import Background
-from hraftd.node.options import Exit, Options
-from hraftd.tuning import read_quickly
+from hraftd.common.reactor_patches import read_quickly
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

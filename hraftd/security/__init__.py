@@ -10,7 +10,7 @@ Read the modules in this order:
 - :mod:`hraftd.security.credentials`: all of that for one node, which takes changes
   of the files while it runs.
 - :mod:`hraftd.security.access`: what a client needs to talk to a secure cluster.
-- :mod:`hraftd.security.crowds`: what keeps a crowd of clients from harming a node.
+- :mod:`hraftd.security.fairness`: what keeps a crowd of clients from harming a node.
 
 Nothing here knows Raft or HTTP.
 """

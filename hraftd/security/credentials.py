@@ -17,7 +17,7 @@ from twisted.application.service import Service
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
-from hraftd.periodic import Periodic
+from hraftd.common.periodic import Periodic
 from hraftd.security import contexts
 from hraftd.security.access import of_contents
 from hraftd.security.directory import read_directory

@@ -33,7 +33,7 @@ from twisted.internet.interfaces import (
 from twisted.python.failure import Failure
 from zope.interface import alsoProvides, implementer
 
-from hraftd.tuning import after_others, send_at_once
+from hraftd.common.reactor_patches import after_others, send_at_once
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
         IReactorTime,
     )
 
-    from hraftd.security.crowds import SlowWork
+    from hraftd.security.fairness import SlowWork
 
 #: The first byte of a TLS connection. HTTP begins with a letter, and AMP with a zero.
 _HANDSHAKE = 0x16

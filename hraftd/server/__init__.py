@@ -1,14 +1,14 @@
 """
 One server of a cluster: the algorithm, driven by real time, disks, peers and clients.
 
-:mod:`hraftd.server.turn` is the place to start reading.
+:mod:`hraftd.server.driver` is the place to start reading.
 """
 
 from hraftd.interfaces import Applied
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.status import MemberStatus, Status
-from hraftd.server.votes import VotePolicy
+from hraftd.server.voter_management import VotePolicy
 
 __all__ = [
     "Applied",

@@ -404,7 +404,7 @@ class ClusterIdentity:
     :ivar is_to_join: whether it was told to join a cluster and has not done so yet.
     :ivar expected: the cluster that it may join.
     :ivar promised: whom this server has promised on its disk to follow into a new
-        cluster, see :mod:`hraftd.server.founding`; empty if nobody.
+        cluster, see :mod:`hraftd.server.bootstrap`; empty if nobody.
     """
 
     def __init__(self, server_id: str, cluster_id: str | None) -> None:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
-    from hraftd.server.slow_parts import SlowPart
+    from hraftd.server.slowness import SlowPart
 
 
 @frozen

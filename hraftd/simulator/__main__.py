@@ -11,8 +11,8 @@ from random import SystemRandom
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from hraftd.commands.closed_pipe import ending_quietly
-from hraftd.commands.option_values import count
+from hraftd.cli.closed_pipe import ending_quietly
+from hraftd.cli.option_values import count
 from hraftd.simulator.diagram import draw
 from hraftd.simulator.events.faults import KINDS
 from hraftd.simulator.events.operators import ACTIONS

@@ -12,10 +12,10 @@ from math import inf
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from hraftd.lab.stage_files import as_one_file
 from hraftd.server.timers import TICK
 from hraftd.simulator.recording import State
 from hraftd.simulator.story import WITHOUT_VOTE, in_words, part_of, sentences
-from hraftd.web.page_files import as_one_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, evolve, field, frozen
 
-from hraftd.node.laboratory.wording import seen
+from hraftd.lab.node.labels import seen
 from hraftd.server.timers import TICK
 from hraftd.simulator.world.network import Connection
 
@@ -56,7 +56,7 @@ class State:
     campaigns: int | None = None
     #: The same in seconds. Servers do not look at their clocks at the same moment.
     due: float = field(default=0.0, eq=False)
-    #: What :func:`~hraftd.node.laboratory.wording.seen` returns; nothing if it is down.
+    #: What :func:`~hraftd.lab.node.labels.seen` returns; nothing if it is down.
     seen: dict[str, Any] = field(factory=dict)
 
 

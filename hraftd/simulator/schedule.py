@@ -33,7 +33,7 @@ from hraftd.raft.ready import Timing
 from hraftd.server.leases import LEASE_TICKS, LeasePolicy
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import TICK
-from hraftd.server.votes import VotePolicy
+from hraftd.server.voter_management import VotePolicy
 from hraftd.simulator.checks.histories import check_history
 from hraftd.simulator.checks.liveness import DegradedMinority
 from hraftd.simulator.checks.monitor import Monitor, state_of

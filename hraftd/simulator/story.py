@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.node.laboratory.wording import answer_in_words, request_in_words
+from hraftd.lab.node.labels import answer_in_words, request_in_words
 from hraftd.raft.messages import Request, Response
 
 if TYPE_CHECKING:

@@ -32,8 +32,8 @@ import sys
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from hraftd.common.paths import exists, is_dir
 from hraftd.interfaces import StorageError
-from hraftd.paths import exists, is_dir
 from hraftd.storage.tables import (
     FORMAT,
     Damage,

@@ -17,8 +17,8 @@ from typing import Any, NoReturn
 from twisted.internet.defer import DeferredQueue
 from twisted.internet.task import deferLater, react
 
-from hraftd.addresses import listening_endpoint
 from hraftd.clock import use_monotonic_time
+from hraftd.common.addresses import listening_endpoint
 from hraftd.node.node import CannotStart, Node, Settings
 from hraftd.raft.configuration import Server
 from hraftd.server.raft_server import RaftServer

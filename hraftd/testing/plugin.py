@@ -45,7 +45,7 @@ def hraftd_endpoint(
     During the test ``HRAFTD_ENDPOINTS`` has this address, and all other ``HRAFTD_``
     variables are unset, so ``Client.from_env()`` and the ``hraftd`` command use it.
     """
-    from hraftd.environment import ENDPOINTS
+    from hraftd.common.environment import ENDPOINTS
     from hraftd.testing.controller import HostError
 
     for name in list(os.environ):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from klein import Klein
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from hraftd.web.answers import Later, failed, refuse
+from hraftd.web.responses import Later, failed, refuse
 
 if TYPE_CHECKING:
     from collections.abc import Callable

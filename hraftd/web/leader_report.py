@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hraftd.client.answers import Reply
     from hraftd.client.connections import Connections
+    from hraftd.client.responses import Reply
     from hraftd.raft.configuration import Server
 
 #: The timeout for the answer, in seconds.
@@ -77,7 +77,7 @@ class LeaderReport:
         if self._asked is not None:
             return succeed(None)
         # Imported here, since only nodes with an open page need the client.
-        from hraftd.client.asking import Ask, RequestKind
+        from hraftd.client.request import Ask, RequestKind
 
         if self._connections is None:
             self._connections = self._connect()

@@ -11,9 +11,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from hraftd.client.answers import NotUnderstood
-from hraftd.client.asking import Ask, RequestKind
 from hraftd.client.http1 import MAX_HEAD_BYTES, Response, ResponseParser, encode_request
+from hraftd.client.request import Ask, RequestKind
+from hraftd.client.responses import NotUnderstood
 from hraftd.client.transport_errors import NoResponse, NotHttp, TruncatedResponse
 from tests.client import chunk
 from tests.seeds import SEED

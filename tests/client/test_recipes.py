@@ -18,7 +18,7 @@ from attrs import define, field
 
 from hraftd.client import HraftdError, LockLost, Unavailable, blocking
 from hraftd.client.aio import Client
-from hraftd.environment import CLIENT_VARIABLES
+from hraftd.common.environment import CLIENT_VARIABLES
 from tests.client.test_documents import Examples, all_blocks
 from tests.nodes import leader_among
 from tests.processes import DEADLINE, until

@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from hraftd.client import Compacted, Event, Refused, Unavailable
-from hraftd.client.answers import NotUnderstood
-from hraftd.client.changes import Changes
+from hraftd.client.responses import NotUnderstood
+from hraftd.client.sse import Changes
 from tests.client import HEAD, A, B, Said, World, busy, chunk
 
 if TYPE_CHECKING:

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
-from hraftd.addresses import parse_address
+from hraftd.common.addresses import parse_address
 from hraftd.encoding import entries as codec
 from hraftd.encoding.entries import CodecError
 from hraftd.interfaces import Applied, Assurance
-from hraftd.kv.command_bytes import decode_command, encode_command
+from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import Set
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.recovery import CannotRecover, read_members
@@ -35,8 +35,8 @@ from hraftd.peers.client_commands import (
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import Entry, NoOp
-from tests.kv.test_command_bytes import EXAMPLES as COMMANDS
-from tests.kv.test_command_bytes import in_lines
+from tests.kv.test_codec import EXAMPLES as COMMANDS
+from tests.kv.test_codec import in_lines
 
 from .mutation import mutated, nonsense
 from .watching import attempt

@@ -12,11 +12,11 @@ from contextlib import redirect_stderr, redirect_stdout
 from random import Random
 from unittest.mock import patch
 
-from hraftd.commands.endings import Stop
-from hraftd.commands.names import COMMANDS
-from hraftd.commands.parsing import read_options
-from hraftd.commands.screen import shown
-from hraftd.node.tap import Options
+from hraftd.cli.command_names import COMMANDS
+from hraftd.cli.exit_codes import Stop
+from hraftd.cli.output import shown
+from hraftd.cli.parsing import read_options
+from hraftd.cli.tap import Options
 
 from .mutation import mutated
 from .watching import attempt

@@ -8,8 +8,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from hraftd.addresses import parse_address
-from hraftd.node.tap import Options
+from hraftd.cli.tap import Options
+from hraftd.common.addresses import parse_address
 from hraftd.peers.arguments import Count
 from hraftd.peers.inbound import InboundPeer, PeerFactory
 from hraftd.web.channel import Channel

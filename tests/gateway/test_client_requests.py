@@ -12,7 +12,7 @@ from hraftd.gateway.client_requests import GAP_SECONDS, MANY_PARTS, ClientReques
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
-from hraftd.kv.command_bytes import all_at_once, decode_command, encode_command
+from hraftd.kv.codec import all_at_once, decode_command, encode_command
 from hraftd.kv.commands import BackupPiece, Delete, Get, Once, Set, Stamped, Transaction
 from hraftd.kv.records import MANY_KEYS, Versioned
 from hraftd.kv.results import Ran

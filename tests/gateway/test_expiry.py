@@ -19,7 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.errors import Overloaded, Stopped
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.gateway.expiry import LOOK_SECONDS, TELL_SECONDS, Expiry
-from hraftd.kv.command_bytes import decode_command, encode_command
+from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import BackupPiece, Delete, Set, Stamped
 from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
 from hraftd.raft.errors import NotLeader

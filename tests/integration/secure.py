@@ -16,7 +16,7 @@ from hraftd.security.access import of_administrator
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import make_directory
 from tests import nodes
-from tests.commands import real
+from tests.cli import real
 from tests.processes import DEADLINE, until
 
 if TYPE_CHECKING:

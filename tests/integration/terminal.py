@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tests.commands.real import free_base
+from tests.cli.real import free_base
 from tests.nodes import Node
 from tests.processes import DEADLINE, Program, environment, until
 

@@ -17,7 +17,7 @@ import pytest
 
 from hraftd.client import Refused
 from hraftd.client.blocking import Client
-from tests.commands import real
+from tests.cli import real
 from tests.integration.secure import ATTENTIVE, run, status_of
 from tests.nodes import write
 from tests.ports import free_port

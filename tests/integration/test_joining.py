@@ -6,7 +6,7 @@ import shutil
 import time
 from typing import TYPE_CHECKING
 
-from tests.commands import real
+from tests.cli import real
 from tests.nodes import ask_leader, leader_among, write
 from tests.ports import free_port
 from tests.processes import until

@@ -141,7 +141,7 @@ def prepare(terminal: Terminal, part: str) -> None:
             (terminal.folder / "app.toml").write_text("[db]\nport = 5432\n")
             for tool in ("consul", "etcdctl"):
                 # Each prints what the real program printed.
-                sample = ROOT / f"tests/commands/config_samples/{tool}.json"
+                sample = ROOT / f"tests/cli/config_samples/{tool}.json"
                 script = terminal.folder / "bin" / tool
                 script.write_text(f"#!/bin/sh\ncat '{sample}'\n")
                 script.chmod(0o755)

@@ -7,7 +7,7 @@ import shutil
 from typing import TYPE_CHECKING
 
 from hraftd.client.blocking import Client
-from tests.commands import real
+from tests.cli import real
 from tests.nodes import leader_among, write
 from tests.ports import free_port
 from tests.processes import until

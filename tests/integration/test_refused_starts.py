@@ -110,7 +110,7 @@ def test_wrong_options(arguments: list[str], said: str, tmp_path: Path) -> None:
     """
     Wrong options are a line on the standard error, before anything is touched.
 
-    The table of all of them is in :mod:`tests.node.test_tap`.
+    The table of all of them is in :mod:`tests.cli.test_tap`.
     """
     run = subprocess.run(
         [command(arguments[0]), *arguments[1:]],

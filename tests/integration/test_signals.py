@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.node.signals import STOPPING
-from tests.commands.real import free_base
+from tests.cli.real import free_base
 from tests.nodes import TERMINATED
 from tests.other_processes import is_running
 from tests.processes import DEADLINE, command, environment, until

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from hraftd.node.tap import STOP_TIMEOUT
+from hraftd.cli.tap import STOP_TIMEOUT
 from tests.processes import ROOT, until
 from tests.project.pages import commands, text_of
 

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hraftd.encoding.entries import CodecError
-from hraftd.kv import tokens
-from hraftd.kv.command_bytes import decode_command, encode_command, version_of
+from hraftd.kv import idempotency as tokens
+from hraftd.kv.codec import decode_command, encode_command, version_of
 from hraftd.kv.commands import (
     BackupPiece,
     Batch,
@@ -24,9 +24,9 @@ from hraftd.kv.commands import (
     keys_of,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.idempotency import digest_of
 from hraftd.kv.results import Done, Skipped, result_of
 from hraftd.kv.store import KeyValueStore
-from hraftd.kv.tokens import digest_of
 from tests.kv.stores import COMMANDS, WRITES, restored
 
 

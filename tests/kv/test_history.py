@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from attrs import define, field
 
-from hraftd.kv.command_bytes import decode_pairs, encode_command
+from hraftd.kv.codec import decode_pairs, encode_command
 from hraftd.kv.commands import Delete, Once, Set, Transaction
 from hraftd.kv.history import Change, History
 from hraftd.kv.records import record_of, written_index

@@ -3,7 +3,7 @@
 import pytest
 
 from hraftd.encoding.entries import CodecError
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupPiece, JournalEntry, RequireVersion
 from hraftd.kv.store import KeyValueStore
 

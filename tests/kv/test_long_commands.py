@@ -9,8 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hraftd.encoding.entries import CodecError
-from hraftd.kv import command_bytes, contents, records
-from hraftd.kv.command_bytes import (
+from hraftd.kv import codec, records
+from hraftd.kv import state as contents
+from hraftd.kv.codec import (
     decode_command,
     encode_command,
     encode_in_steps,
@@ -35,10 +36,10 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "LEAF_KEYS", 3)
     monkeypatch.setattr(contents, "_KEYS_AT_ONCE", 2)
     monkeypatch.setattr(contents, "_STEP", 2)
-    monkeypatch.setattr(command_bytes, "_MANY", 2)
-    monkeypatch.setattr(command_bytes, "_READ_AHEAD", 2)
-    monkeypatch.setattr(command_bytes, "_WRITTEN_AT_ONCE", 3)
-    monkeypatch.setattr(command_bytes, "_READ_AHEAD_BYTES", 2)
+    monkeypatch.setattr(codec, "_MANY", 2)
+    monkeypatch.setattr(codec, "_READ_AHEAD", 2)
+    monkeypatch.setattr(codec, "_WRITTEN_AT_ONCE", 3)
+    monkeypatch.setattr(codec, "_READ_AHEAD_BYTES", 2)
 
 
 def steps_of(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.encoding.entries import CodecError
-from hraftd.kv.command_bytes import (
+from hraftd.kv.codec import (
     all_at_once,
     decode_command,
     encode_command,

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hraftd.kv import records as kv_records
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.kv.records import LEAF_BYTES, LEAF_KEYS, OrderedRecords, Versioned
 from hraftd.kv.store import LISTING_BYTES, KeyValueStore

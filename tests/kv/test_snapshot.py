@@ -10,7 +10,7 @@ import pytest
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv import snapshot
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Get, Once, Set, Stamped, Transaction
 from hraftd.kv.snapshot import PIECE_BYTES, PIECE_KEYS
 from hraftd.kv.store import KeyValueStore, Versioned

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.kv import staged_backup
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import BackupPiece, Delete, Once, Set, Stamped
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import restored

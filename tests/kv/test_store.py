@@ -19,8 +19,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from zope.interface.verify import verifyObject
 
 from hraftd.interfaces import IStateMachine
-from hraftd.kv import records, snapshot, tokens
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv import idempotency as tokens
+from hraftd.kv import records, snapshot
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
     DeletePrefix,
@@ -38,7 +39,7 @@ from hraftd.kv.results import Done, Ran, Removed, TokenReused, result_of
 from hraftd.kv.snapshot import PIECE_BYTES
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
-from tests.kv.test_command_bytes import in_lines
+from tests.kv.test_codec import in_lines
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -94,7 +95,7 @@ def test_one_snapshot_at_a_time() -> None:
 def test_same_pieces_in_every_process() -> None:
     """The same commands make the same snapshot, whatever the seed of hashes."""
     script = (
-        "from hraftd.kv.command_bytes import encode_command\n"
+        "from hraftd.kv.codec import encode_command\n"
         "from hraftd.kv.commands import Set\n"
         "from hraftd.kv.store import KeyValueStore\n"
         "store = KeyValueStore()\n"

@@ -39,8 +39,8 @@ _OUTBOX = "hraftd.raft.outbox"
 _PROGRESS = "hraftd.raft.progress"
 _CONFIGURATION = "hraftd.raft.configuration"
 _SERVER = "hraftd.server.raft_server"
-_TURN = "hraftd.server.turn"
-_VOTES = "hraftd.server.votes"
+_TURN = "hraftd.server.driver"
+_VOTES = "hraftd.server.voter_management"
 
 MUTANTS = (
     # Terms and votes.
@@ -353,7 +353,7 @@ MUTANTS = (
     ),
     Mutant(
         "the time that is told is that before a transfer, and not behind it",
-        "hraftd.kv.command_bytes",
+        "hraftd.kv.codec",
         "    return command[:1] in (_STAMP, _EXPIRE)\n",
         "    return command[:1] == _STAMP\n",
         "hraftd",
@@ -466,7 +466,7 @@ MUTANTS = (
     # Clients.
     Mutant(
         "a retry is carried out again, whatever its token",
-        "hraftd.kv.tokens",
+        "hraftd.kv.idempotency",
         "        known = self.find(token)\n        if known is None:\n",
         "        known = None\n        if known is None:\n",
         "jetcd 0.8.2",
@@ -593,7 +593,7 @@ MUTANTS = (
     # Nodes that agree on who begins their cluster.
     Mutant(
         "a node leaves whom it has promised for a lower one",
-        "hraftd.server.founding",
+        "hraftd.server.bootstrap",
         "    next_one = seen.get(node_of(mine)) or mine\n",
         "    next_one = min([mine, *standing])\n",
         "hraftd",

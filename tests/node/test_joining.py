@@ -40,7 +40,7 @@ from hraftd.raft.configuration import (
     Suffrage,
 )
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
-from hraftd.server.founding import node_of
+from hraftd.server.bootstrap import node_of
 from hraftd.web.site import HttpSite
 from tests.security.test_directory import Reactor
 from tests.servers import Group

@@ -240,7 +240,9 @@ from threading import Thread
 
 import hraftd.__main__
 hraftd.__main__._leave_out_openssl()
-from hraftd.node import node as module, run, tap
+from hraftd.cli import run_node as run
+from hraftd.cli import tap
+from hraftd.node import node as module
 from hraftd.node.node import Node, Settings
 from hraftd.raft.configuration import Server
 from twisted.internet import reactor

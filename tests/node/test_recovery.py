@@ -14,7 +14,7 @@ from attrs import evolve
 
 from hraftd.interfaces import StorageError
 from hraftd.kv import snapshot as kv_snapshot
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node

@@ -11,7 +11,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.commands.real import Process, free_base, until
+from tests.cli.real import Process, free_base, until
 
 from .conftest import look_at
 

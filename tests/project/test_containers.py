@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from hraftd.node.tap import STOP_TIMEOUT, Options
+from hraftd.cli.tap import STOP_TIMEOUT, Options
 from tests.project.pages import text_of
 
 CONF = Path(__file__).parents[2] / "conf"

@@ -13,7 +13,7 @@ from functools import cache
 
 import pytest
 
-from hraftd.node.tap import Options
+from hraftd.cli.tap import Options
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.web.root import APIS
 from hraftd.web.routes.page import PageAPI

@@ -99,10 +99,7 @@ def test_wheel(wheel: set[str]) -> None:
     assert files == _sources() | {
         "hraftd/py.typed",
         "twisted/plugins/hraftd_plugin.py",
-        *(
-            file.relative_to(ROOT).as_posix()
-            for file in (ROOT / "hraftd/web/page").iterdir()
-        ),
+        *(file.relative_to(ROOT).as_posix() for file in ROOT.glob("hraftd/*/page/*")),
     }
 
 
@@ -211,7 +208,7 @@ def test_unit(tmp_path: Path) -> None:
 
 def test_unit_names_real_options() -> None:
     """What the unit and its environment file write is what hraftd takes."""
-    from hraftd.node.tap import Options
+    from hraftd.cli.tap import Options
 
     environment = dict(
         line.partition("=")[::2]

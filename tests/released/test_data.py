@@ -20,7 +20,7 @@ import pytest
 from attrs import evolve
 
 from hraftd.gateway.backup_file import BackupReader
-from hraftd.kv.command_bytes import decode_command, encode_command
+from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import BackupPiece, Stamped
 from hraftd.kv.records import Versioned
 from hraftd.kv.store import KeyValueStore

@@ -168,7 +168,8 @@ async def test_answers_that_wait_for_others(monkeypatch: pytest.MonkeyPatch) -> 
     """They arrive before whatever is written after them, and before the end."""
     waiting: list[Any] = []
     monkeypatch.setattr(
-        "hraftd.tuning._serving", Mock(get=lambda _: Mock(soon=waiting.append))
+        "hraftd.common.reactor_patches._serving",
+        Mock(get=lambda _: Mock(soon=waiting.append)),
     )
     server, client = await connected()
     client.transport.write(b"x")

@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.errors import SnapshotImpossible
 from hraftd.interfaces import Assurance
 from hraftd.raft.ready import Timing
-from hraftd.server.slow_parts import RECOVERED_SECONDS
+from hraftd.server.slowness import RECOVERED_SECONDS
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
 from tests.servers import Group, set_command

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Command, Delete, Get, Once, Set, Transaction, Write
 from hraftd.kv.conditions import HasValue
 from hraftd.kv.results import Ran

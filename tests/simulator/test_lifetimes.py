@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Stamped
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.simulator.checks.histories import Stamps

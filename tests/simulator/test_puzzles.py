@@ -9,9 +9,9 @@ from urllib.request import url2pathname
 
 import pytest
 
-from hraftd.commands.dev.plan import PUZZLES as COUNT
+from hraftd.lab.plan import PUZZLES as COUNT
 from hraftd.simulator.puzzles import PUZZLES, make_puzzle
-from tests.commands.real import run
+from tests.cli.real import run
 from tests.simulator.test_page import content_of
 
 

@@ -12,7 +12,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.node.disk_room import disk_room
+from hraftd.node.disk_space import disk_room
 from hraftd.storage import reserve
 from hraftd.storage.reserve import DatabaseSpace, Reserve
 

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.backup_file import BackupReader
 from hraftd.gateway.backups import Restoring
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes.backups import STALLED_SECONDS
 from tests.web import OneNode, connect

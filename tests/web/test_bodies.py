@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 
 from hraftd.gateway.limits import Limits
 from hraftd.raft.configuration import Server, Suffrage
-from hraftd.web.answers import Refusal
 from hraftd.web.parsing import bodies, documents
 from hraftd.web.parsing.bodies import (
     json_object,
@@ -26,6 +25,7 @@ from hraftd.web.parsing.bodies import (
 )
 from hraftd.web.parsing.documents import LARGE_BYTES
 from hraftd.web.parsing.transactions import transaction_in_steps
+from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator

@@ -19,14 +19,14 @@ from twisted.python.failure import Failure
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
-from hraftd.web.answers import answer as respond
 from hraftd.web.app import new_app
 from hraftd.web.channel import BUFFER_BYTES
 from hraftd.web.fast_lane.lane import MAX_CACHED, MAX_CACHED_BYTES
 from hraftd.web.request import Request
+from hraftd.web.responses import answer as respond
 from hraftd.web.site import CLOSE_SECONDS, TIMEOUT, HttpSite
+from tests.common.test_reactor_patches import Line
 from tests.servers import set_command
-from tests.test_tuning import Line
 from tests.timers import assert_quiet
 from tests.web import OneNode, ScriptedServer, connect, received
 from tests.web.test_channel import GET, SET, STATUS, Wire, post

@@ -11,13 +11,13 @@ from twisted.web.http_headers import Headers
 
 from hraftd.kv.conditions import Absent, ChangedAt, Condition, Exists, NotChangedAt
 from hraftd.kv.records import Versioned
-from hraftd.web.answers import Refusal
 from hraftd.web.parsing.headers import (
     are_met,
     idempotency_key,
     no_preconditions,
     preconditions,
 )
+from hraftd.web.responses import Refusal
 
 
 def with_header(name: str, *values: bytes) -> SimpleNamespace:

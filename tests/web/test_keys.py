@@ -12,7 +12,7 @@ from hraftd.gateway.client_requests import ClientRequests
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Assurance
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage

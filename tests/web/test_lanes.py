@@ -26,7 +26,7 @@ from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.command_bytes import decode_command
+from hraftd.kv.codec import decode_command
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.errors import NotLeader, TransferInProgress

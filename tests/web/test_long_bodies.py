@@ -14,10 +14,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import Overloaded
 from hraftd.gateway.limits import Limits
-from hraftd.web.answers import Refusal
 from hraftd.web.parsing import bodies, documents, long_bodies
 from hraftd.web.parsing.bodies import pairs, pairs_in_steps
 from hraftd.web.parsing.long_bodies import PAUSE_SECONDS, LongBodies
+from hraftd.web.responses import Refusal
 from tests.web import Browser, OneNode
 
 if TYPE_CHECKING:

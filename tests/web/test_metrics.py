@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.kv.store import KeyValueStore
-from hraftd.server.slow_parts import Problem, SlowPart
+from hraftd.server.slowness import Problem, SlowPart
 from hraftd.server.status import Durations
 from hraftd.web.metrics import ROLES, histogram
 from hraftd.web.site import HttpSite

@@ -16,10 +16,10 @@ from openapi_spec_validator import validate
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.web.http_metrics import route_template
 from hraftd.web.openapi.document import DESCRIPTION
 from hraftd.web.openapi.schemas import SCHEMAS
 from hraftd.web.root import APIS
-from hraftd.web.traffic import route_template
 from tests.web import Browser, OneNode
 
 if TYPE_CHECKING:

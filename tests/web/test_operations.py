@@ -16,11 +16,11 @@ from hraftd.gateway.expiry import Expiry
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
+from hraftd.web.http_metrics import OTHER, Traffic, route_template
 from hraftd.web.metrics import traffic_metrics
 from hraftd.web.root import APIS
 from hraftd.web.routes.keys import KeyAPI
 from hraftd.web.site import HttpSite
-from hraftd.web.traffic import OTHER, Traffic, route_template
 from tests.web import (
     LEADER,
     ME,

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.kv.commands import Set
-from hraftd.web.page_files import DIRECTORY
+from hraftd.lab.stage_files import FILES
 from tests.web import Answer, Browser, OneNode
 from tests.web.streams import Stream
 
@@ -46,7 +46,8 @@ class PageTests(SynchronousTestCase):
     def test_script_lines_are_short_enough_to_read(self) -> None:
         lines = [
             line
-            for file in DIRECTORY.glob("*.js")
+            for file in FILES.values()
+            if file.suffix == ".js"
             for line in file.read_text("utf-8").splitlines()
         ]
         assert max(map(len, lines)) <= 120

@@ -32,7 +32,7 @@ from hraftd.interfaces import (
     RemoveServer,
     TransferLeadership,
 )
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.raft.configuration import Configuration, MembershipConflict
 from hraftd.raft.errors import (

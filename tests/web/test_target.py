@@ -9,7 +9,6 @@ import pytest
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import Consistency, ReadLevel
-from hraftd.web.answers import Refusal
 from hraftd.web.parsing.target import (
     ELSEWHERE,
     FRESH,
@@ -23,6 +22,7 @@ from hraftd.web.parsing.target import (
     query,
     segments,
 )
+from hraftd.web.responses import Refusal
 
 
 def parameters(text: str, *known: str) -> dict[str, str]:

@@ -13,9 +13,9 @@ from hraftd.kv.commands import Delete, Get, Set, Transaction
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import Ran
-from hraftd.web.answers import Refusal
 from hraftd.web.parsing.documents import LARGE_BYTES
 from hraftd.web.parsing.transactions import ran, transaction
+from hraftd.web.responses import Refusal
 
 LIMITS = Limits()
 SMALL = Limits(max_key_bytes=4, max_value_bytes=4, max_operations=3)

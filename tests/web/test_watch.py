@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.limits import Limits
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set, Stamped
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite

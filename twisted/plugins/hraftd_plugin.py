@@ -4,7 +4,7 @@ from twisted.application.service import ServiceMaker
 
 hraftd = ServiceMaker(
     "hraftd",
-    "hraftd.node.tap",
+    "hraftd.cli.tap",
     "A replicated key-value store: Raft, with an HTTP API.",
     "hraftd",
 )

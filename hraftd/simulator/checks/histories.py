@@ -24,7 +24,7 @@ from attrs import define, field, frozen
 
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.command_bytes import decode_command, encode_command
+from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import (
     Batch,
     Delete,

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Configuration
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Call, Entry, Response
-    from hraftd.server.votes import VotePolicy
+    from hraftd.server.voter_management import VotePolicy
     from hraftd.simulator.trace import Transcript
     from hraftd.simulator.world.clock import ProcessClock
 

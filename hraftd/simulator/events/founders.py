@@ -2,7 +2,7 @@
 Machines without data that agree on the one that begins their cluster.
 
 Each machine asks the others over the network, with all its faults, and passes the
-answers to the real :class:`~hraftd.server.founding.Founding`. That is what
+answers to the real :class:`~hraftd.server.bootstrap.Founding`. That is what
 :mod:`hraftd.node.joining` does over HTTP. As soon as a cluster is there, the others ask
 a member of it to add them.
 """
@@ -21,7 +21,7 @@ from hraftd.errors import Stopped
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import require
-from hraftd.server.founding import Founding
+from hraftd.server.bootstrap import Founding
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.world.network import Stream
 

@@ -22,7 +22,7 @@ from hraftd.raft.invariants import require
 from hraftd.raft.messages import Entry, HardState
 from hraftd.server.leases import LeasePolicy
 from hraftd.server.raft_server import RaftServer
-from hraftd.server.votes import VotePolicy
+from hraftd.server.voter_management import VotePolicy
 from hraftd.simulator.checks.histories import Stamps
 from hraftd.simulator.checks.monitor import MonitoredStore, record_questions
 from hraftd.simulator.checks.vote_rules import VoteRules

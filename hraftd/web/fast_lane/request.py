@@ -9,7 +9,7 @@ from attrs import define
 from twisted.python.failure import Failure
 from twisted.web.http import RESPONSES, datetimeToString
 
-from hraftd.web.answers import PHRASES, REVALIDATE, failed
+from hraftd.web.responses import PHRASES, REVALIDATE, failed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.security.users import User
-    from hraftd.web.answers import Dependency, Later
     from hraftd.web.channel import Channel
     from hraftd.web.fast_lane.reading import Headers
-    from hraftd.web.traffic import Tally
+    from hraftd.web.http_metrics import Tally
+    from hraftd.web.responses import Dependency, Later
 
 #: Seconds between two looks at the time of day. ``Date`` counts whole seconds.
 DATE_SECONDS = 0.1

@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 from functools import cache
 
-from hraftd.values import READ_LEVELS
+from hraftd.common.parsing import READ_LEVELS
 from hraftd.web.openapi.schemas import SCHEMAS, TTL_PATTERN, Json, ref
 from hraftd.web.parsing.target import MAX_PAGE_KEYS
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
-from hraftd.web.answers import Refusal
 from hraftd.web.parsing.target import shown, size_of
+from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator

@@ -23,10 +23,10 @@ from hraftd.gateway.backup_file import BackupDamaged, BackupReader
 from hraftd.interfaces import StorageError
 from hraftd.kv.results import PieceTaken
 from hraftd.server.refusals import Refusal
-from hraftd.web.answers import answer, as_stream, attach, failed
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
 from hraftd.web.parsing.target import ELSEWHERE, FRESH, consistency, on_follower, query
+from hraftd.web.responses import answer, as_stream, attach, failed
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.web.answers import answer, raw_answer
 from hraftd.web.app import new_app
 from hraftd.web.openapi.document import description_as_json
 from hraftd.web.parsing.target import query
+from hraftd.web.responses import answer, raw_answer
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred

@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 from werkzeug.exceptions import NotFound
 
-from hraftd.web.answers import begin_events, not_modified, raw_answer
 from hraftd.web.app import new_app
-from hraftd.web.page_files import DIRECTORY, KINDS, NOT_AT_NODES
+from hraftd.web.page_files import DIRECTORY, KINDS
 from hraftd.web.parsing.target import query
+from hraftd.web.responses import begin_events, not_modified, raw_answer
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-    from hraftd.web.answers import Reply
     from hraftd.web.cluster_events import ClusterEvents
     from hraftd.web.request import Request
+    from hraftd.web.responses import Reply
 
 #: What the browser may load and do: scripts, styles and answers of this node, and
 #: nothing else. Text that clients have stored can never become markup.
@@ -50,7 +50,7 @@ def _read_files() -> dict[str, _File]:
     """Return the files of the page by their names."""
     files = {}
     for path in DIRECTORY.iterdir():
-        if path.suffix in KINDS and path.name not in NOT_AT_NODES:
+        if path.suffix in KINDS:
             content = path.read_bytes()
             tag = b'"%b"' % hashlib.sha256(content).hexdigest()[:16].encode("ascii")
             files[path.name] = _File(KINDS[path.suffix], content, tag)

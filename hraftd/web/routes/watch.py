@@ -11,12 +11,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hraftd.common.parsing import ReadLevel, parse_whole
 from hraftd.gateway.reads import Consistency, check_caught_up, no_member
 from hraftd.server.refusals import Refusal
-from hraftd.values import ReadLevel, parse_whole
-from hraftd.web.answers import begin_events
 from hraftd.web.app import new_app
 from hraftd.web.parsing.target import query, shown, size_of
+from hraftd.web.responses import begin_events
 from hraftd.web.watchers import MISSED, Watcher
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.etcd import view
 from hraftd.etcd.view import STEP
 from hraftd.gateway.version_gate import VersionGate
-from hraftd.kv.command_bytes import encode_command, sets_nothing
+from hraftd.kv.codec import encode_command, sets_nothing
 from hraftd.kv.commands import Delete, Set
 from hraftd.server.refusals import unavailable, unknown
 from hraftd.web.parsing.long_bodies import PAUSE_SECONDS

@@ -6,7 +6,7 @@ import json
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.kv.command_bytes import encode_command
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from tests.web.etcd import WithNode, b64, kv
 from tests.web.test_anywhere import Cluster

@@ -1,0 +1,127 @@
+"""Runs ``import`` and ``export``."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from hraftd.cli.exit_codes import DONE, FAILED, NOT_MET, UNAVAILABLE, USAGE, Stop
+from hraftd.client import Compacted, Refused
+from hraftd.gateway.limits import Limits
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterable
+
+    from hraftd.cli.config_files.changes import Plan
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client
+
+#: How often an import starts over because another client has changed one of its keys.
+ATTEMPTS = 5
+
+
+def prepare_import(options: Namespace) -> None:
+    """Read the file into ``options.settings``, before any node is asked."""
+    from hraftd.cli.config_files.reading import location, read_settings
+
+    if options.prune and not options.prefix:
+        raise Stop(USAGE, "--prune needs a --prefix that is not empty")
+    options.settings = read_settings(options.file, options.format, options.prefix)
+    if options.prune and not options.settings:
+        raise Stop(
+            FAILED,
+            f"{location(options.file)} has no keys, so --prune would delete everything "
+            f"under {options.prefix!r}; use hraftd delete --prefix for that",
+        )
+
+
+async def import_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    from hraftd.cli.config_files import report
+    from hraftd.cli.config_files.reading import location
+    from hraftd.cli.config_files.tree import InvalidFile
+
+    try:
+        plan, index = await _apply(client, options)
+    except InvalidFile as error:
+        raise Stop(FAILED, f"{location(options.file)}: {error}") from None
+    except Refused as refusal:
+        oversized = _find_oversized(options, options.settings)
+        if oversized is None or refusal.status not in (400, 413, 414):
+            raise
+        raise Stop(FAILED, f"{oversized}; the node says: {refusal}") from refusal
+    if options.dry_run:
+        written = (change.key for change in plan.changes if change.new is not None)
+        if oversized := _find_oversized(options, written):
+            screen.error(f"hraftd import: warning: {oversized}")
+    if options.json:
+        report.print_json(plan, index, screen)
+    elif options.dry_run:
+        report.print_diff(plan, screen)
+    else:
+        report.print_changes(plan, index, screen)
+    return DONE
+
+
+async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
+    """Return the plan, and the index of its transaction if anything was written."""
+    from hraftd.cli.config_files.changes import make_plan
+
+    values = {key: setting.value for key, setting in options.settings.items()}
+    for _ in range(ATTEMPTS):
+        plan = await make_plan(
+            client, values, options.prefix if options.prune else None
+        )
+        if options.dry_run or not plan.changes:
+            return plan, None
+        ran = await client.transact(plan.conditions, plan.operations)
+        if ran.succeeded:
+            return plan, ran.index
+    raise Stop(
+        NOT_MET, "nothing was imported: another client keeps changing these keys"
+    )
+
+
+def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
+    """
+    Describe the first setting that exceeds the default limits of a node.
+
+    A node may have higher limits, so only the node refuses the setting.
+    """
+    from hraftd.cli.config_files.reading import location
+    from hraftd.cli.config_files.tree import line_number, quoted
+
+    limits = Limits()
+    for key in keys:
+        setting = options.settings[key]
+        for what, text, limit in (
+            ("the key", key, limits.max_key_bytes),
+            ("the value of", setting.value, limits.max_value_bytes),
+        ):
+            if len(text.encode()) > limit:
+                where = location(options.file, line_number(setting.line))
+                return f"{where}: {what} {quoted(key)} has more than {limit:,} bytes"
+    return None
+
+
+async def export_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    from hraftd.cli.config_files.consistent_read import read_prefix
+
+    prefix = options.prefix
+    try:
+        values = await read_prefix(client, prefix, options.reactor, options.timeout)
+    except Compacted:
+        reason = "too much was written during the export; try again"
+        raise Stop(UNAVAILABLE, reason) from None
+    if prefix and not values:
+        screen.error(f"hraftd export: warning: no key begins with {prefix!r}")
+    document = {key.removeprefix(prefix): values[key] for key in sorted(values)}
+    if options.json:
+        screen.json(document)
+        return DONE
+    text = json.dumps(document, indent=2, ensure_ascii=False)
+    if screen.is_terminal and not text.replace("\n", "").isprintable():
+        # JSON has its own escapes for what could move the cursor.
+        text = json.dumps(document, indent=2)
+    screen.exact(f"{text}\n")
+    return DONE

@@ -1,0 +1,149 @@
+"""Compares a file with the store, and builds the transaction that makes them agree."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from hraftd.cli.config_files.tree import InvalidFile
+from hraftd.client import Absent, ChangedAt, Delete, Set
+from hraftd.client.transactions import as_body
+from hraftd.gateway.limits import Limits
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from hraftd.client import Client, Item
+    from hraftd.client.transactions import Condition, Operation
+
+_LIMITS = Limits()
+_PAGE_KEYS = 1000
+#: For a key that is about to expire: a TTL cannot be 0.
+_SHORTEST_TTL = 0.001
+
+
+@frozen
+class Change:
+    """A key before and after an import; ``None`` where it does not exist."""
+
+    key: str
+    old: Item | None
+    new: str | None
+
+    @property
+    def kind(self) -> str:
+        if self.old is None:
+            return "added"
+        return "deleted" if self.new is None else "changed"
+
+
+@frozen
+class Plan:
+    """The changes of an import in the order of their keys, and its transaction."""
+
+    changes: list[Change]
+    unchanged: int
+    conditions: list[Condition]
+    operations: list[Operation]
+
+
+async def make_plan(
+    client: Client, values: Mapping[str, str], prune_prefix: str | None
+) -> Plan:
+    """
+    Read the store, and plan the import of these values.
+
+    :param prune_prefix: delete all other keys with this prefix.
+    :raises InvalidFile: if the changes do not fit into a transaction.
+    """
+    if prune_prefix is None:
+        stored = await _read_keys(client, values)
+    else:
+        stored = await _read_prefix(client, prune_prefix, len(values))
+    changes, unchanged = [], []
+    for key in sorted(values.keys() | stored.keys()):
+        old, new = stored.get(key), values.get(key)
+        if old is not None and old.value == new:
+            unchanged.append(ChangedAt(key, old.index))
+        else:
+            changes.append(Change(key, old, new))
+    operations = [_operation(change) for change in changes]
+    guards = [_guard(change) for change in changes]
+    # Conditions count towards the limits, so a large import gets fewer of them.
+    choices: list[list[Condition]] = [[*guards, *unchanged], guards, []]
+    for conditions in choices:
+        if _fits(conditions, operations):
+            return Plan(changes, len(unchanged), conditions, operations)
+    raise _too_large()
+
+
+async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
+    """Read these keys by listing, and skip over the pages that have none of them."""
+    ordered = sorted(keys)
+    wanted, prefix = set(ordered), _common_prefix(ordered)
+    stored: dict[str, Item] = {}
+    position, last = 0, ""
+    while position < len(ordered):
+        # A key without its last character sorts before the key.
+        after = max(last, ordered[position][:-1]) or None
+        page = await client.list(
+            prefix, after=after, limit=_PAGE_KEYS, level="linearizable"
+        )
+        stored |= {item.key: item for item in page.items if item.key in wanted}
+        if not page.more or not page.items:
+            break
+        last = page.items[-1].key
+        position = bisect_right(ordered, last)
+    return stored
+
+
+def _common_prefix(ordered: list[str]) -> str:
+    """Return what all of these sorted keys begin with."""
+    if not ordered:
+        return ""
+    first, last = ordered[0], ordered[-1]
+    for position, (one, other) in enumerate(zip(first, last, strict=False)):
+        if one != other:
+            return first[:position]
+    return first
+
+
+async def _read_prefix(client: Client, prefix: str, kept: int) -> dict[str, Item]:
+    """Read a prefix, but stop once it has too many keys to prune down to ``kept``."""
+    stored = {}
+    async for item in client.items(prefix, level="linearizable"):
+        stored[item.key] = item
+        if len(stored) - kept > _LIMITS.max_operations:
+            raise _too_large()
+    return stored
+
+
+def _guard(change: Change) -> Condition:
+    if change.old is None:
+        return Absent(change.key)
+    return ChangedAt(change.key, change.old.index)
+
+
+def _operation(change: Change) -> Operation:
+    if change.new is None:
+        return Delete(change.key)
+    if change.old is None or change.old.ttl is None:
+        return Set(change.key, change.new)
+    # Not keep_ttl, which a cluster refuses while any member is older than 0.4.0.
+    return Set(change.key, change.new, max(change.old.ttl, _SHORTEST_TTL))
+
+
+def _fits(conditions: list[Condition], operations: list[Operation]) -> bool:
+    return (
+        len(conditions) + len(operations) <= _LIMITS.max_operations
+        and len(as_body(conditions, operations, ())) <= _LIMITS.max_body_bytes
+    )
+
+
+def _too_large() -> InvalidFile:
+    return InvalidFile(
+        f"an import changes at most {_LIMITS.max_operations:,} keys and "
+        f"{_LIMITS.max_body_bytes >> 20} MiB; import it in parts"
+    )

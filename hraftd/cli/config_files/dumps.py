@@ -1,0 +1,95 @@
+"""
+Reads the output of ``consul kv export`` and ``etcdctl get -w json``.
+
+Neither can be confused with the output of ``hraftd export``, which is an object with
+nothing but strings in it.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from typing import TYPE_CHECKING
+
+from hraftd.cli.config_files.tree import (
+    InvalidFile,
+    Member,
+    Scalar,
+    new_table,
+    quoted,
+)
+
+if TYPE_CHECKING:
+    from hraftd.cli.config_files.tree import Node, Table
+
+_NULL = Scalar("null", is_string=False)
+_TRUE = Scalar("true", is_string=False)
+
+
+def is_consul_entry(node: Node) -> bool:
+    # A list of keys and plain values from elsewhere has no flags.
+    return isinstance(node, dict) and node.keys() >= {"key", "flags", "value"}
+
+
+def from_consul(entries: list[Node]) -> Table:
+    members = []
+    for entry in entries:
+        assert isinstance(entry, dict)
+        key = _string(entry["key"], "a key")
+        members.append((key, _value(key, entry)))
+    return new_table(members)
+
+
+def is_etcdctl(root: Table) -> bool:
+    header = root["header"].value if "header" in root else None
+    return isinstance(header, dict) and header.keys() >= {"cluster_id", "revision"}
+
+
+def from_etcdctl(root: Table) -> Table:
+    """Read a range response, in which etcdctl omits every field that is empty."""
+    kvs = root.get("kvs", Member([], root["header"].line))
+    if root.keys() - {"header", "kvs", "more", "count"}:
+        raise InvalidFile("expected the output of etcdctl get", kvs.line)
+    if not isinstance(kvs.value, list):
+        raise InvalidFile("'kvs' is not a list", kvs.line)
+    entries = [one for one in kvs.value if isinstance(one, dict) and "key" in one]
+    if len(entries) < len(kvs.value):
+        raise InvalidFile("an entry of 'kvs' has no key", kvs.line)
+    if "more" in root and root["more"].value == _TRUE:
+        reason = "the output of etcdctl is truncated; run it without --limit"
+        raise InvalidFile(reason, root["more"].line)
+    if "count" in root and not entries:
+        reason = "the output of etcdctl has no keys; run it without --count-only"
+        raise InvalidFile(reason, root["count"].line)
+    if entries and not any("value" in entry for entry in entries):
+        # Importing this would blank every key.
+        reason = "the output of etcdctl has no values; run it without --keys-only"
+        raise InvalidFile(reason, kvs.line)
+    keys = (_decoded(entry["key"], "a key") for entry in entries)
+    return new_table(
+        (key, _value(key, entry)) for key, entry in zip(keys, entries, strict=True)
+    )
+
+
+def _value(key: str, entry: Table) -> Member:
+    text = ""
+    if "value" in entry and entry["value"].value != _NULL:
+        text = _decoded(entry["value"], f"the value of {quoted(key)}")
+    return Member(Scalar(text), entry["key"].line)
+
+
+def _string(member: Member, what: str) -> str:
+    match member.value:
+        case Scalar(text, is_string=True):
+            return text
+        case _:
+            raise InvalidFile(f"{what} is not a string", member.line)
+
+
+def _decoded(member: Member, what: str) -> str:
+    try:
+        return b64decode(_string(member, what), validate=True).decode()
+    except UnicodeDecodeError:
+        reason = f"{what} is binary; hraftd stores only UTF-8 text"
+        raise InvalidFile(reason, member.line) from None
+    except ValueError:
+        raise InvalidFile(f"{what} is not base64", member.line) from None

@@ -1,0 +1,50 @@
+"""
+Parses ``.env`` files with python-dotenv's parser.
+
+``dotenv_values`` would skip broken lines, and hide duplicates and line numbers.
+"""
+
+from __future__ import annotations
+
+import re
+from io import StringIO
+from typing import TYPE_CHECKING
+
+from dotenv.parser import parse_stream
+
+from hraftd.cli.config_files.tree import (
+    MAX_NODES,
+    TOO_MANY,
+    InvalidFile,
+    Member,
+    Scalar,
+    new_table,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.cli.config_files.tree import Table
+
+#: python-dotenv takes anything for a name, even ``"A"``, ``A+`` or ``;A``.
+_NAME = re.compile(r"[\w./:-]+")
+
+
+def parse(text: str) -> Table:
+    # A line has a name and a value.
+    if 2 * text.count("\n") > MAX_NODES:
+        raise InvalidFile(TOO_MANY)
+    return new_table(_members(text))
+
+
+def _members(text: str) -> Iterator[tuple[str, Member]]:
+    for name, value, original, is_broken in parse_stream(StringIO(text)):
+        if name is None and not is_broken:
+            continue
+        # The parser's line is that of the blank lines before the binding.
+        blank = original.string.removesuffix(original.string.lstrip())
+        line = original.line + blank.count("\n")
+        if name is None or value is None or not _NAME.fullmatch(name):
+            # The line is not quoted, as it may hold a secret.
+            raise InvalidFile("expected NAME=VALUE, with balanced quotes", line)
+        yield name, Member(Scalar(value), line)

@@ -1,0 +1,89 @@
+"""Turns a tree into keys and values: nesting becomes ``/``, and a list JSON text."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from hraftd.cli.config_files.tree import (
+    MAX_DEPTH,
+    MAX_SIZE,
+    TOO_DEEP,
+    InvalidFile,
+    Scalar,
+    duplicate,
+    quoted,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.cli.config_files.tree import Line, Node, Table
+
+_json_string = json.JSONEncoder(ensure_ascii=False).encode
+
+
+@frozen
+class Setting:
+    """The value that a file gives to a key."""
+
+    value: str
+    line: Line
+
+
+def flatten(table: Table, prefix: str) -> dict[str, Setting]:
+    """
+    Return the settings of a file by their full keys. An empty table has none.
+
+    :raises InvalidFile: if keys collide, or one of them cannot be stored.
+    """
+    settings: dict[str, Setting] = {}
+    size = 0
+    for key, setting in _settings(table, prefix, depth=1):
+        if not key:
+            raise InvalidFile("the key is empty, which needs a --prefix", setting.line)
+        if key in settings:
+            raise duplicate(key, settings[key].line, setting.line)
+        try:
+            size += len(key.encode()) + len(setting.value.encode())
+        except UnicodeEncodeError:
+            reason = f"{quoted(key)} has half of a surrogate pair, which is not text"
+            raise InvalidFile(reason, setting.line) from None
+        if size > MAX_SIZE:
+            reason = f"the keys and values exceed {MAX_SIZE >> 20} MiB; split the file"
+            raise InvalidFile(reason, setting.line)
+        settings[key] = setting
+    return settings
+
+
+def _settings(table: Table, prefix: str, depth: int) -> Iterator[tuple[str, Setting]]:
+    for name, member in table.items():
+        if depth > MAX_DEPTH:
+            raise InvalidFile(TOO_DEEP, member.line)
+        match member.value:
+            case dict() as nested:
+                yield from _settings(nested, f"{prefix}{name}/", depth + 1)
+            case Scalar(text):
+                yield prefix + name, Setting(text, member.line)
+            case items:
+                text = _as_json(items, depth + 1, member.line)
+                yield prefix + name, Setting(text, member.line)
+
+
+def _as_json(node: Node, depth: int, line: Line) -> str:
+    if isinstance(node, Scalar):
+        if node == Scalar("", is_string=False):
+            # YAML's null, which has no spelling to keep.
+            return "null"
+        return node.text if node.is_json_literal else _json_string(node.text)
+    if depth > MAX_DEPTH:
+        raise InvalidFile(TOO_DEEP, line)
+    if isinstance(node, list):
+        return "[" + ", ".join(_as_json(item, depth + 1, line) for item in node) + "]"
+    members = (
+        f"{_json_string(name)}: {_as_json(member.value, depth + 1, line)}"
+        for name, member in node.items()
+    )
+    return "{" + ", ".join(members) + "}"

@@ -1,0 +1,120 @@
+"""Reads a file as people save it, and hands its text to the parser of its format."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from os.path import expanduser
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from hraftd.cli.config_files.flattening import flatten
+from hraftd.cli.config_files.options import FORMATS
+from hraftd.cli.config_files.tree import MAX_SIZE, InvalidFile
+from hraftd.cli.exit_codes import FAILED, USAGE, Stop
+
+if TYPE_CHECKING:
+    from hraftd.cli.config_files.flattening import Setting
+    from hraftd.cli.config_files.tree import Table
+
+_EXTENSIONS = {"yml": "yaml", **{name: name for name in FORMATS}}
+
+#: How an object or a list of objects begins, but not a TOML table.
+_JSON_START = re.compile(r"\s*(\{|\[\s*[]{])")
+
+
+def read_settings(
+    file: str, file_format: str | None, prefix: str
+) -> dict[str, Setting]:
+    """
+    Return the settings of a file, or of the standard input for ``-``.
+
+    :param file_format: one of ``FORMATS``, or ``None`` to detect it.
+    :raises Stop: with the file, the line and what is wrong there.
+    """
+    text = ""
+    try:
+        text = _decode(_read(file))
+        return flatten(_parse(text, file_format or _format_of(file, text)), prefix)
+    except InvalidFile as error:
+        hint = "" if error.line is None else _hint(text, error.line)
+        raise Stop(FAILED, f"{location(file, error.line)}: {error}{hint}") from None
+
+
+def _hint(text: str, number: int) -> str:
+    """Point out what pasting may have left in a broken line."""
+    line = "".join(text.split("\n", number)[number - 1 : number])
+    if line.startswith("```"):
+        return "; remove the Markdown fence"
+    if "\N{NO-BREAK SPACE}" in line:
+        return "; the line has a no-break space (U+00A0)"
+    return ""
+
+
+def location(file: str, line: int | None = None) -> str:
+    """Return how an error message names a file and a line."""
+    name = "standard input" if file == "-" else file
+    return name if line is None else f"{name}, line {line}"
+
+
+def _read(file: str) -> bytes:
+    if not file:
+        raise Stop(USAGE, "the name of the file is empty")
+    if file == "-" and sys.stdin is None:
+        raise Stop(USAGE, "there is no standard input to read; name a file")
+    try:
+        if file == "-":
+            data = sys.stdin.buffer.read(MAX_SIZE + 1)
+        else:
+            with Path(expanduser(file)).open("rb") as stream:
+                data = stream.read(MAX_SIZE + 1)
+    except OSError as error:
+        raise InvalidFile(error.strerror or str(error)) from None
+    if len(data) > MAX_SIZE:
+        raise InvalidFile(f"larger than {MAX_SIZE >> 20} MiB; split the file")
+    return data
+
+
+def _decode(data: bytes) -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, with or without a BOM; unify the line ends."""
+    # Despite its module, this only looks for a BOM or for zeros in the first bytes.
+    encoding = json.detect_encoding(data).removesuffix("-sig")
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = data[: error.start].decode(encoding, "replace").count("\n") + 1
+        reason = f"not valid {encoding.upper()}; save the file as UTF-8"
+        raise InvalidFile(reason, line) from None
+    text = text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+    if "\0" in text:
+        # PowerShell's >> appends UTF-16 to a file of any encoding.
+        reason = "binary data or mixed encodings; save the file as UTF-8"
+        raise InvalidFile(reason, text.count("\n", 0, text.index("\0")) + 1)
+    return text
+
+
+def _format_of(file: str, text: str) -> str:
+    """Go by the last known extension, as in ``.env.production``, or recognize JSON."""
+    _, *extensions = Path(file).name.lower().split(".")
+    for extension in reversed(extensions):
+        if extension in _EXTENSIONS:
+            return _EXTENSIONS[extension]
+    if _JSON_START.match(text) or not text.strip():
+        return "json"
+    choices = "|".join(FORMATS)
+    raise Stop(USAGE, f"{location(file)}: unknown format; use --format {choices}")
+
+
+def _parse(text: str, file_format: str) -> Table:
+    # Each library takes a while to import, and only one is needed.
+    match file_format:
+        case "toml":
+            from hraftd.cli.config_files.toml_format import parse
+        case "yaml":
+            from hraftd.cli.config_files.yaml_format import parse
+        case "env":
+            from hraftd.cli.config_files.env_format import parse
+        case _:
+            from hraftd.cli.config_files.json_format import parse
+    return parse(text)

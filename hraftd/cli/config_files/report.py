@@ -1,0 +1,59 @@
+"""Prints what an import has changed, or would change."""
+
+from __future__ import annotations
+
+from difflib import unified_diff
+from itertools import islice
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.cli.config_files.changes import Change, Plan
+    from hraftd.cli.output import Screen
+
+
+def print_json(plan: Plan, index: int | None, screen: Screen) -> None:
+    screen.json({"index": index, **_keys_by_kind(plan)})
+
+
+def print_changes(plan: Plan, index: int | None, screen: Screen) -> None:
+    """Name the keys but not their values, which may be secrets and end up in logs."""
+    screen.lines(
+        screen.readable(f"{change.kind:<7} {change.key}") for change in plan.changes
+    )
+    outcome = "nothing to do" if index is None else f"done, index {index}"
+    screen.line(f"{outcome}: {_counts(plan)}")
+
+
+def print_diff(plan: Plan, screen: Screen) -> None:
+    screen.lines(
+        screen.readable(line) for change in plan.changes for line in _diff(change)
+    )
+    screen.line(f"dry run: {_counts(plan)}")
+
+
+def _keys_by_kind(plan: Plan) -> dict[str, list[str]]:
+    return {
+        kind: [change.key for change in plan.changes if change.kind == kind]
+        for kind in ("added", "changed", "deleted")
+    }
+
+
+def _counts(plan: Plan) -> str:
+    counts = [f"{len(keys)} {kind}" for kind, keys in _keys_by_kind(plan).items()]
+    return ", ".join([*counts, f"{plan.unchanged} unchanged"])
+
+
+def _diff(change: Change) -> Iterator[str]:
+    old, new = None if change.old is None else change.old.value, change.new
+    if old is not None and new is not None and "\n" in old and "\n" in new:
+        yield f"~ {change.key}"
+        lines = unified_diff(old.split("\n"), new.split("\n"), lineterm="")
+        # The first two lines would name files.
+        yield from (f"    {line}" for line in islice(lines, 2, None))
+        return
+    if old is not None:
+        yield f"- {change.key} = {old}"
+    if new is not None:
+        yield f"+ {change.key} = {new}"

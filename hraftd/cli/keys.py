@@ -1,0 +1,234 @@
+"""The commands for keys: get, set, delete, ttl, list and watch."""
+
+from __future__ import annotations
+
+import sys
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from math import ceil, inf
+from typing import TYPE_CHECKING
+
+from attrs import asdict
+from twisted.internet.task import deferLater
+
+from hraftd.cli.exit_codes import DONE, FAILED, NOT_MET, USAGE, Stop
+from hraftd.cli.output import in_words, shown
+from hraftd.client import Unavailable
+from hraftd.gateway.limits import Limits
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Sequence
+    from typing import BinaryIO
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client, Found, Item
+
+#: Keys to read in one request.
+_PAGE = 1000
+
+#: Seconds between two reads of a key that is awaited.
+_POLL_SECONDS = 0.2
+
+#: The units of a TTL for people, in seconds.
+_UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
+
+
+def read_value(text: str, stdin: BinaryIO | None = None) -> str:
+    """Return the value of the command line, or read it from the standard input."""
+    if text != "-":
+        return text
+    if stdin is None and sys.stdin is None:
+        raise Stop(USAGE, "there is no standard input to read a value from")
+    limit = Limits().max_body_bytes
+    data = (stdin or sys.stdin.buffer).read(limit + 1)
+    if len(data) > limit:
+        raise Stop(FAILED, f"the value has more than {limit} bytes; no node takes that")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+            raise Stop(
+                FAILED, "the value is UTF-16, as Windows writes it; save it as UTF-8"
+            ) from None
+        # What cmd.exe sends through a pipe has the code page of its window.
+        how = "type chcp 65001 first, or " if sys.platform == "win32" else ""
+        raise Stop(
+            FAILED, f"the value is not UTF-8; {how}encode it, for example with base64"
+        ) from None
+
+
+async def get(client: Client, options: Namespace, screen: Screen) -> int:
+    if options.wait:
+        found = await _wait_for_key(client, options)
+    else:
+        found = await client.get(options.key, level=options.level)
+    if found is None:
+        after = f" after {options.wait:g} s" if options.wait else ""
+        raise Stop(NOT_MET, f"there is no key {options.key!r}{after}")
+    if options.json:
+        screen.json({"key": options.key, **asdict(found)})
+    elif options.raw:
+        screen.exact(found.value)
+    elif screen.is_terminal:
+        screen.exact(shown(found.value, keep="\n\t") + "\n")
+    else:
+        screen.exact(found.value + "\n")
+    return DONE
+
+
+async def _wait_for_key(client: Client, options: Namespace) -> Found | None:
+    """
+    Read a key until it exists or the time is up.
+
+    Polling needs no special cases for a cluster that is still starting, or for a node
+    that is replaced meanwhile.
+
+    :raises Unavailable: if the cluster does not answer at the end.
+    """
+    clock = options.reactor
+    end = clock.seconds() + options.wait
+    while True:
+        # The last read needs a moment too.
+        timeout = min(options.timeout, max(end - clock.seconds(), 1.0))
+        try:
+            found = await client.get(options.key, level=options.level, timeout=timeout)
+        except Unavailable:
+            if clock.seconds() >= end:
+                raise
+        else:
+            if found is not None or clock.seconds() >= end:
+                return found
+        await deferLater(clock, max(min(_POLL_SECONDS, end - clock.seconds()), 0))
+
+
+async def set_key(client: Client, options: Namespace, screen: Screen) -> int:
+    index = await client.set(
+        options.key,
+        options.value,
+        ttl=options.ttl,
+        keep_ttl=options.keep_ttl,
+        if_index=options.if_index,
+        if_absent=options.if_absent,
+    )
+    _tell_index(index, options, screen)
+    return DONE
+
+
+async def delete(client: Client, options: Namespace, screen: Screen) -> int:
+    if options.prefix:
+        return await _delete_prefix(client, options, screen)
+    done = await client.delete(options.key, if_index=options.if_index)
+    if options.json:
+        screen.json({"index": done.index, "deleted": done.deleted})
+    elif done.deleted:
+        _tell_index(done.index, options, screen)
+    if not done.deleted:
+        raise Stop(NOT_MET, f"there was no key {options.key!r}")
+    return DONE
+
+
+async def _delete_prefix(client: Client, options: Namespace, screen: Screen) -> int:
+    done = await client.delete_prefix(options.key)
+    if options.json:
+        screen.json(asdict(done))
+    else:
+        screen.line(f"done, index {done.index}: {in_words(done.deleted)} deleted")
+    return DONE
+
+
+async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
+    """Show the TTL of a key, after changing it if a new one is given."""
+    if options.time is None:
+        found = await client.get(options.key, level=options.level)
+        exists, seconds = found is not None, found.ttl if found else None
+    else:
+        seconds = None if options.time == inf else options.time
+        exists = await client.expire(options.key, seconds)
+    if not exists:
+        raise Stop(NOT_MET, f"there is no key {options.key!r}")
+    if options.json:
+        screen.json({"key": options.key, "ttl": seconds})
+    else:
+        screen.line(format_ttl(seconds))
+    return DONE
+
+
+def format_ttl(seconds: float | None) -> str:
+    """Return a TTL in whole seconds, rounded up, such as ``1h30m`` or ``59m58s``."""
+    if seconds is None:
+        return "none"
+    left, text = ceil(seconds), ""
+    for unit, size in _UNITS.items():
+        count, left = divmod(left, size)
+        if count:
+            text += f"{count}{unit}"
+    return text or "0s"
+
+
+def _tell_index(index: int, options: Namespace, screen: Screen) -> None:
+    if options.json:
+        screen.json({"index": index})
+    else:
+        screen.line(f"done, index {index}")
+
+
+async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    after = options.after
+    left = options.limit
+    has_ttl = options.ttl
+    while True:
+        page = await client.list(
+            options.prefix,
+            after=after,
+            limit=_PAGE if left is None else min(left, _PAGE),
+            level=options.level,
+        )
+        if options.json:
+            screen.json(*map(asdict, page.items))
+        elif options.null:
+            screen.exact("".join(f"{item.key}\0" for item in page.items))
+        elif options.keys:
+            screen.lines(item.key for item in page.items)
+        elif page.items:
+            # Scripts rely on the columns, so only a terminal gets another one unasked.
+            any_ttl = any(item.ttl is not None for item in page.items)
+            adds_ttl = screen.is_terminal and any_ttl and not has_ttl
+            has_ttl = has_ttl or adds_ttl
+            has_head = after == options.after or adds_ttl
+            _show_items(page.items, screen, has_head=has_head, has_ttl=has_ttl)
+        if left is not None:
+            left -= len(page.items)
+        if not page.more or not page.items or left == 0:
+            return DONE
+        after = page.items[-1].key
+
+
+def _show_items(
+    items: Sequence[Item], screen: Screen, *, has_head: bool, has_ttl: bool
+) -> None:
+    rows: list[tuple[object, ...]]
+    if has_ttl:
+        columns = ["KEY", ">INDEX", ">TTL", "VALUE"]
+        rows = [
+            (item.key, item.index, format_ttl(item.ttl), item.value) for item in items
+        ]
+    else:
+        columns = ["KEY", ">INDEX", "VALUE"]
+        rows = [(item.key, item.index, item.value) for item in items]
+    screen.table(columns, rows, has_head=has_head)
+
+
+async def watch(client: Client, options: Namespace, screen: Screen) -> int:
+    """Show changes until Ctrl-C."""
+    # A watch waits for nodes that are down. So find out first whether one is there.
+    await client.status()
+    async with client.watch(options.prefix, after=options.after) as changes:
+        async for event in changes:
+            if options.json:
+                fields = asdict(event)
+                screen.json({"event": fields.pop("kind"), **fields})
+            else:
+                value = "" if event.value is None else f" = {event.value}"
+                text = f"{event.index}  {event.kind:<6}  {event.key}{value}"
+                screen.lines([screen.readable(text)])
+    return DONE

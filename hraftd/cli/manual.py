@@ -1,0 +1,98 @@
+"""The manual page, in the language of :manpage:`man(7)`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from textwrap import wrap
+from time import gmtime, strftime
+from typing import TYPE_CHECKING
+
+from hraftd.cli.parsing import COMMON
+from hraftd.common.environment import CLIENT_VARIABLES, LOCK_VARIABLES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from hraftd.cli.help_data import Command, Parameter
+
+
+def _escaped(text: str) -> str:
+    """Return a text that roff shows as it is, with hyphens that can be copied."""
+    text = text.replace("\\", "\\e").replace("-", "\\-")
+    # A line that begins with one of these would be a request.
+    return f"\\&{text}" if text.startswith((".", "'")) else text
+
+
+def _paragraph(text: str) -> Iterator[str]:
+    return map(_escaped, wrap(text, 72, break_on_hyphens=False))
+
+
+def _sentence(text: str) -> str:
+    return f"{text[0].upper()}{text[1:]}."
+
+
+def _entry(one: Parameter) -> Iterator[str]:
+    yield ".TP"
+    value = f"\\fI{_escaped(one.value)}\\fR" if one.value else ""
+    names = ", ".join(f"\\fB{_escaped(name)}\\fR" for name in one.names)
+    yield " ".join(filter(None, (names, value)))
+    yield from _paragraph(one.help)
+
+
+def page(commands: Sequence[Command], version: str) -> Iterator[str]:
+    """
+    Yield the lines of the page.
+
+    :param commands: all of them; the first one is a node.
+    """
+    node, *others = commands
+    # The help is as old as the code that it is in.
+    date = strftime("%Y-%m-%d", gmtime(Path(__file__).stat().st_mtime))
+    yield f'.TH HRAFTD 1 {date} "hraftd {version}"'
+    yield ".SH NAME"
+    yield "hraftd \\- " + _escaped(node.about)
+    yield ".SH SYNOPSIS"
+    yield f"\\fBhraftd\\fR {_escaped(node.synopsis)}"
+    yield ".br"
+    yield "\\fBhraftd\\fR \\fICOMMAND\\fR [options] ..."
+    yield ".SH DESCRIPTION"
+    yield from _paragraph(node.text)
+    yield ".PP"
+    yield "With one of the commands below it does something else. A new data directory"
+    yield "that is named like a command is written with its path, as in ./get."
+    yield ".SH OPTIONS OF A NODE"
+    for option in node.options:
+        yield from _entry(option)
+    common: dict[str, Parameter] = {}
+    yield ".SH COMMANDS"
+    for command in others:
+        yield f".SS hraftd {_escaped(command.synopsis)}"
+        yield from _paragraph(command.text or _sentence(command.about))
+        for one in (*command.arguments, *command.options):
+            if one.names and one.names[0] in COMMON[:-1]:
+                common[one.names[0]] = one
+            elif one.help and "--help" not in one.names:
+                yield from _entry(one)
+    yield ".SH OPTIONS OF ALL COMMANDS THAT ASK A CLUSTER"
+    yield "They may also stand before the command."
+    for one in common.values():
+        yield from _entry(one)
+    yield ".SH ENVIRONMENT"
+    for name, what in (CLIENT_VARIABLES | LOCK_VARIABLES).items():
+        yield ".TP"
+        yield f"\\fB{name}\\fR"
+        yield from _paragraph(_sentence(what))
+    yield ".SH EXIT STATUS"
+    epilogs = {one.name: one.epilog for one in others}
+    yield from _statuses("Of the commands that ask a cluster:", epilogs["get"])
+    for name in ("lock", "run"):
+        yield ".PP"
+        yield from _statuses(f"Of hraftd {name}:", epilogs[name])
+
+
+def _statuses(heading: str, epilog: str) -> Iterator[str]:
+    yield heading
+    yield ".PP"
+    yield ".nf"
+    yield from map(_escaped, epilog.splitlines()[1:])
+    yield ".fi"

@@ -1,0 +1,314 @@
+"""The commands for the cluster: status, nodes, remove and transfer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, gatherResults
+
+from hraftd.cli.exit_codes import DONE, UNAVAILABLE, Stop
+from hraftd.cli.output import in_words
+from hraftd.client import HraftdError
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client
+
+#: Timeout in seconds for the status of each member. Short, so that a member that is
+#: down does not delay the others.
+_GLANCE = 2.0
+
+#: Milliseconds without an answer after which a leader counts a voter as missing.
+_SILENT = 500
+
+
+async def status(client: Client, options: Namespace, screen: Screen) -> int:
+    """Show the status of every member; :exc:`Stop` after that if there is no leader."""
+    timeout = min(options.timeout, _GLANCE)
+    seen = await client.status(timeout=options.timeout)
+    members = await _ask_all(client, seen["members"], timeout, seen)
+    leader = _leader(members)
+    if leader is not None:
+        # The leader has the latest list of members.
+        known = {member["id"]: member for member in members}
+        missing = [one for one in leader["members"] if one["id"] not in known]
+        for member in await _ask_all(client, missing, timeout, seen):
+            known[member["id"]] = member
+        members = [known[one["id"]] for one in leader["members"]]
+    elif not members:
+        # The node itself is not a member: it was removed, or has not joined yet.
+        me = {"id": seen["me"]["id"], "http": "", "suffrage": ""}
+        members = [{**me, "reachable": True, "error": None, "status": seen}]
+    term, named = max(
+        (
+            (own["term"], own["leader"]["id"])
+            for member in members
+            if (own := member["status"]) and own["leader"]
+        ),
+        default=(seen["term"], None),
+    )
+    rows = [_row(member, leader) for member in members]
+    if options.json:
+        document = {
+            "cluster": seen["cluster"],
+            "leader": named,
+            "term": term,
+            "failures_tolerated": leader and leader.get("failures_tolerated"),
+            "members": rows,
+        }
+        screen.json(document)
+    else:
+        _show(screen, seen, leader, term, named, rows)
+    if named is None:
+        raise Stop(UNAVAILABLE, seen.get("leaderless") or _what_to_do(members))
+    return DONE
+
+
+def _what_to_do(members: Sequence[Mapping[str, Any]]) -> str:
+    """Return what to do without a leader, until a node itself knows why."""
+    voters = [member for member in members if member["suffrage"] == "voter"]
+    answering = sum(member["reachable"] for member in voters)
+    needed = len(voters) // 2 + 1
+    if answering >= needed or not voters:
+        return "there is no leader; if that lasts, see the logs of the members"
+    return (
+        f"there is no leader: {answering} of {len(voters)} voters can be reached, and "
+        f"{needed} are needed; start more members"
+    )
+
+
+async def _ask_all(
+    client: Client,
+    named: Iterable[Mapping[str, Any]],
+    timeout: float,
+    seen: Mapping[str, Any],
+) -> list[dict[str, Any]]:
+    """
+    Ask these members for their status, all at the same time.
+
+    :param seen: the status of the node that was asked first. That node may be reachable
+        only at the address that the user has given.
+    """
+    found: list[dict[str, Any]] = await gatherResults(
+        [Deferred.fromCoroutine(_ask(client, one, timeout)) for one in named]
+    )
+    return [
+        member | {"reachable": True, "error": None, "status": seen}
+        if member["status"] is None and member["id"] == seen["me"]["id"]
+        else member
+        for member in found
+    ]
+
+
+async def _ask(
+    client: Client, one: Mapping[str, Any], timeout: float
+) -> dict[str, Any]:
+    status: Mapping[str, Any] | None = None
+    error: str | None = None
+    if one["http"]:
+        try:
+            status = await client.status(one["http"], timeout=timeout)
+        except HraftdError as failed:
+            error = str(failed)
+    else:
+        error = "its HTTP address is not known"
+    if status is not None and (found := status["me"]["id"]) != one["id"]:
+        status, error = None, f"another node, {found}, answers at its address"
+    return {
+        **{name: one[name] for name in ("id", "http", "suffrage")},
+        "reachable": status is not None,
+        "error": error,
+        "status": status,
+    }
+
+
+def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
+    """Return the status of the leader; of several, the one with the latest term."""
+    leading = [
+        own
+        for member in members
+        if (own := member["status"]) and own["role"] == "leader"
+    ]
+    return max(leading, key=lambda status: status["term"], default=None)
+
+
+def _row(member: Mapping[str, Any], leader: Mapping[str, Any] | None) -> dict[str, Any]:
+    lag = silence = None
+    if leader is not None:
+        [of_it] = [one for one in leader["members"] if one["id"] == member["id"]]
+        silence = of_it["last_contact_ms"]
+        if of_it["match_index"] is not None:
+            # How many entries of the leader's log are not on its disk.
+            lag = leader["last_log_index"] - of_it["match_index"]
+    role = member["status"] and member["status"]["role"]
+    return {**member, "role": role, "lag": lag, "last_contact_ms": silence}
+
+
+def _show(
+    screen: Screen,
+    seen: Mapping[str, Any],
+    leader: Mapping[str, Any] | None,
+    term: int,
+    named: str | None,
+    members: Sequence[Mapping[str, Any]],
+) -> None:
+    answering = f"{sum(one['reachable'] for one in members)} of {len(members)}"
+    # Two short lines, so that they fit into a terminal.
+    cluster = f"Cluster {seen['cluster']}" if seen["cluster"] else "No cluster yet"
+    application = seen.get("application")
+    screen.line(f"{cluster}, replicating {application}" if application else cluster)
+    # Nodes of earlier versions do not say how many may fail.
+    tolerated = leader and leader.get("failures_tolerated")
+    more = "" if tolerated is None else f"; can lose {tolerated or 'no'} more"
+    screen.line(
+        f"{named or 'nobody'} leads, term {term}; {answering} members answer{more}"
+    )
+    rows: list[tuple[object, ...]] = []
+    for member in members:
+        leads = member["id"] == named
+        own = member["status"] or {}
+        contact = member["last_contact_ms"]
+        rows.append(
+            (
+                "*" if leads else "",
+                member["id"],
+                member["role"] or ("leader" if leads else member["suffrage"]),
+                member["http"] or None,
+                own.get("term"),
+                own.get("last_applied"),
+                member["lag"],
+                None if contact is None else _ago(contact),
+                "unreachable" if member["error"] else in_words(own.get("keys")),
+            )
+        )
+    screen.table(
+        ("", "ID", "ROLE", "HTTP", ">TERM", ">APPLIED", ">LAG", ">CONTACT", "STATE"),
+        rows,
+    )
+    if leader is not None and tolerated == 0:
+        screen.line(_why_none_may_fail(leader))
+    for trouble in (*_slow_parts(members, leader), *_troubles(members)):
+        screen.line(trouble)
+    if named is not None:
+        # Also the node that was asked, which may be no member any more.
+        told = {
+            own["me"]["id"]: own["leaderless"]
+            for own in (seen, *(member["status"] or {} for member in members))
+            if own.get("leaderless")
+        }
+        for server_id, reason in told.items():
+            screen.line(f"{server_id}: {reason}")
+        if any(one["id"] == named and not one["reachable"] for one in members):
+            by = [
+                one["id"]
+                for one in members
+                if (own := one["status"]) and own["leader"] and own["term"] == term
+            ]
+            screen.line(
+                f"{named} leads according to {', '.join(by)}; its own status is missing"
+            )
+
+
+def _slow_parts(
+    members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
+) -> list[str]:
+    """Return a line for each slow disk and link; a disk in the leader's words."""
+    lines: dict[tuple[str, ...], str] = {}
+    for own in filter(None, (*(member["status"] for member in members), leader)):
+        for slow in own.get("slow", ()):
+            other_end = own["me"]["id"] if slow["part"] == "link" else ""
+            lines[slow["id"], other_end] = f"slow {slow['part']}: {slow['message']}"
+    return list(lines.values())
+
+
+def _troubles(members: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return what is wrong with single members, and between them."""
+    lines = []
+    having: dict[str, list[str]] = {}
+    for member in members:
+        # Nodes of earlier versions tell neither weaknesses nor users.
+        own = member["status"] or {}
+        told = filter(None, (member["error"], *own.get("weaknesses", ())))
+        lines += [f"{member['id']}: {trouble}" for trouble in told]
+        if own.get("users"):
+            having.setdefault(own["users"], []).append(member["id"])
+    if len(having) > 1:
+        *few, most = sorted(having.values(), key=len)
+        lines.append(
+            f"{', '.join(name for names in few for name in names)} and "
+            f"{', '.join(most)} have different users; copy the file users to every node"
+        )
+    return lines
+
+
+def _why_none_may_fail(leader: Mapping[str, Any]) -> str:
+    """Return who is missing, according to the status of the leader."""
+    voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
+    hung = [
+        one["id"] for one in leader.get("slow", ()) if one["problem"] == "hung_disk"
+    ]
+    silent = [
+        one["id"]
+        for one in voters
+        if one["id"] not in (leader["me"]["id"], *hung)
+        and (one["last_contact_ms"] is None or one["last_contact_ms"] >= _SILENT)
+    ]
+    if silent:
+        why = f"the leader does not hear {', '.join(silent)}"
+    elif len(voters) > 2:
+        why = "not all voters keep up with the log"
+    else:
+        plural = "" if len(voters) == 1 else "s"
+        why = f"the cluster has only {len(voters)} voter{plural}"
+    return f"it can lose no more, since {why}"
+
+
+def _ago(milliseconds: int) -> str:
+    for unit, size in (("h", 3_600_000), ("min", 60_000), ("s", 1_000)):
+        if milliseconds >= size:
+            return f"{milliseconds // size} {unit} ago"
+    return f"{milliseconds} ms ago"
+
+
+async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
+    content = await client.nodes()
+    if options.json:
+        screen.json(content["nodes"])
+        return DONE
+    rows = [
+        (
+            "*" if one["role"] == "leader" else "",
+            *(one["id"], one["role"], one["suffrage"], one["http"] or None),
+            *(one["raft"], "yes" if one["reachable"] else "no"),
+        )
+        for one in content["nodes"]
+    ]
+    linked = f"LINKED TO {content['me']}"
+    screen.table(("", "ID", "ROLE", "SUFFRAGE", "HTTP", "RAFT", linked), rows)
+    return DONE
+
+
+async def remove(client: Client, options: Namespace, screen: Screen) -> int:
+    index = await client.remove(options.id, force=options.force)
+    if options.json:
+        screen.json({"id": options.id, "index": index})
+    else:
+        screen.line(
+            f"{options.id} is no longer a member; if it still runs, stop it, since a "
+            "restart with --join lets it in again"
+        )
+    return DONE
+
+
+async def transfer(client: Client, options: Namespace, screen: Screen) -> int:
+    leader = await client.transfer(options.id)
+    if options.json:
+        screen.json({"leader": leader and leader.id})
+    elif leader is None:
+        screen.line("done; hraftd status shows who leads now")
+    else:
+        screen.line(f"{leader.id} leads, term {leader.term}")
+    return DONE

@@ -1,0 +1,274 @@
+"""
+The output of a command: tables and colours for people, plain text and JSON for scripts.
+
+Keys and values may have any characters, even control characters of a terminal. On a
+terminal, characters that cannot be printed are shown as escapes. In a pipe everything
+is written as it is, except for line breaks in a table.
+
+If the reader of the output has gone, as ``head`` does, writing raises
+:exc:`BrokenPipeError`, and :mod:`hraftd.cli.closed_pipe` ends the process. If the
+output cannot be written for another reason, such as a full disk, that is
+:exc:`NotWritten`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn, TextIO
+
+from attrs import define, field
+
+from hraftd.cli.closed_pipe import means_closed
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from rich.console import Console
+
+#: Characters of a cell to use for a terminal, which is never wider.
+_LONGEST_CELL = 1_000
+
+#: The minimum width of the last column on a terminal.
+_LEAST = 12
+
+#: The space between two columns.
+_GAP = "  "
+
+
+def shown(text: str, keep: str = "") -> str:
+    """
+    Return a text with escapes for all characters that cannot be printed.
+
+    :param keep: characters that stay as they are.
+    """
+    if text.isprintable():
+        return text
+    return "".join(
+        letter
+        if letter.isprintable() or letter in keep
+        else letter.encode("unicode_escape").decode("ascii")
+        for letter in text
+    )
+
+
+def in_words(keys: object) -> str:
+    return f"{keys} key" if keys == 1 else f"{keys} keys"
+
+
+class NotWritten(OSError):
+    """The output cannot be written."""
+
+
+@contextmanager
+def writing() -> Iterator[None]:
+    """
+    Write to the standard output in this context.
+
+    :raises NotWritten: if the output cannot be written.
+    :raises BrokenPipeError: if its reader has gone.
+    """
+    try:
+        yield
+    except OSError as error:
+        if means_closed(error):
+            raise
+        raise NotWritten(error.errno, error.strerror) from error
+
+
+def _new_console(out: TextIO) -> Console:
+    """Return a console that does not end the process when a pipe is closed."""
+    # Imported here, since most commands write plain text, and rich takes a while.
+    from rich.console import Console
+
+    class Raising(Console):
+        def on_broken_pipe(self) -> NoReturn:
+            raise
+
+    return Raising(
+        file=out,
+        force_terminal=None if out.isatty() else False,
+        highlight=False,
+        markup=False,
+        emoji=False,
+    )
+
+
+def _nowhere() -> TextIO:
+    # For an output that was closed before the process began.
+    return Path(os.devnull).open("w", encoding="utf-8")
+
+
+@define
+class Screen:
+    """The standard output and the standard error of a command."""
+
+    out: TextIO = field(factory=lambda: sys.stdout or _nowhere())
+    err: TextIO = field(factory=lambda: sys.stderr or _nowhere())
+    _console: Console | None = field(default=None, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        """Let both take any text; files and pipes get UTF-8, on Windows too."""
+        for stream in (self.out, self.err):
+            if hasattr(stream, "reconfigure"):
+                # Characters that a terminal lacks are written as escapes.
+                encoding = None if stream.isatty() else "utf-8"
+                stream.reconfigure(encoding=encoding, errors="backslashreplace")
+
+    @property
+    def console(self) -> Console:
+        """What writes colours, and knows the width of a terminal."""
+        if self._console is None:
+            self._console = _new_console(self.out)
+        return self._console
+
+    @property
+    def is_terminal(self) -> bool:
+        return self.out.isatty()
+
+    def line(self, text: str) -> None:
+        """Write a line for people."""
+        with writing():
+            self.out.write(f"{shown(text)}\n")
+            self.out.flush()
+
+    def error(self, text: str) -> None:
+        self.err.write(f"{shown(text)}\n")
+        self.err.flush()
+
+    def is_agreed(self, question: str) -> bool:
+        """Ask whoever types the command, and return whether the answer is yes."""
+        self.err.write(f"{question}Type yes to continue: ")
+        self.err.flush()
+        answer = "" if sys.stdin is None else sys.stdin.readline()
+        if not answer.endswith("\n"):
+            self.err.write("\n")
+        return answer.strip() == "yes"
+
+    def lines(self, texts: Iterable[str]) -> None:
+        """Write keys or other texts, each on a line; in a pipe exactly as they are."""
+        if self.is_terminal:
+            texts = map(shown, texts)
+        self.exact("".join(f"{text}\n" for text in texts))
+
+    def exact(self, data: str) -> None:
+        """Write exactly this text, in UTF-8 whatever the locale is."""
+        # The output of a test has no binary buffer.
+        bytes_below = getattr(self.out, "buffer", None)
+        with writing():
+            if bytes_below is None:
+                self.out.write(data)
+            else:
+                self.out.flush()
+                # The name of a file may have other bytes.
+                bytes_below.write(data.encode("utf-8", "surrogateescape"))
+            self.out.flush()
+
+    def json(self, *documents: object) -> None:
+        """Write JSON documents, each on one line."""
+        self.exact("".join(f"{self._as_json(document)}\n" for document in documents))
+
+    def _as_json(self, document: object) -> str:
+        text = json.dumps(document, ensure_ascii=False)
+        if self.is_terminal and not text.isprintable():
+            # JSON itself has escapes for what could move the cursor.
+            return json.dumps(document)
+        return text
+
+    def table(
+        self,
+        columns: Sequence[str],
+        rows: Iterable[Sequence[object]],
+        *,
+        has_head: bool = True,
+    ) -> None:
+        """
+        Write a table. On a terminal, its last column is cut off where the line ends.
+
+        :param columns: the headings. A column whose heading begins with ``>`` is
+            aligned to the right. One without a heading marks rows to emphasize.
+        :param has_head: whether to write the headings; not for the continuation of a
+            table.
+        """
+        cells = [
+            ["-" if cell is None else self.readable(str(cell)) for cell in row]
+            for row in rows
+        ]
+        width = self.console.width if self.is_terminal else None
+        head, *lines = _lines(columns, cells, width)
+        with writing():
+            if has_head:
+                self._styled(head, "bold")
+            for row, line in zip(cells, lines, strict=True):
+                if not columns[0] and row[0]:
+                    self._styled(line, "green")
+                else:
+                    self.out.write(line + "\n")
+            self.out.flush()
+
+    def _styled(self, line: str, style: str) -> None:
+        if self.is_terminal:
+            self.console.print(line, style=style, soft_wrap=True)
+        else:
+            self.out.write(line + "\n")
+
+    def readable(self, text: str) -> str:
+        """Return a text for one line: escaped for a terminal, else almost exact."""
+        if self.is_terminal:
+            return shown(text)
+        return text.replace("\n", "\\n").replace("\r", "\\r")
+
+    def prefixed(self, prefix: str, style: str, text: str) -> None:
+        """Write a line of another program, after a coloured prefix."""
+        from rich.text import Text
+
+        line = Text.assemble((prefix, style), shown(text, keep="\t"))
+        with writing():
+            self.console.print(line, soft_wrap=True)
+            self.out.flush()
+
+
+def _lines(
+    columns: Sequence[str], rows: list[list[str]], width: int | None
+) -> Iterator[str]:
+    """
+    Yield the lines of a table, the headings first.
+
+    :param width: the width of the terminal. What is too wide is cut off in the last
+        column. ``None`` writes everything.
+    """
+    is_right = [head.startswith(">") for head in columns]
+    table = [[head.removeprefix(">") for head in columns], *rows]
+    if width is not None:
+        # A value may be a thousand times as long as any terminal is wide.
+        table = [[cell[:_LONGEST_CELL] for cell in row] for row in table]
+    widths = [max(map(_width, column)) for column in zip(*table, strict=True)]
+    if width is not None:
+        left = width - sum(widths[:-1]) - len(_GAP) * (len(columns) - 1)
+        widths[-1] = min(widths[-1], max(left, _LEAST))
+    last = len(columns) - 1
+    for row in table:
+        cells = []
+        for position, cell in enumerate(row):
+            blanks = " " * (widths[position] - _width(cell))
+            if position == last and width is not None and _width(cell) > widths[last]:
+                from rich.cells import set_cell_size
+
+                cell = set_cell_size(cell, widths[last] - 1) + "\u2026"
+            if is_right[position]:
+                cell = blanks + cell
+            elif position != last:
+                cell += blanks
+            cells.append(cell)
+        yield _GAP.join(cells)
+
+
+def _width(text: str) -> int:
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)

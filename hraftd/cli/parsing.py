@@ -1,0 +1,469 @@
+"""
+The options of each command, and its help.
+
+The options of a node are in :mod:`hraftd.cli.node_options`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from hraftd.cli.command_names import COMMANDS, meant_option, version_line
+from hraftd.cli.config_files.options import add_export_options, add_import_options
+from hraftd.cli.environment import add_access, given_endpoints
+from hraftd.cli.exit_codes import USAGE, Stop
+from hraftd.cli.option_values import (
+    count,
+    endpoints,
+    index,
+    new_ttl,
+    path,
+    seconds,
+    seconds_or_zero,
+    text,
+)
+from hraftd.common.environment import client_warnings
+from hraftd.common.parsing import READ_LEVELS
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Callable, Sequence
+
+#: The options of all commands that ask a cluster.
+COMMON = ("--endpoint", "--timeout", "--secure", "--json")
+
+#: The shells for which there is a completion.
+SHELLS = ("bash", "fish", "zsh")
+
+_ENDINGS = """\
+exit status:
+  0 done                           4 unknown: it may or may not have happened
+  1 refused or failed              5 no node reached, or no leader: try again
+  2 the command line is wrong    130 interrupted by Ctrl-C
+  3 no such key, or the condition does not hold
+After 1, 2, 3 and 5 nothing was changed.
+"""
+
+_ENDINGS_OF_DEV = """\
+exit status:
+  0 stopped by Ctrl-C   1 could not be started, or all nodes have ended
+                        2 the command line is wrong
+"""
+
+_ENDINGS_ELSE = """\
+exit status:
+  0 done   1 failed; nothing was changed   2 the command line is wrong
+"""
+
+_ENDINGS_OF_LOCK = """\
+exit status:
+  that of the command, or 128 plus the number of a signal, or else:
+    2 the command line is wrong            125 hraftd failed, or no cluster
+  123 lock lost; the command was stopped   126 the command cannot be executed
+  124 lock not acquired within --wait      127 the command was not found
+"""
+
+_ENDINGS_OF_RUN = """\
+exit status:
+  that of the command, or 128 plus the number of a signal, or else:
+    2 the command line is wrong            126 the command cannot be executed
+  125 unusable keys, or no cluster         127 the command was not found
+"""
+
+#: How the program that a command runs is shown in its help.
+PROGRAM = "-- COMMAND ..."
+
+_NO_CLUSTER = ("secure", "user", "recover", "completion", "manual")
+
+_OTHER_ENDINGS = {
+    "dev": _ENDINGS_OF_DEV,
+    "lock": _ENDINGS_OF_LOCK,
+    "run": _ENDINGS_OF_RUN,
+    **dict.fromkeys(_NO_CLUSTER, _ENDINGS_ELSE),
+}
+
+
+class _Parser(ArgumentParser):
+    """A parser that reports a wrong command line in one line."""
+
+    def error(self, message: str) -> NoReturn:
+        raise Stop(USAGE, f"{message} (see {self.prog} --help)")
+
+
+# The options of each command.
+
+
+def _argument(
+    parser: Any, name: str, about: str | None = None, kind: Any = text, **more: Any
+) -> None:
+    parser.add_argument(name.lower(), type=kind, metavar=name, help=about, **more)
+
+
+def _option(
+    parser: Any, name: str, value: str, kind: Any, about: str, **more: Any
+) -> None:
+    parser.add_argument(name, type=kind, metavar=value, help=about, **more)
+
+
+def _flag(parser: Any, *names: str, about: str) -> None:
+    parser.add_argument(*names, action="store_true", help=about)
+
+
+def _asks(parser: ArgumentParser, json: str | None) -> None:
+    about = (
+        "HTTP address of a node, or several with commas. Any member of the cluster "
+        "will do; the first one that answers is used. May be spelled --endpoints "
+        "[HRAFTD_ENDPOINTS, or else localhost:11000]"
+    )
+    _option(parser, "--endpoint", "HOST:PORT", endpoints, about, action="extend")
+    alias: dict[str, Any] = {"action": "extend", "dest": "endpoint"}
+    _option(parser, "--endpoints", "HOST:PORT", endpoints, SUPPRESS, **alias)
+    about = "timeout of each request, such as 500ms, 10s or 1m [10s]"
+    _option(parser, "--timeout", "TIME", seconds, about, default=10.0)
+    about = (
+        "the directory of a secure cluster, which makes you its administrator "
+        "[HRAFTD_SECURE]"
+    )
+    _option(parser, "--secure", "DIR", str, about)
+    _flag(parser, "--json", about=f"write JSON: {json}" if json else SUPPRESS)
+
+
+def _if_index(parser: Any) -> None:
+    about = "only if the key still has this index"
+    _option(parser, "--if-index", "INDEX", index, about)
+
+
+def _level(parser: ArgumentParser, usual: str | None = None) -> None:
+    about = "read level, which says how fresh the answer is; none needs no leader"
+    parser.add_argument(
+        "--level",
+        choices=READ_LEVELS,
+        default=usual,
+        help=f"{about} [{usual or 'that of the node'}]",
+    )
+
+
+def _get(parser: ArgumentParser) -> None:
+    _argument(parser, "KEY")
+    _flag(parser, "--raw", about="write the value without a newline after it")
+    about = "wait up to this long for the key to exist, even while the cluster is down"
+    _option(parser, "--wait", "TIME", seconds_or_zero, about)
+    _level(parser)
+    _asks(parser, '{"key", "value", "index", "ttl"}')
+
+
+def _set(parser: ArgumentParser) -> None:
+    _argument(parser, "KEY")
+    about = (
+        "the value, or - to read it from the standard input. Write -- before a value "
+        "that begins with a dash"
+    )
+    _argument(parser, "VALUE", about)
+    about = "remove the key after this time, such as 500ms, 30s, 10m, 12h or 7d"
+    lifetime = parser.add_mutually_exclusive_group()
+    _option(lifetime, "--ttl", "TIME", seconds, about)
+    about = "leave the TTL as it is; without this or --ttl, the key becomes permanent"
+    _flag(lifetime, "--keep-ttl", about=about)
+    condition = parser.add_mutually_exclusive_group()
+    _if_index(condition)
+    _flag(condition, "--if-absent", about="set it only if it does not exist")
+    _asks(parser, '{"index"}')
+
+
+def _delete(parser: ArgumentParser) -> None:
+    _argument(parser, "KEY")
+    scope = parser.add_mutually_exclusive_group()
+    _if_index(scope)
+    _flag(scope, "--prefix", about="delete all keys that begin with KEY, atomically")
+    _asks(parser, '{"index", "deleted"}')
+
+
+def _ttl(parser: ArgumentParser) -> None:
+    _argument(parser, "KEY")
+    about = (
+        "let the key expire this long from now, such as 30s or 1h, or none to make it "
+        "permanent. The value and the index do not change"
+    )
+    _argument(parser, "TIME", about, new_ttl, nargs="?")
+    _level(parser)
+    _asks(parser, '{"key", "ttl"}')
+
+
+def _list(parser: ArgumentParser) -> None:
+    _argument(parser, "PREFIX", nargs="?", default="")
+    _option(parser, "--after", "KEY", text, "list only keys after this one")
+    _option(parser, "--limit", "N", count, "list at most this many keys [all]")
+    _flag(parser, "--keys", about="list only the keys, one on each line")
+    about = "list only the keys, with a null character after each, as xargs -0 reads"
+    _flag(parser, "--null", "-0", about=about)
+    about = "add a column for TTLs, as on a terminal if any key has one"
+    _flag(parser, "--ttl", about=about)
+    _level(parser)
+    _asks(parser, '{"key", "value", "index", "ttl"} on each line')
+
+
+def _watch(parser: ArgumentParser) -> None:
+    # None tells a missing prefix from an empty one; read_options replaces it.
+    _argument(parser, "PREFIX", nargs="?")
+    about = "start with the first change after this index [now]"
+    _option(parser, "--after", "INDEX", index, about)
+    _debounce(parser)
+    _program(parser, "run this after each burst of changes, one run at a time", "?")
+    _asks(parser, '{"event", "key", "value", "index"} on each line')
+
+
+def _program(parser: ArgumentParser, about: str, nargs: str | None = None) -> None:
+    """Add the options for running a program; the program itself is split off."""
+    about = f"{about}; it is started without a shell"
+    action = parser.add_argument("command", metavar=PROGRAM, nargs=nargs, help=about)
+    action.required = False
+    about = "time between SIGTERM and SIGKILL when hraftd stops processes [10s]"
+    _option(parser, "--grace", "TIME", seconds_or_zero, about, default=10.0)
+
+
+def _debounce(parser: ArgumentParser) -> None:
+    about = "a burst of changes ends after this long without a change [500ms]"
+    _option(parser, "--debounce", "TIME", seconds_or_zero, about, default=0.5)
+
+
+def _lock(parser: ArgumentParser) -> None:
+    _argument(parser, "NAME", "the key of the lock")
+    about = "how long the lock outlives a holder that has died or is cut off [15s]"
+    _option(parser, "--ttl", "TIME", seconds, about, default=15.0)
+    about = "give up if the lock is not free within this time; 0 tries once [no limit]"
+    _option(parser, "--wait", "TIME", seconds_or_zero, about)
+    _program(parser, "the command, which gets HRAFTD_FENCING_TOKEN and HRAFTD_LOCK")
+    _asks(parser, None)
+
+
+def _run(parser: ArgumentParser) -> None:
+    about = "the keys to use; with app/, the key app/db/host becomes DB_HOST"
+    _option(parser, "--env", "PREFIX", text, about, action="append", required=True)
+    _flag(parser, "--restart", about="restart the command when a variable changes")
+    about = "let a key set this protected variable, such as PATH; may be repeated"
+    _option(parser, "--allow", "NAME", str.upper, about, action="append", default=[])
+    _debounce(parser)
+    _program(parser, "the command")
+    _asks(parser, None)
+
+
+def _import(parser: ArgumentParser) -> None:
+    add_import_options(parser)
+    _asks(parser, '{"index", "added", "changed", "deleted"}')
+
+
+def _export(parser: ArgumentParser) -> None:
+    add_export_options(parser)
+    _asks(parser, "on one line")
+
+
+def _remove(parser: ArgumentParser) -> None:
+    _argument(parser, "ID")
+    about = "also if the cluster stops without it, since others do not answer"
+    _flag(parser, "--force", about=about)
+    _asks(parser, '{"id", "index"}')
+
+
+def _transfer(parser: ArgumentParser) -> None:
+    _argument(parser, "ID", "new leader [the most up to date]", nargs="?")
+    _asks(parser, '{"leader"}')
+
+
+def _backup(parser: ArgumentParser) -> None:
+    _argument(parser, "FILE", "the file, or - for the standard output", str)
+    _level(parser, "linearizable")
+    _flag(parser, "--force", about="overwrite an existing file")
+    _asks(parser, '{"file", "bytes"}')
+
+
+def _restore(parser: ArgumentParser) -> None:
+    _argument(parser, "FILE", "the file, or - for the standard input", str)
+    _flag(parser, "--yes", about="do not ask first")
+    _asks(parser, '{"index", "keys"}')
+
+
+def _shell(parser: ArgumentParser) -> None:
+    about = (
+        "go on after a command that fails; without this, it ends what is read from a "
+        "file or a pipe"
+    )
+    _flag(parser, "--keep-going", about=about)
+    _asks(parser, "as each command does")
+
+
+def _dev(parser: ArgumentParser) -> None:
+    # Imported here, since all other commands would have to wait for it.
+    from hraftd.cli.dev_options import add_options
+
+    add_options(parser)
+
+
+def _secure(parser: ArgumentParser) -> None:
+    _argument(parser, "DIR", "a new directory", path)
+    _flag(parser, "--json", about='write JSON: {"directory", "files"}')
+
+
+def _user(parser: ArgumentParser) -> None:
+    _argument(parser, "DIR", "the one that hraftd secure made", path)
+    about = "the user; anyone for requests without a user"
+    _argument(parser, "NAME", about, nargs="?")
+    about = (
+        "what the user may do: read or write all keys, or read:PREFIX or write:PREFIX "
+        "those that begin so; who may write may also read. Every user may see the "
+        "state of the cluster"
+    )
+    # Without a default, argparse takes it for required.
+    _argument(parser, "RIGHT", about, nargs="*", default=[])
+    instead = parser.add_mutually_exclusive_group()
+    for deed, about in (
+        ("list", "list the users and their rights instead"),
+        ("set-rights", "give a user these rights, and no new password"),
+        ("remove", "remove a user with all passwords"),
+        ("remove-old", "remove all passwords of a user but the newest"),
+    ):
+        instead.add_argument(
+            f"--{deed}", dest="deed", action="store_const", const=deed, help=about
+        )
+    about = (
+        'write JSON: {"name", "password"}, and with --list, for each password, '
+        '{"name", "rights", "sha256"}'
+    )
+    _flag(parser, "--json", about=about)
+
+
+def _recover(parser: ArgumentParser) -> None:
+    _argument(parser, "DATA_DIR", "the data directory of the node", path)
+    about = (
+        "a JSON list of the new members, best this node alone: "
+        '[{"id": "node0", "raft": "HOST:PORT", "http": "HOST:PORT", "voter": true}, '
+        "...]; http and voter are optional"
+    )
+    _argument(parser, "MEMBERS_FILE", about, path)
+    _flag(parser, "--yes", about="do not ask first")
+    about = "go on although the other members have a leader"
+    _flag(parser, "--despite-leader", about=about)
+    parser.add_argument("--version", action="version", version=version_line())
+
+
+def _completion(parser: ArgumentParser) -> None:
+    parser.add_argument("shell", choices=SHELLS, metavar="SHELL", help="the shell")
+
+
+_OPTIONS: dict[str, Callable[[ArgumentParser], None]] = {
+    "get": _get,
+    "set": _set,
+    "delete": _delete,
+    "ttl": _ttl,
+    "list": _list,
+    "watch": _watch,
+    "lock": _lock,
+    "run": _run,
+    "import": _import,
+    "export": _export,
+    "status": partial(_asks, json="everything that each member reports"),
+    "nodes": partial(_asks, json="a list of the members"),
+    "remove": _remove,
+    "transfer": _transfer,
+    "backup": _backup,
+    "restore": _restore,
+    "shell": _shell,
+    "dev": _dev,
+    "secure": _secure,
+    "user": _user,
+    "recover": _recover,
+    "completion": _completion,
+    "manual": lambda parser: None,
+}
+
+
+def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
+    """
+    Check that no option has a dash in place of its hyphens.
+
+    It would be taken for a key or a value. Behind ``--`` it can be one.
+    """
+    options = re.findall(r"--[a-z-]+", parser.format_usage())
+    for argument in arguments:
+        if argument == "--":
+            return
+        meant = meant_option(argument)
+        if meant is not None and meant.partition("=")[0] in options:
+            parser.error(f"the dash of {argument!r} is not a hyphen; type {meant}")
+
+
+def new_parser(name: str) -> ArgumentParser:
+    """Return the parser of a command, which also knows its help."""
+    parser = _Parser(
+        prog=f"hraftd {name}",
+        description=f"{COMMANDS[name][0].upper()}{COMMANDS[name][1:]}.",
+        epilog=_OTHER_ENDINGS.get(name, _ENDINGS),
+        formatter_class=RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+    _OPTIONS[name](parser)
+    return parser
+
+
+def _parse(parser: ArgumentParser, arguments: Sequence[str]) -> Namespace:
+    # Options may stand between arguments, for which argparse forgets a --.
+    parse = parser.parse_args if "--" in arguments else parser.parse_intermixed_args
+    return parse(arguments)
+
+
+def _parse_with_program(
+    name: str, parser: ArgumentParser, arguments: Sequence[str]
+) -> Namespace:
+    """Parse a command line in which everything after ``--`` is a program."""
+    end = arguments.index("--") if "--" in arguments else len(arguments)
+    own, program = arguments[:end], list(arguments[end + 1 :])
+    if name == "run" and not own and not program:
+        parser.error("expected --env PREFIX -- COMMAND; a node runs without a command")
+    options, unknown = parser.parse_known_intermixed_args(own)
+    if options.command is not None:
+        parser.error(f"unexpected {options.command!r}; write -- before a command")
+    if unknown:
+        parser.error(f"unrecognized arguments: {' '.join(unknown)}")
+    if name == "watch" and options.prefix is None:
+        # Here, -- only protects a prefix that begins with a dash.
+        if len(program) > 1:
+            parser.error("a command needs a prefix before --; use '' for all keys")
+        options = _parse(parser, arguments)
+        options.prefix, program = options.prefix or "", []
+    if program[:1] == [""] or (not program and name != "watch"):
+        parser.error("a command is required after --")
+    if name == "run":
+        if len(options.env) > 1:
+            parser.error("--env may be given only once")
+        [options.env] = options.env
+    options.command = program
+    return options
+
+
+def runs_program(options: Namespace) -> bool:
+    """Return whether these are the options of a command that runs a program."""
+    return bool(getattr(options, "command", None))
+
+
+def read_options(name: str, arguments: Sequence[str]) -> Namespace:
+    """
+    Return the options of a command, with ``warnings`` about ignored variables.
+
+    :raises Stop: with what is wrong with them.
+    """
+    parser = new_parser(name)
+    _check_dashes(parser, arguments)
+    if name in ("lock", "run", "watch"):
+        options = _parse_with_program(name, parser, arguments)
+    else:
+        options = _parse(parser, arguments)
+    options.warnings = []
+    if "endpoint" in options:
+        has_endpoints = bool(options.endpoint)
+        options.warnings += client_warnings(os.environ, has_endpoints=has_endpoints)
+        options.endpoint = options.endpoint or given_endpoints(os.environ)
+        add_access(options, os.environ)
+    return options

@@ -1,0 +1,120 @@
+"""
+One command as a process: the reactor, Ctrl-C and the exit status.
+
+Twisted is imported only for commands that ask a cluster, as that takes much of the time
+of a command.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+from hraftd.cli.closed_pipe import leave_unwritten
+from hraftd.cli.command_names import CHANGES
+from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, UNKNOWN, Stop
+from hraftd.cli.output import NotWritten, Screen
+from hraftd.cli.parsing import read_options, runs_program
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Callable, Sequence
+
+    from twisted.internet.base import ReactorBase
+    from twisted.python.failure import Failure
+
+    Action = Callable[[Namespace, Screen], int]
+
+
+def run_command(
+    name: str, arguments: Sequence[str], action: Action | None = None
+) -> int:
+    """
+    Run a command.
+
+    :param action: what does it, if that is not in this package.
+    :return: the exit status. If something went wrong, one line has said so.
+    """
+    screen = Screen()
+    try:
+        options = read_options(name, arguments)
+        for warning in options.warnings:
+            screen.error(f"hraftd {name}: warning: {warning}")
+        if action is not None:
+            return action(options, screen)
+        match name:
+            case "shell":
+                from hraftd.cli.shell import run_shell
+
+                return run_shell(options, screen)
+            case "secure" | "user":
+                from hraftd.cli import security
+
+                return security.ACTIONS[name](options, screen)
+            case _:
+                return _on_the_reactor(name, options, screen)
+    except Stop as stop:
+        if stop.line:
+            screen.error(f"hraftd {name}: {stop.line}")
+        return stop.status
+    except NotWritten as error:
+        leave_unwritten()
+        reason = f"the output cannot be written: {error.strerror}"
+        if name in CHANGES:
+            screen.error(f"hraftd {name}: it is done, but {reason}")
+            return UNKNOWN
+        screen.error(f"hraftd {name}: {reason}")
+        # The last command in a shell may have changed something.
+        return UNKNOWN if name == "shell" else FAILED
+    except KeyboardInterrupt:
+        return INTERRUPTED
+
+
+def _on_the_reactor(name: str, options: Namespace, screen: Screen) -> int:
+    from twisted.internet import reactor
+    from twisted.internet.defer import CancelledError, Deferred
+    from twisted.internet.error import ReactorNotRunning
+    from twisted.python.failure import Failure
+
+    from hraftd.cli.dispatch import perform, prepare
+    from hraftd.clock import use_monotonic_time
+
+    prepare(name, options, screen)
+    use_monotonic_time(cast("ReactorBase", reactor))
+    ended: list[int | Failure] = []
+
+    def begin() -> None:
+        running = Deferred.fromCoroutine(perform(name, options, screen, reactor))
+        # Ctrl-C stops the reactor. The command is cancelled before that.
+        reactor.addSystemEventTrigger("before", "shutdown", running.cancel)
+        running.addBoth(have_ended)
+
+    def have_ended(result: int | Failure) -> None:
+        ended.append(result)
+        # After Ctrl-C it is stopping already.
+        with suppress(ReactorNotRunning):
+            reactor.stop()
+
+    if runs_program(options):
+        from hraftd.cli.programs.signals import Signals
+
+        # The reactor has to keep running after a signal, until the program has ended.
+        options.signals = Signals(reactor)
+        options.signals.install()
+    reactor.callWhenRunning(begin)
+    cast("ReactorBase", reactor).run(installSignalHandlers=not runs_program(options))
+    [result] = ended
+    if not isinstance(result, Failure):
+        return result
+    if result.check(CancelledError):
+        return _interrupted(name)
+    result.raiseException()
+
+
+def _interrupted(name: str) -> int:
+    """Return the exit status after Ctrl-C; :exc:`Stop` if a change may be done."""
+    if name == "watch":
+        return DONE
+    if name in CHANGES:
+        raise Stop(INTERRUPTED, "interrupted; it may or may not be done")
+    return INTERRUPTED

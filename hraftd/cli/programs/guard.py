@@ -1,0 +1,195 @@
+"""
+The guard process: runs one program, and stops its tree when that is due.
+
+The tree is stopped when the deadline arrives, when hraftd asks for it or dies, and when
+the program has ended but has left other processes behind. The messages are described in
+:mod:`hraftd.cli.programs.channel`.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from contextlib import suppress
+from math import inf
+from queue import Empty, SimpleQueue
+from threading import Thread
+from typing import TYPE_CHECKING, Any, Protocol
+
+from hraftd.cli.exit_codes import NOT_EXECUTABLE, NOT_FOUND
+from hraftd.cli.programs.channel import Channel, adopt, now
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+#: The longest sleep in seconds. Timers stand still while the machine is suspended.
+_LONGEST_SLEEP = 0.25
+
+#: Seconds between two checks of a tree that is being stopped.
+_POLL_SECONDS = 0.01
+
+#: The longest grace period in seconds after hraftd has died.
+_ORPHAN_GRACE = 1.0
+
+
+class Tree(Protocol):
+    """A program and all processes that it starts."""
+
+    def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> int:
+        """Start the program and return its process id; may raise :exc:`OSError`."""
+
+    def wait(self) -> int:
+        """Wait for the program's exit status; :exc:`OSError` if it never ran."""
+
+    def is_empty(self) -> bool:
+        """Return whether all processes are gone. Call this only after ``wait``."""
+
+    def forward(self, number: int, from_terminal: bool) -> None:
+        """Send a signal to the program, unless the terminal has done so."""
+
+    def terminate(self) -> None:
+        """Ask all processes to end."""
+
+    def kill(self) -> None:
+        """Kill all processes. One that is just being started may need another call."""
+
+    def close(self) -> None:
+        """Clean up, and leave any remaining processes running."""
+
+
+def _start_failure(error: OSError) -> tuple[int, str]:
+    """Return the status and the reason for a program that cannot be started."""
+    if error.errno == errno.ENOENT:
+        return NOT_FOUND, "command not found"
+    return NOT_EXECUTABLE, error.strerror or str(error)
+
+
+class Guard:
+    """Supervises a tree from its start until it is gone."""
+
+    def __init__(
+        self, channel: Channel, tree: Tree, grace: float, keep_leftovers: bool
+    ) -> None:
+        self._channel = channel
+        self._tree = tree
+        self._grace = grace
+        self._keep_leftovers = keep_leftovers
+        self._events: SimpleQueue[list[Any]] = SimpleQueue()
+        self._terminate_at = self._kill_at = inf
+        #: When the grace period ends; infinite until the tree is being stopped.
+        self._grace_ends = inf
+        self._expired = False
+        self._status: int | None = None
+        self._error: str | None = None
+
+    def run(
+        self,
+        arguments: Sequence[str],
+        environment: Mapping[str, str],
+        deadline: Sequence[float] | None,
+    ) -> None:
+        """Run the program, and report its end."""
+        self._terminate_at, self._kill_at = deadline or (inf, inf)
+        self._expired = now() >= self._terminate_at
+        if not self._expired:
+            try:
+                pid = self._tree.start(arguments, environment)
+            except OSError as error:
+                self._status, self._error = _start_failure(error)
+            else:
+                self._channel.send("started", pid)
+                self._supervise()
+        self._tree.close()
+        self._channel.send("ended", self._status, self._expired, self._error)
+
+    def _supervise(self) -> None:
+        Thread(target=self._receive, daemon=True).start()
+        Thread(target=self._wait, daemon=True).start()
+        while True:
+            with suppress(Empty):
+                self._handle(self._events.get(timeout=self._sleep_seconds()))
+            if now() >= self._terminate_at:
+                self._expired = True
+                self._stop(self._grace)
+            if self._is_finished():
+                return
+            if self._status is not None:
+                self._stop(self._grace)
+            if self._is_kill_due:
+                self._tree.kill()
+
+    def _receive(self) -> None:
+        while message := self._channel.receive():
+            self._events.put(message)
+        self._events.put(["orphaned"])
+
+    def _wait(self) -> None:
+        try:
+            self._events.put(["exited", self._tree.wait(), None])
+        except OSError as error:
+            self._events.put(["exited", *_start_failure(error)])
+
+    def _handle(self, event: list[Any]) -> None:
+        match event:
+            case ["deadline", terminate_at, kill_at] if self._expired:
+                self._kill_at = min(self._kill_at, kill_at)
+            case ["deadline", terminate_at, kill_at]:
+                self._terminate_at, self._kill_at = terminate_at, kill_at
+            case ["signal", number, from_terminal]:
+                self._keep_leftovers = False
+                if self._status is None:
+                    self._tree.forward(number, from_terminal)
+            case ["stop"]:
+                self._stop(self._grace)
+            case ["orphaned"]:
+                self._stop(min(self._grace, _ORPHAN_GRACE))
+            case ["exited", status, error]:
+                self._status, self._error = status, error
+
+    def _stop(self, grace: float) -> None:
+        """Terminate the tree once, and schedule the kill."""
+        if not self._is_stopping and not self._is_kill_due:
+            self._tree.terminate()
+        self._grace_ends = min(self._grace_ends, now() + grace)
+
+    @property
+    def _is_stopping(self) -> bool:
+        return self._grace_ends != inf
+
+    @property
+    def _is_kill_due(self) -> bool:
+        return now() >= min(self._kill_at, self._grace_ends)
+
+    def _is_finished(self) -> bool:
+        if self._status is None:
+            return False
+        return (self._keep_leftovers and not self._is_stopping) or self._tree.is_empty()
+
+    def _sleep_seconds(self) -> float:
+        if self._is_stopping:
+            return _POLL_SECONDS
+        return max(0, min(self._terminate_at - now(), _LONGEST_SLEEP))
+
+
+def _new_tree() -> Tree:
+    if sys.platform == "win32":
+        from hraftd.cli.programs.windows_tree import WindowsTree
+
+        return WindowsTree()
+    from hraftd.cli.programs.posix_tree import PosixTree
+
+    return PosixTree()
+
+
+def main(incoming: int, outgoing: int) -> None:
+    """Run the guard process, given the pipes that hraftd has shared with it."""
+    tree = _new_tree()
+    channel = Channel(adopt(incoming), adopt(outgoing))
+    channel.send("ready")
+    if message := channel.receive():
+        _, arguments, environment, grace, keep_leftovers, deadline = message
+        guard = Guard(channel, tree, grace, keep_leftovers)
+        guard.run(arguments, environment, deadline)
+    # A normal exit would wait for the pipe that the receiving thread is reading.
+    os._exit(0)

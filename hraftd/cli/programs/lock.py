@@ -1,0 +1,86 @@
+"""
+``hraftd lock``: runs a program while holding a lock.
+
+The client's :class:`~hraftd.client.locks.Lock` acquires and renews the lock, and knows
+how long it is certainly held. After each renewal that time becomes the guard's new
+deadline, so the program is stopped unless renewals keep arriving.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+from contextlib import suppress
+from logging import NullHandler, getLogger
+from typing import TYPE_CHECKING
+
+from twisted.internet.task import deferLater
+
+from hraftd.cli.exit_codes import LOCK_LOST, NOT_ACQUIRED, Stop
+from hraftd.cli.programs.channel import now
+from hraftd.cli.programs.supervisor import Supervisor
+from hraftd.client import LockLost, NotAcquired
+from hraftd.common.environment import FENCING_TOKEN, LOCK
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client
+    from hraftd.client.locks import Lock
+
+#: The part of the TTL between SIGTERM and SIGKILL when renewals fail.
+_WARNING_SHARE = 1 / 6
+
+#: Seconds between two checks for the first renewal.
+_POLL_SECONDS = 0.02
+
+
+async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
+    # The client would log the loss of the lock, which is reported below.
+    getLogger("hraftd.client").addHandler(NullHandler())
+    holder = f"process {os.getpid()} on {platform.node()}"
+    lock = client.lock(options.name, options.ttl, holder=holder, wait=options.wait)
+    try:
+        await options.signals.interruptible(lock.__aenter__())
+    except NotAcquired as error:
+        raise Stop(NOT_ACQUIRED, str(error)) from error
+    try:
+        return await _run(lock, options)
+    finally:
+        # A loss after the end of the program does no harm.
+        with suppress(LockLost):
+            await lock.__aexit__(None, None, None)
+
+
+async def _run(lock: Lock, options: Namespace) -> int:
+    """Run the program, and return only when its whole tree is gone."""
+    warning = options.ttl * _WARNING_SHARE
+    # If acquiring was slow, the program would be stopped as soon as it has started.
+    while lock.is_held and lock._seconds_left() < 2 * warning:
+        await deferLater(options.reactor, _POLL_SECONDS)
+    supervisor = Supervisor(options.reactor, options.signals, grace=options.grace)
+
+    def extend_deadline() -> None:
+        # The clock is read first, so a pause in between makes the deadline earlier.
+        kill_at = now() + lock._seconds_left()
+        supervisor.set_deadline(kill_at - warning, kill_at)
+
+    def kill_if_lost(loss: LockLost | None) -> None:
+        # Another program may hold the lock already, so there is no time for a warning.
+        if loss is not None:
+            supervisor.expire()
+
+    extend_deadline()
+    lock._on_renewal = extend_deadline
+    lock.lost().addCallback(kill_if_lost)
+    variables = {FENCING_TOKEN: str(lock.token), LOCK: lock.name}
+    outcome = await supervisor.start(options.command, {**os.environ, **variables})
+    if not outcome.expired:
+        return outcome.exit_status(options.command[0])
+    reason = f"the lock {lock.name!r} was not renewed in time"
+    try:
+        lock.check()
+    except LockLost as loss:
+        reason = str(loss)
+    raise Stop(LOCK_LOST, f"{reason}; the command was stopped")

@@ -1,0 +1,215 @@
+"""
+A program and its descendants on Linux, macOS and the BSDs.
+
+On Linux the guard is a subreaper, and the tree is all of its descendants. If there is a
+terminal, the program stays in hraftd's process group, so that reading the terminal,
+Ctrl-C, Ctrl-Z and pipelines work as they do without hraftd.
+
+Elsewhere the tree is a process group of its own, which borrows the terminal.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import signal
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, NoReturn
+
+from hraftd.cli.programs import linux
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping, Sequence
+
+_STDIN = 0
+
+
+def has_terminal() -> bool:
+    """Return whether this process has a controlling terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
+
+
+def _is_in_foreground() -> bool:
+    try:
+        return os.tcgetpgrp(_STDIN) == os.getpgrp()
+    except OSError:
+        return False
+
+
+def _send(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        # It has ended, or it belongs to another user.
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+
+
+def _replace_process(arguments: Sequence[str], environment: Mapping[str, str]) -> None:
+    """Execute a program as the C library's ``execvp`` does."""
+    try:
+        os.execvpe(arguments[0], list(arguments), environment)
+    except OSError as error:
+        script = shutil.which(arguments[0], path=environment.get("PATH"))
+        if error.errno != errno.ENOEXEC or script is None:
+            raise
+        # A script without #!. The shell reads that file, not the arguments.
+        os.execve("/bin/sh", ["sh", "--", script, *arguments[1:]], environment)
+
+
+def _reap_children() -> bool:
+    """Reap the children that have ended, and return whether any others are left."""
+    try:
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+    except ChildProcessError:
+        return False
+    return True
+
+
+def _group_of(pid: int) -> int | None:
+    try:
+        return os.getpgid(pid)
+    except ProcessLookupError:
+        return None
+
+
+def _group_exists(leader: int) -> bool:
+    try:
+        os.killpg(leader, 0)
+    except (ProcessLookupError, PermissionError):
+        # macOS reports a group of zombies as a lack of permission.
+        return False
+    return True
+
+
+def kill_adopted(excluded: Collection[int]) -> None:
+    """Kill the descendants of a subreaper, and wait until they are gone."""
+    while pids := linux.descendants(excluded):
+        _send(pids, signal.SIGKILL)
+        time.sleep(0.005)
+        for pid in pids:
+            with suppress(ChildProcessError):
+                os.waitpid(pid, os.WNOHANG)
+
+
+def kill_group(leader: int) -> None:
+    _send([-leader], signal.SIGKILL)
+
+
+class PosixTree:
+    """Implements :class:`hraftd.cli.programs.guard.Tree`."""
+
+    def __init__(self) -> None:
+        # The guard obeys only its pipe, even if a signal is sent to a whole group.
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        # If SIGCHLD were ignored, the exit status would be discarded.
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        self._is_subreaper = linux.become_subreaper()
+        self._shares_group = self._is_subreaper and has_terminal()
+        self._borrows_terminal = not self._shares_group and _is_in_foreground()
+        self._original_group = os.getpgrp()
+        self._pid = 0
+        #: A pipe with the error number, if the program cannot be executed.
+        self._exec_error = -1
+
+    def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> int:
+        gate, open_gate = os.pipe()
+        self._exec_error, report_error = os.pipe()
+        self._pid = os.fork()
+        if not self._pid:
+            os.close(open_gate)
+            self._execute(arguments, environment, gate, report_error)
+        os.close(gate)
+        os.close(report_error)
+        # Leave hraftd's group before the program runs, so that stopping or killing that
+        # group does not affect the guard.
+        if self._shares_group:
+            os.setsid()
+            # A Ctrl-C from before the fork has reached the guard, but not the child.
+            for number in signal.sigpending() & {signal.SIGINT, signal.SIGQUIT}:
+                os.kill(self._pid, number)
+        else:
+            os.setpgid(0, 0)
+            os.setpgid(self._pid, self._pid)
+        if self._borrows_terminal:
+            os.tcsetpgrp(_STDIN, self._pid)
+        os.write(open_gate, b"!")
+        os.close(open_gate)
+        return self._pid
+
+    def _execute(
+        self,
+        arguments: Sequence[str],
+        environment: Mapping[str, str],
+        gate: int,
+        report_error: int,
+    ) -> NoReturn:
+        """In the child: wait for the guard, then become the program."""
+        try:
+            linux.die_with_parent()
+            if os.read(gate, 1):
+                # Undo what Python has set. Signals that the user ignores stay ignored.
+                signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+                signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+                if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
+                    signal.signal(signal.SIGINT, signal.SIG_DFL)
+                if self._borrows_terminal:
+                    # The shell would not notice Ctrl-Z, and the terminal would hang.
+                    signal.signal(signal.SIGTSTP, signal.SIG_IGN)
+                signal.pthread_sigmask(signal.SIG_SETMASK, ())
+                _replace_process(arguments, environment)
+        except OSError as error:
+            os.write(report_error, str(error.errno).encode())
+        finally:
+            os._exit(1)
+
+    def wait(self) -> int:
+        # This also reaps the orphans that the guard has adopted.
+        while (ended := os.wait())[0] != self._pid:
+            pass
+        if number := os.read(self._exec_error, 16):
+            raise OSError(int(number), os.strerror(int(number)))
+        status = os.waitstatus_to_exitcode(ended[1])
+        return status if status >= 0 else 128 - status
+
+    def is_empty(self) -> bool:
+        has_children = _reap_children()
+        return not (has_children if self._is_subreaper else _group_exists(self._pid))
+
+    def forward(self, number: int, from_terminal: bool) -> None:
+        # Programs such as timeout leave the group to which the terminal sends signals.
+        if from_terminal and _group_of(self._pid) == self._original_group:
+            return
+        # A shell script reacts to SIGINT only if its current child gets it as well.
+        _send(self._group() if number == signal.SIGINT else [self._pid], number)
+
+    def terminate(self) -> None:
+        members = self._members()
+        _send(members, signal.SIGTERM)
+        # A stopped process cannot handle a signal.
+        _send(members, signal.SIGCONT)
+
+    def kill(self) -> None:
+        _send(self._members(), signal.SIGKILL)
+
+    def close(self) -> None:
+        if self._borrows_terminal:
+            with suppress(OSError):
+                if os.tcgetpgrp(_STDIN) == self._pid:
+                    os.tcsetpgrp(_STDIN, self._original_group)
+
+    def _members(self) -> list[int]:
+        """Return the whole tree, as arguments for ``kill``."""
+        return linux.descendants() if self._is_subreaper else [-self._pid]
+
+    def _group(self) -> list[int]:
+        """Return the part of the tree that is in the program's process group."""
+        if not self._shares_group:
+            return [-self._pid]
+        group = _group_of(self._pid)
+        return [pid for pid in linux.descendants() if _group_of(pid) == group]

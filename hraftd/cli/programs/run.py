@@ -1,0 +1,141 @@
+"""``hraftd run``: runs a program with keys as its environment variables."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import CancelledError, Deferred
+
+from hraftd.cli.exit_codes import NOT_RUN, Stop
+from hraftd.cli.programs.debounce import Debouncer
+from hraftd.cli.programs.supervisor import Supervisor
+from hraftd.cli.programs.variables import (
+    UnusableKeys,
+    check_total_size,
+    directory_prefix,
+    to_variables,
+)
+from hraftd.client import HraftdError, Unavailable
+from hraftd.clock import within
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from twisted.python.failure import Failure
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client
+
+
+async def run_with_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    return await _Runner(client, options, screen).run()
+
+
+class _Runner:
+    def __init__(self, client: Client, options: Namespace, screen: Screen) -> None:
+        self._client = client
+        self._options = options
+        self._screen = screen
+        self._prefix = directory_prefix(options.env)
+        self._mirror = client.mirror(self._prefix, on_change=lambda _: None)
+        self._changes = Debouncer(options.reactor, options.debounce)
+        #: The environment of the running program, or of the one about to start.
+        self._environment: dict[str, str] = {}
+        self._is_restarting = False
+
+    async def run(self) -> int:
+        options = self._options
+        try:
+            await options.signals.interruptible(self._load())
+            if not options.restart:
+                await self._mirror.close()
+            else:
+                following = Deferred.fromCoroutine(self._mirror.follow(self._record))
+                following.addErrback(self._report_lost_watch)
+            options.signals.allows_reload = True
+            return await self._supervise()
+        finally:
+            await self._mirror.close()
+
+    async def _load(self) -> None:
+        """Read the keys for the first start."""
+        options = self._options
+        # A mirror waits for nodes that are down, and for a leader.
+        await self._client.status()
+        filling = Deferred.fromCoroutine(self._fill())
+        if not await within(options.reactor, options.timeout, filling, lambda: False):
+            raise Unavailable(f"reading the keys timed out after {options.timeout:g} s")
+        try:
+            self._environment = self._current_environment()
+        except UnusableKeys as error:
+            raise Stop(NOT_RUN, str(error)) from error
+        if not self._mirror:
+            self._say(f"warning: there are no keys with the prefix {self._prefix!r}")
+
+    async def _fill(self) -> bool:
+        await self._mirror.fill()
+        return True
+
+    async def _record(self, _: object) -> None:
+        self._changes.record()
+
+    def _current_environment(self) -> dict[str, str]:
+        variables = to_variables(self._mirror, self._prefix, self._options.allow)
+        environment = {**os.environ, **variables}
+        check_total_size(self._options.command, environment)
+        return environment
+
+    async def _supervise(self) -> int:
+        """Run the program until it ends for another reason than a restart."""
+        options = self._options
+        while True:
+            self._is_restarting = False
+            supervisor = Supervisor(
+                options.reactor, options.signals, grace=options.grace
+            )
+            ended = supervisor.start(options.command, self._environment)
+            restarter = Deferred.fromCoroutine(self._restart_on_change(supervisor))
+            restarter.addErrback(lambda failure: failure.trap(CancelledError))
+            outcome = await ended
+            restarter.cancel()
+            if not self._is_restarting or options.signals.ending is not None:
+                return outcome.exit_status(options.command[0])
+            # Keys may have changed again while the program was stopping. If they are
+            # unusable, the next restarter says so.
+            with suppress(UnusableKeys, HraftdError):
+                self._environment = self._current_environment()
+
+    async def _restart_on_change(self, supervisor: Supervisor) -> None:
+        """Wait for a usable environment that differs, and stop the program then."""
+        while True:
+            await self._changes.wait()
+            try:
+                environment = self._current_environment()
+            except (UnusableKeys, HraftdError) as error:
+                self._say(f"{error}; the command keeps running with the old values")
+                continue
+            # A program that is shutting down after a signal is left to finish.
+            is_ending = self._options.signals.ending is not None
+            if environment != self._environment and not is_ending:
+                break
+        changed = {name for name, _ in environment.items() ^ self._environment.items()}
+        self._environment = environment
+        self._is_restarting = True
+        supervisor.stop()
+        self._say(f"restarting the command after a change of {_summary(changed)}")
+
+    def _report_lost_watch(self, failure: Failure) -> None:
+        self._say(
+            f"cannot watch the keys any more: {failure.getErrorMessage()}; the command "
+            "keeps running, but will not be restarted"
+        )
+
+    def _say(self, text: str) -> None:
+        self._screen.error(f"hraftd run: {text}")
+
+
+def _summary(names: set[str], most: int = 5) -> str:
+    listed = ", ".join(sorted(names)[:most])
+    return listed if len(names) <= most else f"{listed} and {len(names) - most} more"

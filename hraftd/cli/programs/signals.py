@@ -1,0 +1,114 @@
+"""Receives the signals that hraftd forwards to a program, or ends on."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from threading import Thread
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from attrs import frozen
+from twisted.internet.defer import Deferred
+
+from hraftd.cli.exit_codes import Stop
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+_T = TypeVar("_T")
+
+#: Signals that ask for an end.
+_ENDING = ("SIGINT", "SIGTERM", "SIGQUIT", "SIGBREAK")
+
+#: Signals that many servers take as a request to reload.
+_RELOADING = ("SIGHUP", "SIGUSR1", "SIGUSR2")
+
+#: The ``si_code`` of a signal that comes from the terminal, on Linux.
+_SI_KERNEL = 0x80
+
+
+@frozen
+class Signal:
+    number: int
+    #: Whether the terminal has sent it, and so to hraftd's whole process group.
+    from_terminal: bool = False
+
+    @property
+    def status(self) -> int:
+        """The exit status that a shell reports after this signal."""
+        return 128 + self.number
+
+
+class Signals:
+    """
+    The signals of this process, delivered on the reactor.
+
+    :ivar listeners: called with each signal.
+    :ivar ending: the first signal that asked for an end. No program is started after
+        it.
+    :ivar allows_reload: whether SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, and do
+        not count as asking for an end.
+    """
+
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
+        self.listeners: list[Callable[[Signal], object]] = []
+        self.ending: Signal | None = None
+        self.allows_reload = False
+
+    def install(self) -> None:
+        """Take over the signals for good. Call this before any thread is started."""
+        known = [getattr(signal, name, None) for name in (*_ENDING, *_RELOADING)]
+        # What is ignored, as under nohup, stays ignored for the program too.
+        numbers = [
+            one for one in known if one and signal.getsignal(one) != signal.SIG_IGN
+        ]
+        if sys.platform == "linux":
+            # A handler cannot tell who has sent a signal, but sigwaitinfo can.
+            signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+            Thread(target=self._wait, args=(numbers,), daemon=True).start()
+        else:
+            for one in numbers:
+                signal.signal(one, lambda number, _: self.receive(Signal(number)))
+
+    def _wait(self, numbers: list[int]) -> None:
+        while True:
+            info = signal.sigwaitinfo(numbers)
+            # A hangup also comes from the kernel, but only to the session leader.
+            is_key = info.si_signo in (signal.SIGINT, signal.SIGQUIT)
+            self.receive(Signal(info.si_signo, is_key and info.si_code == _SI_KERNEL))
+
+    def receive(self, received: Signal) -> None:
+        """Record a signal, from any thread."""
+        is_reload = signal.Signals(received.number).name in _RELOADING
+        if self.ending is None and not (is_reload and self.allows_reload):
+            self.ending = received
+        self._reactor.callFromThread(self._notify, received)
+
+    def _notify(self, received: Signal) -> None:
+        for listener in list(self.listeners):
+            listener(received)
+
+    async def interruptible(self, work: Coroutine[Any, Any, _T]) -> _T:
+        """
+        Run a coroutine, and cancel it when a signal asks for an end.
+
+        :raises Stop: with the signal's status, if the coroutine was cancelled.
+        """
+        running = Deferred.fromCoroutine(work)
+
+        def cancel(_: object = None) -> None:
+            if self.ending is not None:
+                running.cancel()
+
+        self.listeners.append(cancel)
+        cancel()
+        try:
+            return await running
+        except Exception:
+            # The client reports a cancelled request by several different errors.
+            if self.ending is None:
+                raise
+            raise Stop(self.ending.status, "") from None
+        finally:
+            self.listeners.remove(cancel)

@@ -1,0 +1,136 @@
+"""
+The ``hraftd recover`` command: what it asks and prints.
+
+It gives a stopped node other members; :mod:`hraftd.node.recovery` does the work. First
+it looks whether the members that the node knows still have a leader: then the majority
+is not lost, and a recovered node would be a second cluster of the same id.
+"""
+
+from __future__ import annotations
+
+import ssl
+import time
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import TYPE_CHECKING
+
+from hraftd.cli.exit_codes import DONE, FAILED, Stop
+from hraftd.common.addresses import parse_address
+from hraftd.interfaces import StorageError
+from hraftd.kv.staged_backup import MAY_BE_LOST
+from hraftd.node.recovery import CannotRecover, read_members, stopped_node
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterator
+
+    from hraftd.cli.output import Screen
+    from hraftd.node.recovery import StoppedNode
+    from hraftd.raft.configuration import Configuration, Server
+
+#: Printed before the operator is asked to agree.
+WARNING = """\
+Before you continue:
+- This cannot be undone. Keep a copy of the data directory.
+- All entries in the log of this node will count as committed. They may include writes
+  that clients were told had failed, or had an unknown outcome.
+  Writes that reached only other nodes are lost.
+- Check the clock of this machine. Indexes and terms continue from the time of day, to
+  get beyond any that clients have seen.
+- If the cluster goes on at other addresses than those above, or without this node,
+  do not recover it. Start it with --join, and the address of a member.
+- Recover only one node: of those that are left, the one whose last entry (see above)
+  has the highest term, and among equal terms the highest index. Then let the others
+  join it with empty data directories. Only if several nodes have exactly the same
+  last entry can all of them be members: recover each of them with this same file
+  before you start any.
+- Never start a node that is left out, nor a member that was not recovered: with the
+  old members that it remembers, it may continue as a separate cluster."""
+
+_SMALL_STEP = """\
+- This time indexes will rise by only a billion, because the file names several members
+  or the data is ahead of the clock. If this data is an old copy, or was recovered
+  before, fencing tokens may fall."""
+
+#: Timeout in seconds for asking a member, a little longer than one needs for an answer.
+_SECONDS = 1.0
+
+
+def recover(options: Namespace, screen: Screen) -> int:
+    """Show what will change, ask the operator, and do it."""
+    try:
+        members = read_members(options.members_file)
+        with stopped_node(options.data_dir) as node:
+            node.check_is_among(members)
+            for line in _plan(node, members):
+                screen.line(line)
+            if not options.despite_leader:
+                _check_leaderless(node)
+            if not options.yes and not screen.is_agreed(""):
+                raise CannotRecover("nothing was changed")
+            node.replace_members(members, time.time())
+    except (CannotRecover, StorageError) as error:
+        raise Stop(FAILED, str(error)) from error
+    others = [server.id for server in members.servers if server.id != node.id]
+    screen.line(
+        f"{node.id} is recovered"
+        + (f"; recover {', '.join(others)} too, then start all." if others else ".")
+    )
+    return DONE
+
+
+def _check_leaderless(node: StoppedNode) -> None:
+    """Check that no other member is ready for requests: only a leader makes it so."""
+    for server in node.configuration.servers:
+        if server.http and server.id != node.id and _is_ready(server):
+            raise CannotRecover(
+                f"{server.id} at {server.http} has a leader, so the majority is not "
+                f"lost; start {node.id} with --join {server.http}. Only to make a "
+                "second cluster of its data, add --despite-leader"
+            )
+
+
+def _is_ready(server: Server) -> bool:
+    """Ask a member as a probe does, for which a secure one needs no user."""
+    address = parse_address(server.http)
+    # It is told nothing secret, so it does not matter who answers.
+    anybody = ssl.create_default_context()
+    anybody.check_hostname = False
+    anybody.verify_mode = ssl.CERT_NONE
+    host, port = address.host, address.port
+    for connection in (
+        HTTPConnection(host, port, timeout=_SECONDS),
+        HTTPSConnection(host, port, timeout=_SECONDS, context=anybody),
+    ):
+        with closing(connection), suppress(OSError, HTTPException):
+            try:
+                connection.connect()
+            except (TimeoutError, ConnectionRefusedError):
+                return False
+            connection.request("GET", "/readyz")
+            if connection.getresponse().status == 200:
+                return True
+    return False
+
+
+def _plan(node: StoppedNode, members: Configuration) -> Iterator[str]:
+    yield (
+        f"{node.id}, of cluster {node.cluster_id}, has a log that ends at entry "
+        f"{node.last_index} of term {node.last_term}; with all of its entries there "
+        f"are {len(node.store)} keys."
+    )
+    yield "Its members have been:"
+    yield from _lines(node.configuration)
+    yield "They will be:"
+    yield from _lines(members)
+    yield from WARNING.splitlines()
+    if node.index_step(members, time.time()) == MAY_BE_LOST:
+        yield from _SMALL_STEP.splitlines()
+
+
+def _lines(configuration: Configuration) -> list[str]:
+    return [
+        f"  {server.id}: {server.suffrage.value}, Raft at {server.raft}"
+        + (f", HTTP at {server.http}" if server.http else "")
+        for server in configuration.servers
+    ]

@@ -1,0 +1,48 @@
+"""
+Runs a node in the foreground, as the ``hraftd`` command does.
+
+It starts ``twistd hraftd``, with these differences:
+
+- There is no pid file, so that several nodes can run in one directory.
+- ``twistd`` does not search for plugins. That takes time, and it would complain where
+  it cannot write its list of them, as in a read-only installation.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any, cast
+
+from twisted.application.service import ServiceMaker
+from twisted.python.runtime import platformType
+from twisted.scripts import twistd
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from twisted.internet.base import ReactorBase
+
+    from hraftd.cli.node_options import Options
+
+
+def run_node(arguments: Sequence[str]) -> None:
+    """Run a node until it is told to stop, with options as typed after ``hraftd``."""
+    # On Windows twistd has no option for a pid file.
+    pid_file = [] if platformType == "win32" else ["--pidfile="]
+    sys.argv[1:] = ["--nodaemon", *pid_file, "hraftd", *arguments]
+    cast("Any", twistd).ServerOptions.subCommands = property(_only_hraftd)
+    twistd.run()
+
+
+def _only_hraftd(options: Any) -> list[tuple[str, None, Callable[[], Options], str]]:
+    """Return the commands of ``twistd``, and keep the plugin where it expects it."""
+    maker = ServiceMaker("hraftd", "hraftd.cli.tap", "Run a node", "hraftd")
+    options.loadedPlugins = {maker.tapname: maker}
+    return [(maker.tapname, None, maker.options, maker.description)]
+
+
+def stop_node() -> None:
+    """Stop the node of this process; may be called in any thread."""
+    from twisted.internet import reactor
+
+    cast("ReactorBase", reactor).callFromThread(reactor.stop)

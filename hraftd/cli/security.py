@@ -1,0 +1,131 @@
+"""
+The commands that write the directory of a secure cluster: secure and user.
+
+They ask no cluster. The files are described in :mod:`hraftd.security.directory`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import asdict
+
+from hraftd.cli.command_names import quoted
+from hraftd.cli.exit_codes import DONE, FAILED, USAGE, Stop
+from hraftd.security.directory import (
+    add_user,
+    change_rights,
+    listed_users,
+    make_directory,
+    remove_user,
+)
+from hraftd.security.errors import SecurityError
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Callable, Mapping
+    from pathlib import Path
+
+    from hraftd.cli.output import Screen
+
+#: What each file is for.
+_FILES = {
+    "ca.pem": "for clients, which recognise nodes by it",
+    "ca.key": "for nodes, secret: they make their certificates with it",
+    "admin.password": "for nodes, secret: it gives full access",
+    "users": "who else may do what",
+}
+
+
+def _secure(options: Namespace, screen: Screen) -> int:
+    directory = options.dir
+    try:
+        files = make_directory(directory)
+    except SecurityError as error:
+        raise Stop(FAILED, str(error)) from error
+    if options.json:
+        screen.json({"directory": str(directory), "files": files})
+        return DONE
+    width = max(len(str(directory / name)) for name in files)
+    for name in files:
+        screen.line(f"{directory / name!s:<{width}}  {_FILES[name]}")
+    if screen.is_terminal:
+        option = quoted("--secure", str(directory))
+        screen.line(f"Copy {directory} to every node, and start each with {option}")
+    return DONE
+
+
+def _user(options: Namespace, screen: Screen) -> int:
+    """Add a user, and show its password, which is stored nowhere; or do as told."""
+    directory, name = options.dir, options.name
+    see = "see hraftd user --help"
+    if options.deed != "list" and not name:
+        raise Stop(USAGE, f"the NAME of a user is missing ({see})")
+    if options.deed in ("list", "remove", "remove-old") and options.right:
+        raise Stop(USAGE, f"--{options.deed} takes no rights ({see})")
+    try:
+        match options.deed:
+            case "list":
+                _list(directory, options, screen)
+                return DONE
+            case "set-rights":
+                change_rights(directory, name, options.right)
+            case "remove":
+                remove_user(directory, name)
+            case "remove-old":
+                if not remove_user(directory, name, but_newest=True):
+                    screen.error(
+                        f"{name} has one password, which stays; first add another"
+                    )
+            case _:
+                _add(directory, options, screen)
+    except SecurityError as error:
+        raise Stop(FAILED, str(error)) from error
+    if screen.err.isatty():
+        screen.error(f"Copy {directory / 'users'} to every node")
+    return DONE
+
+
+def _add(directory: Path, options: Namespace, screen: Screen) -> None:
+    name = options.name
+    before = [each for each in listed_users(directory) if each.name == name]
+    password = add_user(directory, name, options.right)
+    if options.json:
+        screen.json({"name": name, "password": password})
+    elif password is None:
+        screen.line("done; requests without a user have these rights")
+    else:
+        screen.line(f"{name}:{password}")
+        if before:
+            rights = dict.fromkeys(right for each in before for right in each.rights)
+            command = f"hraftd user {options.dir}"
+            screen.error(
+                f"{name} had a password before, which still works, and has its own "
+                f"rights ({screen.readable(' '.join(rights)) or 'none'}). To remove "
+                f"it, type: {command} --remove-old {name}"
+            )
+            screen.error(
+                f"To change the rights of all passwords, type: {command} --set-rights "
+                f"{name} RIGHT..."
+            )
+        if screen.err.isatty():
+            screen.error("The password is not shown again")
+
+
+def _list(directory: Path, options: Namespace, screen: Screen) -> None:
+    users = [
+        user for user in listed_users(directory) if options.name in (None, user.name)
+    ]
+    if options.json:
+        screen.json(*(asdict(user) for user in users))
+        return
+    width = max((len(user.name) for user in users), default=0)
+    for user in users:
+        rights = screen.readable(" ".join(user.rights))
+        screen.line(f"{user.name:<{width}}  {user.sha256:<8}  {rights}".rstrip())
+
+
+ACTIONS: Mapping[str, Callable[[Namespace, Screen], int]] = {
+    "secure": _secure,
+    "user": _user,
+}

@@ -1,0 +1,221 @@
+"""
+``hraftd shell``: many commands, one after the other.
+
+They are typed at a prompt, or come from the standard input. The program starts only
+once, and keeps its connections, so each command takes as long as the cluster needs.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from attrs import define
+
+from hraftd.cli.command_names import CHANGES, COMMANDS, meant_by
+from hraftd.cli.dispatch import ACTIONS, ask, new_client, prepare
+from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, USAGE, Stop
+from hraftd.cli.parsing import new_parser, read_options, runs_program
+from hraftd.cli.tokenizer import Lines
+from hraftd.client.background import background
+
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterator
+    from typing import BinaryIO
+
+    from hraftd.cli.output import Screen
+    from hraftd.client import Client
+
+_PROMPT = "hraftd> "
+
+#: Before a line that continues a quotation.
+_MORE = "> "
+
+_EXIT = (["exit"], ["quit"])
+
+_HELP = """\
+Type a command without hraftd before it, such as: set greeting hello
+help COMMAND explains one. Quotes work as in a POSIX shell, so put JSON in single
+quotes. A line that begins with # is skipped. Ctrl-C interrupts a command; exit or
+Ctrl-D ends the shell."""
+
+
+@define
+class _Shell:
+    """What the commands of one shell have in common."""
+
+    screen: Screen
+    #: Options before those of each command.
+    options: list[str]
+    _client: Client | None = None
+    #: What the client was made for.
+    _asked: object = None
+
+    def run(self, words: list[str]) -> int:
+        """Run one command, and return its exit status; :exc:`Stop` if it fails."""
+        match words:
+            case ["hraftd", *others]:
+                # Lines are often copied from elsewhere.
+                return self.run(others)
+            case ["help"]:
+                names = (f"  {name:<9} {COMMANDS[name]}" for name in ACTIONS)
+                for line in (*names, *_HELP.splitlines()):
+                    self.screen.line(line)
+                return DONE
+            case ["help", name] if name in ACTIONS:
+                new_parser(name).print_help()
+                return DONE
+            case [name, *arguments] if name in ACTIONS:
+                try:
+                    return self._ask(name, arguments)
+                except Stop as stop:
+                    line = f"hraftd {name}: {stop.line}" if stop.line else ""
+                    raise Stop(stop.status, line) from None
+            case [name, *_] if name in COMMANDS:
+                raise Stop(USAGE, f"{name} works only outside of this shell")
+            case [name, *_]:
+                meant = meant_by(name)
+                hint = "help lists all" if meant is None else f"did you mean {meant}?"
+                raise Stop(USAGE, f"{name!r} is no command; {hint}")
+        return DONE
+
+    def _ask(self, name: str, arguments: list[str]) -> int:
+        try:
+            options = read_options(name, [*self.options, *arguments])
+        except SystemExit:
+            # After --help.
+            return DONE
+        if runs_program(options):
+            # The program would compete with this shell for its input and its signals.
+            raise Stop(USAGE, "running a command works only outside of this shell")
+        prepare(name, options, self.screen)
+        client = self._client_for(options)
+        reactor = background().reactor
+        try:
+            return background().wait(
+                lambda: ask(client, name, options, self.screen, reactor)
+            )
+        except KeyboardInterrupt:
+            if self.screen.is_terminal:
+                # Behind the ^C that the terminal shows.
+                self.screen.line("")
+            if name == "watch":
+                return DONE
+            unknown = "; it may or may not be done" if name in CHANGES else ""
+            raise Stop(INTERRUPTED, f"interrupted{unknown}") from None
+
+    def _client_for(self, options: Namespace) -> Client:
+        """Return the client of the last command, or one for another cluster."""
+        asked = options.endpoint, options.timeout, options.secure
+        if self._client is None or asked != self._asked:
+            self.close()
+            self._client = new_client(options, background().reactor)
+            self._asked = asked
+        return self._client
+
+    def close(self) -> None:
+        if self._client is not None:
+            background().wait(self._client.close)
+            self._client = None
+
+
+def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
+    """
+    Yield the words of each command, and the number of its last line.
+
+    :raises Stop: if the rest cannot be read.
+    """
+    lines = Lines()
+    began = 0
+    # A binary file ends its lines only at LF.
+    raw_lines = (line for chunk in file for line in chunk.splitlines(keepends=True))
+    for number, line in enumerate(raw_lines, 1):
+        began = began if lines else number
+        try:
+            text = line.decode("utf-8-sig" if number == 1 else "utf-8")
+        except UnicodeDecodeError:
+            raise Stop(FAILED, f"line {number} is not UTF-8") from None
+        words = lines.add(text)
+        if words is not None:
+            yield number, words
+    if lines:
+        raise Stop(USAGE, f"the quotation in line {began} has no end quote")
+
+
+def run_shell(options: Namespace, screen: Screen) -> int:
+    """Run all commands; :exc:`Stop` after one that fails, unless they are typed."""
+    given = ["--endpoint", ",".join(options.endpoint), "--timeout", options.timeout]
+    if options.secure is not None:
+        given += ["--secure", options.secure]
+    shell = _Shell(screen, [str(one) for one in given] + ["--json"] * options.json)
+    if sys.stdin is None:
+        raise Stop(USAGE, "the standard input is closed")
+    try:
+        if sys.stdin.isatty():
+            return _prompt(shell)
+        return _read(shell, keep_going=options.keep_going)
+    finally:
+        shell.close()
+
+
+def _read(shell: _Shell, *, keep_going: bool) -> int:
+    # What follows are commands, and not a value or an answer to a question.
+    given, sys.stdin = sys.stdin, None
+    first_failure = DONE
+    for number, words in _commands_in(given.buffer):
+        if words in _EXIT:
+            break
+        try:
+            shell.run(words)
+        except Stop as stop:
+            line = f"line {number}: {stop.line}"
+            if not keep_going or stop.status == INTERRUPTED:
+                raise Stop(stop.status, line) from None
+            shell.screen.error(line)
+            first_failure = first_failure or stop.status
+    return first_failure
+
+
+def _prompt(shell: _Shell) -> int:
+    with suppress(ImportError):
+        _complete()
+    lines = Lines()
+    while True:
+        try:
+            words = lines.add(input(_MORE if lines else _PROMPT) + "\n")
+            if words is None:
+                continue
+            if words in _EXIT:
+                return DONE
+            shell.run(words)
+        except Stop as stop:
+            if stop.line:
+                shell.screen.error(stop.line)
+        except KeyboardInterrupt:
+            lines = Lines()
+            shell.screen.line("")
+        except EOFError:
+            shell.screen.line("")
+            return DONE
+
+
+def _complete() -> None:
+    """Let the Tab key complete commands and their options."""
+    import readline
+
+    def complete(text: str, state: int) -> str | None:
+        name, *others = [*readline.get_line_buffer().split(), ""]
+        if name in ACTIONS and text.startswith("-"):
+            words = new_parser(name).format_usage().replace("[", " ").split()
+        else:
+            words = [] if others[:-1] else [*ACTIONS, "help", "exit"]
+        found = [f"{word.strip('[]')} " for word in words if word.startswith(text)]
+        return found[state] if state < len(found) else None
+
+    readline.set_completer(complete)
+    readline.set_completer_delims(" ")
+    # The library of macOS has a language of its own.
+    is_libedit = "libedit" in (readline.__doc__ or "")
+    readline.parse_and_bind("bind ^I rl_complete" if is_libedit else "tab: complete")

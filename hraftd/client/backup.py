@@ -1,0 +1,234 @@
+"""
+Backups and restores: streams of any length.
+
+Neither is ever in memory as a whole. Neither has a timeout for its whole duration, but
+each fails if it makes no progress for too long. The client does not look into a backup.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
+
+from attrs import frozen
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
+from twisted.python.failure import Failure
+from twisted.web.iweb import UNKNOWN_LENGTH, IBodyProducer
+from zope.interface import implementer
+
+from hraftd.client.bodies import AnswerBody
+from hraftd.client.connections import AnswerLost, NotSent
+from hraftd.client.errors import Unavailable, Unknown, refusal
+from hraftd.client.request import Ask, RequestKind
+from hraftd.client.responses import NotUnderstood, Reply, retry_after
+from hraftd.client.responses import read as read_as
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from twisted.internet.interfaces import IConsumer, IReactorTime
+    from twisted.web.iweb import IResponse
+
+    from hraftd.client.retry import Requests
+
+#: Takes a piece of a backup. If it returns something to await, the next piece is read
+#: after that.
+Write: TypeAlias = Callable[[bytes], object]
+
+#: Returns at most that many bytes of a backup, or none at its end. May return something
+#: to await.
+Read: TypeAlias = Callable[[int], Awaitable[bytes] | bytes]
+
+#: Bytes to read from the program at a time.
+_PIECE = 64 * 1024
+
+
+@frozen
+class Restored:
+    """A restore that was done."""
+
+    index: int
+    #: The number of keys after the restore.
+    keys: int
+
+
+async def back_up(
+    requests: Requests,
+    address: str,
+    query: Mapping[str, str],
+    write: Write,
+    seconds: float,
+) -> int:
+    """
+    Read a backup from a node.
+
+    :param write: called with each piece.
+    :param seconds: the timeout for each piece.
+    :return: the size in bytes.
+    :raises Unavailable: if the backup is cut off. What was written is useless then.
+    :raises Refused: if the node does not give one.
+    """
+    connections = requests.connections
+    ask = Ask(RequestKind.LOCAL, "GET", "/backup", query)
+    try:
+        response = await connections.open(address, ask, seconds)
+        if response.code != 200:
+            _decline(address, await connections.read(response, seconds))
+        body = AnswerBody()
+        response.deliverBody(body)
+        size = 0
+        try:
+            while piece := await connections.next_piece(body, seconds):
+                await maybeDeferred(write, piece)
+                size += len(piece)
+        finally:
+            body.close()
+    except (NotSent, AnswerLost, NotUnderstood) as error:
+        requests.has_failed(address, error)
+        raise Unavailable(f"{address}: {error}") from error
+    return size
+
+
+async def restore(
+    requests: Requests, address: str, read: Read, seconds: float
+) -> Restored:
+    """
+    Replace all keys and values with those of a backup.
+
+    :param address: the address of any node.
+    :param read: returns the backup, piece by piece.
+    :param seconds: the timeout for each piece, and for the answer.
+    :raises Unknown: if the whole backup was sent and the answer is missing.
+    :raises Unavailable: if the backup was not sent completely; nothing was changed.
+    :raises Refused: if it is no valid backup.
+    """
+    upload = BackupUpload(requests.reactor, read, seconds)
+    opened = requests.connections.open(
+        address, Ask(RequestKind.CHANGE, "POST", "/restore").forwarded(), None, upload
+    )
+    upload.request = opened
+    try:
+        response = await opened
+        reply = await requests.connections.read(response, seconds)
+        if reply.status == 200:
+            return read_as(reply.content, Restored)
+    except (NotSent, AnswerLost, NotUnderstood, CancelledError) as error:
+        requests.has_failed(address, error)
+        if upload.failure is not None:
+            upload.failure.raiseException()
+        if isinstance(error, CancelledError) and not upload.is_stuck:
+            raise
+        reason = "no progress for too long" if upload.is_stuck else str(error)
+        if upload.is_complete:
+            raise Unknown(f"it may or may not be restored: {reason}") from error
+        raise Unavailable(f"not restored: {reason}") from error
+    finally:
+        upload.over()
+    if reply.status in (500, 504):
+        raise Unknown(f"it may or may not be restored: {reply.sentence}")
+    _decline(address, reply)
+
+
+def _decline(address: str, reply: Reply) -> NoReturn:
+    """Raise the error for an answer that is no success."""
+    if 400 <= reply.status < 500 and reply.status != 421 and reply.is_error:
+        raise refusal(reply.sentence, reply.status)
+    raise Unavailable(f"{address}: {reply.sentence}", retry_after(reply))
+
+
+@implementer(IBodyProducer)
+class BackupUpload:
+    """
+    The body of a request, read from the program while it is sent.
+
+    :ivar is_complete: whether its end may have been sent. While it is false, the
+        request has certainly not been done.
+    :ivar is_stuck: whether there was no progress for too long.
+    :ivar failure: the error of the program's ``read``, if there was one.
+    """
+
+    length = UNKNOWN_LENGTH
+
+    def __init__(self, reactor: IReactorTime, read: Read, seconds: float) -> None:
+        """
+        Prepare to read.
+
+        :param seconds: the timeout for each piece, and for the answer.
+        """
+        self._read = read
+        self._sending: Deferred[None] | None = None
+        self._is_stopped = False
+        self._room: Deferred[None] | None = None
+        self._is_paused = False
+        self.is_complete = False
+        self.is_stuck = False
+        self.failure: Failure | None = None
+        #: The request, which is cancelled when there was no progress for too long.
+        self.request: Deferred[IResponse] | None = None
+        self._seconds = seconds
+        self._timer = reactor.callLater(seconds, self._stuck)
+
+    def _stuck(self) -> None:
+        self.is_stuck = True
+        if self.request is not None:
+            self.request.cancel()
+
+    def _progress(self) -> None:
+        if self._timer.active():
+            self._timer.reset(self._seconds)
+
+    def over(self) -> None:
+        """
+        Stop reading: the request has been answered, or has failed.
+
+        A node may answer before the whole body was sent. Twisted then does not stop the
+        body.
+        """
+        if self._timer.active():
+            self._timer.cancel()
+        self.stopProducing()
+
+    def startProducing(self, consumer: IConsumer) -> Deferred[None]:
+        sending = self._sending = Deferred.fromCoroutine(self._send(consumer))
+        sent: Deferred[None] = Deferred(lambda _: sending.cancel())
+
+        def ended(result: Any) -> None:
+            # Twisted forbids to fire this Deferred after stopProducing.
+            if not self._is_stopped:
+                sent.callback(result)
+
+        sending.addBoth(ended)
+        return sent
+
+    async def _send(self, consumer: IConsumer) -> None:
+        while True:
+            try:
+                piece: bytes = await maybeDeferred(self._read, _PIECE)  # type: ignore
+            except CancelledError:
+                raise
+            except Exception:
+                self.failure = Failure()
+                raise
+            if not piece:
+                self.is_complete = True
+                self._progress()
+                return
+            consumer.write(piece)
+            self._progress()
+            if self._is_paused:
+                self._room = Deferred()
+                await self._room
+
+    def pauseProducing(self) -> None:
+        self._is_paused = True
+
+    def resumeProducing(self) -> None:
+        self._is_paused = False
+        room, self._room = self._room, None
+        if room is not None:
+            room.callback(None)
+
+    def stopProducing(self) -> None:
+        self._is_stopped = True
+        if self._sending is not None:
+            self._sending.cancel()

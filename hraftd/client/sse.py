@@ -1,0 +1,114 @@
+"""
+The answer to ``GET /watch``: server-sent events (``text/event-stream``), as changes.
+
+All changes of one log entry are held back until the last of them has arrived. That one
+has the index of the entry as its id. So a watch that continues after this index, on
+another connection, neither repeats nor misses a change.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+from attrs import frozen
+
+from hraftd.client.connections import MAX_ANSWER_BYTES
+from hraftd.client.errors import Compacted
+from hraftd.client.responses import NotUnderstood, index_in, read
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_KINDS = ("set", "delete", "expire")
+
+
+@frozen
+class Event:
+    """A change of a key."""
+
+    #: ``set``, ``delete`` or ``expire``. Or ``resync``: forget all keys, the present
+    #: ones follow.
+    kind: str
+    #: Empty for ``resync``.
+    key: str
+    #: ``None`` unless the key was set.
+    value: str | None
+    #: The index of the entry that has changed it.
+    index: int
+
+
+class Changes:
+    """Parses a stream that arrives in pieces of any size."""
+
+    def __init__(self) -> None:
+        self._rest = bytearray()
+        #: How many bytes of ``_rest`` are known to have no line feed.
+        self._searched = 0
+        #: Bytes of the present message.
+        self._size = 0
+        self._fields: dict[str, str] = {}
+        #: The changes of the present entry.
+        self._group: list[Event] = []
+
+    def receive(self, piece: bytes) -> Iterator[tuple[tuple[Event, ...], int]]:
+        """
+        Add a piece of the stream, and yield what it completes.
+
+        :return: the changes of one entry or none, and an index: all changes up to it
+            have arrived.
+        :raises NotUnderstood: if it is no such stream, or an event is too long.
+        :raises Compacted: if the node does not have the next changes any more.
+        """
+        self._rest += piece
+        begin = 0
+        while (end := self._rest.find(b"\n", max(begin, self._searched))) >= 0:
+            line = bytes(self._rest[begin:end]).removesuffix(b"\r")
+            begin = self._searched = end + 1
+            self._size += len(line)
+            if line:
+                self._add(line)
+                continue
+            message, self._fields, self._size = self._fields, {}, 0
+            index = self._read(message)
+            if index is not None:
+                changes, self._group = tuple(self._group), []
+                yield changes, index
+        del self._rest[:begin]
+        self._searched = len(self._rest)
+        if self._size + len(self._rest) > MAX_ANSWER_BYTES:
+            raise NotUnderstood("an event is too long")
+
+    def _add(self, line: bytes) -> None:
+        """Take a line of a message. Comments and unknown fields are ignored."""
+        try:
+            name, _, value = line.decode("utf-8").partition(":")
+        except UnicodeDecodeError:
+            raise NotUnderstood("an event is not UTF-8") from None
+        value = value.removeprefix(" ")
+        if name == "data" and name in self._fields:
+            value = f"{self._fields[name]}\n{value}"
+        self._fields[name] = value
+
+    def _read(self, message: dict[str, str]) -> int | None:
+        """Read a message, and return its id, if it has one."""
+        kind = message.get("event")
+        content: Any = {}
+        if "data" in message:
+            try:
+                content = json.loads(message["data"])
+            except (ValueError, RecursionError):
+                content = None
+            if not isinstance(content, dict):
+                raise NotUnderstood("an event is not a JSON object")
+        if kind == "compacted":
+            raise Compacted(read(content.get("error"), str), index_in(content, "first"))
+        if "data" in message and kind in _KINDS:
+            value = read(content.get("value"), str) if kind == "set" else None
+            self._group.append(read({**content, "kind": kind, "value": value}, Event))
+        position = message.get("id")
+        if position is None:
+            return None
+        if not (position.isascii() and position.isdigit()):
+            raise NotUnderstood("the id of an event is not an index")
+        return int(position)

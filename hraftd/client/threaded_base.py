@@ -1,0 +1,349 @@
+"""
+What the clients have in common that work without a reactor of the program.
+
+They are :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`. Each has a
+:class:`hraftd.client.Client` in the thread of :mod:`hraftd.client.background`, which
+runs its locks, watches and backups. Ordinary requests share that client's nodes and
+connections, but run in the caller's thread (:mod:`hraftd.client.caller_waiter`).
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, ParamSpec, TypeVar
+
+from attrs import define, field, frozen
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from hraftd.client.auth import choose_access
+from hraftd.client.background import background, closed_meanwhile
+from hraftd.client.client import Client
+from hraftd.client.cluster import ClusterMethods
+from hraftd.client.endpoints import Endpoints
+from hraftd.client.errors import Closed
+from hraftd.client.keys import KeyMethods
+from hraftd.client.methods import described
+from hraftd.client.mirrors import Mirrored
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+    from pathlib import Path
+
+    from hraftd.client.background import Background, Tell
+    from hraftd.client.caller_waiter import CallerWaiter
+    from hraftd.client.locks import Lock
+    from hraftd.client.methods import Method, RequestMethod
+    from hraftd.client.mirrors import Mirror
+    from hraftd.client.request import Duration
+    from hraftd.client.sse import Event
+    from hraftd.client.transactions import HasValue
+    from hraftd.client.watching import Watch
+    from hraftd.security.access import Latest
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_Made = TypeVar("_Made")
+
+
+@frozen
+class _Backend:
+    """The parts of a client that belong to one process, and are replaced by a fork."""
+
+    background: Background
+    client: Client
+    waiter: CallerWaiter
+
+
+class ClientWithoutReactor(KeyMethods, ClusterMethods):
+    """The base of these clients."""
+
+    _waiter_class: ClassVar[type[CallerWaiter]]
+
+    def __init__(
+        self,
+        endpoints: Iterable[str] | str = ("localhost:11000",),
+        *,
+        timeout: Duration = 10.0,
+        level: str | None = None,
+        wait_for_nodes: bool = True,
+        ca: str | Path | None = None,
+        user: str | None = None,
+        secure: str | Path | Latest | None = None,
+    ) -> None:
+        """
+        Prepare a client; it sends nothing yet.
+
+        The arguments are those of :class:`hraftd.client.Client`.
+
+        :raises ValueError: if one of them is wrong; the text says what.
+        """
+        if not isinstance(endpoints, str):
+            endpoints = tuple(endpoints)
+        https = Endpoints(endpoints).https
+        self._new_client = partial(
+            Client,
+            endpoints,
+            timeout=timeout,
+            level=level,
+            wait_for_nodes=wait_for_nodes,
+            secure=choose_access(https=https, ca=ca, user=user, secure=secure),
+        )
+        self._backend = self._new_backend()
+
+    def _new_backend(self) -> _Backend:
+        thread = background()
+        client = self._new_client(reactor=thread.reactor)
+        return _Backend(thread, client, self._waiter_class(thread, client._requests))
+
+    def _current_backend(self) -> _Backend:
+        """Return the backend of this process."""
+        backend = self._backend
+        if backend.background.leave_to_parent():
+            # The process was forked since the last call. If two threads make a backend
+            # now, both work.
+            is_closed = backend.client._requests.is_closed
+            backend = self._new_backend()
+            if is_closed:
+                backend.client.close()
+            self._backend = backend
+        return backend
+
+    @property
+    def _background(self) -> Background:
+        """The thread for the next call: another one after a fork."""
+        return background()
+
+    def _twisted(self) -> Client:
+        """Return the Twisted client of this process."""
+        return self._current_backend().client
+
+    def _send(
+        self,
+        method: RequestMethod[..., _T],
+        args: Iterable[Any],
+        kwargs: Mapping[str, Any],
+    ) -> Coroutine[Any, Any, _T]:
+        """Return the coroutine that makes a method's request in the caller's thread."""
+        backend = self._current_backend()
+        return backend.waiter.send(method.function(backend.client, *args, **kwargs))
+
+    def _call(
+        self,
+        method: Method[..., _T],
+        args: Iterable[Any],
+        kwargs: Mapping[str, Any],
+        tell: Tell,
+    ) -> Deferred[_T]:
+        """
+        Call a method of the Twisted client; in the reactor's thread.
+
+        :param tell: brings the calls of functions that are among the arguments to the
+            thread of the program.
+        """
+
+        def brought(argument: Any) -> Any:
+            if callable(argument):
+                return self._background.ask(argument, tell)
+            return argument
+
+        named = {name: brought(argument) for name, argument in kwargs.items()}
+        result: Deferred[_T]
+        result = method.function(self._twisted(), *map(brought, args), **named)
+        return result if method.may_change_something else result.addErrback(_closed)
+
+    def _begin_closing(self) -> Callable[[], Deferred[None]]:
+        """Wake the callers that wait; return the rest of the work, for the reactor."""
+        backend = self._current_backend()
+        backend.waiter.interrupt()
+        return backend.client.close
+
+
+def _closed(failure: Failure) -> Failure:
+    """Return an error of the client for a read that was cancelled by closing it."""
+    failure.trap(CancelledError)
+    return Failure(closed_meanwhile(may_have_happened=False))
+
+
+def reads(work: Callable[[], Awaitable[_T]]) -> Callable[[], Deferred[_T]]:
+    """Return work that changes nothing, so that its outcome is never unknown."""
+
+    async def waited() -> _T:
+        return await work()
+
+    return lambda: Deferred.fromCoroutine(waited()).addErrback(_closed)
+
+
+def makes(
+    method: Callable[Concatenate[Any, _P], _Made],
+    kind: Callable[[Background, _Made], _T],
+    like: Callable[..., Any] | None = None,
+) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
+    """
+    Return a method of the Twisted client as one that makes an object of another kind.
+
+    :param kind: is given the thread, and the object that the Twisted client makes.
+    :param like: the method that has the description, if that is another one.
+    """
+
+    def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        # This needs no other thread, and so never blocks an event loop.
+        return kind(self._background, method(self._twisted(), *args, **kwargs))
+
+    returns = getattr(kind, "__annotations__", {}).get("return", kind.__name__)
+    return described(call, like or method, returns)
+
+
+def makes_mirror(
+    method: Callable[Concatenate[Any, _P], Mirror],
+    kind: Callable[[Callable[[], Mirror]], _T],
+) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
+    """Like :func:`makes`, for a mirror, which calls the method again after a fork."""
+
+    def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        return kind(lambda: method(self._twisted(), *args, **kwargs))
+
+    return described(call, method, kind.__name__)
+
+
+class BaseWatch:
+    """What the watches of both clients have in common."""
+
+    def __init__(self, background: Background, watch: Watch) -> None:
+        self._background = background
+        self._watch = watch
+
+    @property
+    def index(self) -> int | None:
+        """
+        All changes up to this index have been returned; ``None`` while not known.
+
+        A program that stores it, and :attr:`cluster`, can later start a watch ``after``
+        it.
+        """
+        return self._watch.index
+
+    @property
+    def cluster(self) -> str | None:
+        """The id of the cluster that the index is of; ``None`` while not known."""
+        return self._watch.cluster
+
+    def __del__(self) -> None:
+        """Close the connection of a watch that the program has dropped."""
+        self._close()
+
+    def _take(self) -> Event | None:
+        """Return the next change if it has arrived; none in a process of a fork."""
+        return self._watch.take() if self._background.is_usable else None
+
+    def _close(self) -> None:
+        self._background.drop(self._watch.close)
+
+
+@define
+class LocalMirror:
+    """The parts of a mirror that belong to one process."""
+
+    background: Background
+    mirror: Mirror
+    #: Whether a parent process had started the mirror.
+    is_inherited: bool = False
+    #: Whether this process has started it.
+    is_started: bool = False
+    #: In a forked process, what replaces this. A dictionary, because ``setdefault``
+    #: lets threads agree without a lock, which a fork could leave locked.
+    successors: dict[Background, LocalMirror] = field(factory=dict)
+
+    def is_shutdown(self, error: BaseException) -> bool:
+        """Return whether an error only says that the mirror or the program ended."""
+        is_exiting = isinstance(error, Closed) and not self.background.is_usable
+        return is_exiting or self.mirror.is_shutdown(error)
+
+
+class BaseMirror(Mirrored):
+    """
+    What the mirrors of both clients have in common.
+
+    After a fork, the first read restarts the mirror in the new process. A fork hook
+    would miss uWSGI, and would start threads in children that only run another program.
+    """
+
+    def __init__(self, new_mirror: Callable[[], Mirror]) -> None:
+        self._new_mirror = new_mirror
+        self._latest = LocalMirror(background(), new_mirror())
+
+    def _local(self) -> LocalMirror:
+        """Return the parts for this process."""
+        local = self._latest
+        if local.background.leave_to_parent():
+            mirror = self._new_mirror()
+            new = LocalMirror(background(), mirror, mirror._inherit(local.mirror))
+            local = self._latest = local.successors.setdefault(new.background, new)
+        return local
+
+    def _now(self) -> dict[str, str]:
+        local = self._local()
+        local.background.check_usable()
+        if local.is_inherited and not local.is_started:
+            self._start_blocking(local)
+        return local.mirror._now()
+
+    def __repr__(self) -> str:
+        return repr(self._latest.mirror)
+
+    def _start_blocking(self, local: LocalMirror) -> None:
+        local.background.wait(local.mirror.fill)
+        self._follow(local)
+
+    @abstractmethod
+    def _follow(self, local: LocalMirror) -> None:
+        """Start to follow the changes of a filled mirror, and set ``is_started``."""
+
+
+class BaseKept:
+    """What is kept while a block of the program runs: a lock, or a presence."""
+
+    def __init__(self, background: Background, kept: Any) -> None:
+        self._background = background
+        self._kept = kept
+
+
+class BaseLock(BaseKept):
+    """What the locks of both clients have in common."""
+
+    _kept: Lock
+
+    @property
+    def name(self) -> str:
+        """Its key."""
+        return self._kept.name
+
+    @property
+    def token(self) -> int:
+        """
+        The fencing token, which grows from holder to holder.
+
+        ``None`` before the lock is first acquired, though type checkers do not know it.
+        """
+        return self._kept.token
+
+    @property
+    def condition(self) -> HasValue:
+        """A condition for transactions: that this program holds the lock."""
+        return self._kept.condition
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is certainly still held, judging by this machine's clock."""
+        self._background.check_usable()
+        return self._kept.is_held
+
+    def check(self) -> None:
+        """
+        Do nothing if the lock is certainly held.
+
+        :raises LockLost: if it may have been lost.
+        """
+        self._background.check_usable()
+        self._kept.check()

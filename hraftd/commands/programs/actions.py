@@ -1,9 +1,0 @@
-"""The function of each command that runs a program."""
-
-from __future__ import annotations
-
-from hraftd.commands.programs.lock import run_locked
-from hraftd.commands.programs.run import run_with_keys
-from hraftd.commands.programs.watch import run_on_changes
-
-ACTIONS = {"lock": run_locked, "run": run_with_keys, "watch": run_on_changes}

@@ -1,0 +1,836 @@
+"""
+The byte form of the store's commands, in the log and between servers.
+
+A command is one letter and its fields. Text is UTF-8 behind its length; numbers are
+unsigned and big-endian, with 32 bits unless said otherwise::
+
+    S  count  (key length, value length, key, value) * count
+    P  length of all keys  length of all values  keys  values
+    E  milliseconds  count  (key length, value length, key, value) * count
+    D  key length  key
+    T  count  (condition) *  count  (operation) *  count  (operation) *
+    O  token length  token  command
+    C  milliseconds  command
+    X  milliseconds
+    R  name length  name  number  piece length  piece
+    B  the batch in MessagePack
+    U  wire version
+    Q  the request in MessagePack
+    W  the same fields as T
+    F  prefix length  prefix
+    M  name length  name  epoch  payload length  payload
+
+Milliseconds and epochs have 64 bits.
+
+===  ============================================================================
+S    a :class:`~hraftd.kv.commands.Set` of keys that stay
+P    the same, and the form of most entries: keys and values each have a line in
+     one text. Many keys are written and read in a fraction of the time that way.
+     It is used only if no key or value contains a line end, and never inside
+     another command. The last line has no line end
+E    a :class:`~hraftd.kv.commands.Set` of keys that expire
+D    :class:`~hraftd.kv.commands.Delete`
+T    :class:`~hraftd.kv.commands.Transaction`
+O    :class:`~hraftd.kv.commands.Once`
+C    :class:`~hraftd.kv.commands.Stamped`: an envelope with the time, around a command
+X    :class:`~hraftd.kv.commands.Stamped` without a command
+R    :class:`~hraftd.kv.commands.BackupPiece`
+B    :class:`~hraftd.kv.commands.Batch`, since wire version 4. Every node decodes
+     every write, and msgspec does that much faster than the functions here
+U    :class:`~hraftd.kv.commands.RequireVersion`, since wire version 4
+Q    :class:`~hraftd.etcd.commands.EtcdCommand`, since wire version 4
+W    a transaction with one of the operations K and L, since wire version 4. A letter
+     of its own lets the version gate decide without decoding the operations
+F    :class:`~hraftd.kv.commands.DeletePrefix`, since wire version 4
+M    :class:`~hraftd.kv.commands.JournalEntry`, since wire version 4
+===  ============================================================================
+
+The time in an envelope has a fixed place, since the leader fills it in
+(:mod:`hraftd.gateway.expiry`). The command inside has the same bytes in every retry.
+
+An operation of a transaction is written as the command of that name. Operations that
+are not commands, and the :mod:`~hraftd.kv.conditions`, have letters of their own; an
+index has 64 bits::
+
+    G  key length  key                          get the key
+    K  key length  key  value length  value     set it, and keep its TTL
+    L  key length  key  milliseconds            change its TTL; 0 removes the TTL
+    E  key length  key                          the key exists
+    A  key length  key                          it does not
+    V  key length  key  value length  value     it has this value
+    I  key length  key  count  (index) * count  it was last changed at one of these
+    N  key length  key  count  (index) * count  it was not, or does not exist
+
+The meaning of a letter never changes: the logs of all released versions can be read,
+and a version that is too old for a command refuses it instead of doing something else.
+"""
+
+from __future__ import annotations
+
+import struct
+from struct import Struct
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeGuard, TypeVar, assert_never
+
+import msgspec
+
+from hraftd.encoding.entries import CodecError
+from hraftd.etcd.commands import EtcdCommand
+from hraftd.kv.commands import (
+    BATCH_VERSION,
+    ETCD_VERSION,
+    FIRST_VERSION,
+    JOURNAL_VERSION,
+    MAX_TOKEN_LENGTH,
+    NEWEST_VERSION,
+    PREFIX_VERSION,
+    TTL_VERSION,
+    BackupPiece,
+    Batch,
+    Delete,
+    DeletePrefix,
+    Expire,
+    Get,
+    JournalEntry,
+    Once,
+    RequireVersion,
+    Set,
+    SetKeepingTTL,
+    Stamped,
+    Transaction,
+    is_token,
+)
+from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.ttl import MAX_MILLISECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator, Sequence
+
+    from hraftd.kv.commands import Command, Operation
+    from hraftd.kv.conditions import Condition
+
+_T = TypeVar("_T")
+
+_COUNT = Struct(">I")
+_TWO = Struct(">II")
+_MILLISECONDS = Struct(">Q")
+_EPOCH_AND_LENGTH = Struct(">QI")
+
+_SET = b"S"
+_SET_IN_LINES = b"P"
+_SET_EXPIRING = b"E"
+_DELETE = b"D"
+_TRANSACTION = b"T"
+_ONCE = b"O"
+_STAMP = b"C"
+_EXPIRE = b"X"
+_BACKUP_PIECE = b"R"
+_BATCH = b"B"
+_REQUIRE_VERSION = b"U"
+_ETCD = b"Q"
+_TTL_TRANSACTION = b"W"
+_DELETE_PREFIX = b"F"
+_JOURNAL_ENTRY = b"M"
+_GET = b"G"
+_SET_KEEPING_TTL = b"K"
+_CHANGE_TTL = b"L"
+
+_TRANSACTIONS = _TRANSACTION, _TTL_TRANSACTION
+_TTL_OPERATIONS = frozenset({SetKeepingTTL, Expire})
+
+#: The wire version of each command that the first release does not know.
+_VERSIONS = {
+    _BATCH: BATCH_VERSION,
+    _ETCD: ETCD_VERSION,
+    _TTL_TRANSACTION: TTL_VERSION,
+    _DELETE_PREFIX: PREFIX_VERSION,
+    _JOURNAL_ENTRY: JOURNAL_VERSION,
+}
+
+_ENCODER = msgspec.msgpack.Encoder()
+_ETCD_DECODER = msgspec.msgpack.Decoder(EtcdCommand)
+_BATCH_DECODER = msgspec.msgpack.Decoder(Batch)
+
+_CONDITIONS: dict[bytes, Callable[..., Condition]] = {
+    b"E": Exists,
+    b"A": Absent,
+    b"V": HasValue,
+    b"I": ChangedAt,
+    b"N": NotChangedAt,
+}
+_LETTERS = {condition: letter for letter, condition in _CONDITIONS.items()}
+_WITH_INDEXES = ChangedAt, NotChangedAt
+
+#: From this number of pairs on, it pays to write them in lines.
+_MANY = 16
+
+#: How many pairs, conditions or operations of a long command are read at a time, and
+#: how many bytes of pairs or lines. That takes up to a millisecond or two.
+_READ_AHEAD = 1000
+_READ_AHEAD_BYTES = 1 << 16
+
+#: How many pairs or operations :func:`encode_in_steps` writes at a time.
+_WRITTEN_AT_ONCE = 2000
+
+#: Bytes of a :class:`Stamped` before the command in it.
+STAMP_BYTES = len(_STAMP) + _MILLISECONDS.size
+
+#: Keys, and the value of each in UTF-8.
+_Columns: TypeAlias = "tuple[Sequence[str], Sequence[bytes]]"
+
+
+class LongSet(msgspec.Struct, frozen=True):
+    """A :class:`Set` that is decoded bit by bit."""
+
+    #: Some keys at a time, and their values in UTF-8. Raises :exc:`ValueError` where
+    #: the command is malformed.
+    columns: Iterator[_Columns]
+    ttl: int | None = None
+
+
+def all_at_once(steps: Generator[None, None, _T]) -> _T:
+    """Take all steps of something, and return its result."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: _T = end.value
+            return result
+
+
+# What an encoded command is, without decoding all of it.
+
+
+def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
+    """Return the time and the token, if there are any, and where the write begins."""
+    now: int | None = None
+    token: str | None = None
+    position = 0
+    if command[:1] == _STAMP:
+        now, position = _read_milliseconds(command, 1)
+    if command[position : position + 1] == _ONCE:
+        token, position = _read_text(command, position + 1)
+        _check_token(token)
+    return now, token, position
+
+
+def may_have_parts(command: bytes, count: int) -> bool:
+    """
+    Return whether an encoded command may have so many parts (:func:`parts_of`).
+
+    This takes a few microseconds. It is exact for a :class:`Set`; a transaction may
+    have them if it has enough bytes.
+    """
+    if len(command) < 1 + _TWO.size + 2 * (count - 1):
+        return False
+    if command[:1] == _SET_IN_LINES:
+        start = 1 + _TWO.size
+        (length,) = _COUNT.unpack_from(command, 1)
+        return command.count(b"\n", start, start + length) >= count - 1
+    _, _, position = read_envelope(command)
+    kind = command[position : position + 1]
+    if kind not in (_SET, _SET_EXPIRING):
+        return kind in _TRANSACTIONS
+    position += 1 if kind == _SET else 1 + _MILLISECONDS.size
+    return bool(_COUNT.unpack_from(command, position)[0] >= count)
+
+
+def sets_nothing(command: bytes) -> bool:
+    """
+    Whether an encoded command only deletes keys, reads them, or tells the time.
+
+    A batch never counts: a full disk refuses it, and then judges each write by itself.
+    """
+    _, _, position = read_envelope(command)
+    kind = command[position : position + 1]
+    if kind == _ETCD:
+        return _read_etcd(command, position + 1).only_deletes
+    if kind != _TRANSACTION:
+        return kind in (_DELETE, _DELETE_PREFIX, _EXPIRE)
+    transaction, _ = all_at_once(_read_transaction(command, position + 1))
+    operations = (*transaction.then, *transaction.otherwise)
+    return not any(isinstance(each, Set) for each in operations)
+
+
+def may_involve_leases(command: bytes) -> bool:
+    """Whether an encoded command is etcd's, an expiry, or a piece of a backup."""
+    position = STAMP_BYTES if command[:1] == _STAMP else 0
+    return command[position : position + 1] in (_ETCD, _EXPIRE, _BACKUP_PIECE)
+
+
+def deleted_prefix(command: bytes) -> str | None:
+    """Return the prefix that an encoded command deletes; ``None`` for other kinds."""
+    if _kind_of(command) != _DELETE_PREFIX:
+        return None
+    decoded: Command | None = decode_command(command)
+    while isinstance(decoded, Stamped | Once):
+        decoded = decoded.command
+    assert isinstance(decoded, DeletePrefix)
+    return decoded.prefix
+
+
+def version_of(command: bytes) -> int:
+    """Return the oldest wire version whose servers can apply an encoded command."""
+    kind = _kind_of(command)
+    if kind == _REQUIRE_VERSION:
+        return _read_requirement(command)[0].version
+    return _VERSIONS.get(kind, FIRST_VERSION)
+
+
+def _kind_of(command: bytes) -> bytes:
+    """Return the letter of the command inside the envelopes; this never fails."""
+    kind, position = command[:1], 0
+    if kind == _STAMP:
+        kind, position = command[STAMP_BYTES : STAMP_BYTES + 1], STAMP_BYTES
+    if kind != _ONCE:
+        return kind
+    token = position + 1 + _COUNT.size
+    position = token + int.from_bytes(command[position + 1 : token], "big")
+    return command[position : position + 1]
+
+
+def _is_stamped(command: bytes) -> bool:
+    return command[:1] in (_STAMP, _EXPIRE)
+
+
+def needs_stamp(command: bytes) -> bool:
+    """Whether the leader has to put the time on an encoded command."""
+    return _is_stamped(command) or command[:1] == _BACKUP_PIECE
+
+
+def stamped(command: bytes, now: int) -> bytes:
+    """Return an encoded command with this time, if :func:`needs_stamp`."""
+    if not needs_stamp(command):
+        return command
+    time = _MILLISECONDS.pack(now)
+    if _is_stamped(command):
+        return command[:1] + time + command[STAMP_BYTES:]
+    # hraftd 0.1.0 forwards a piece of a backup without an envelope. The deadlines in
+    # it would be moved to the last time that was told, which may be long ago.
+    return _STAMP + time + command
+
+
+# Encoding.
+
+
+def encode_command(command: Command) -> bytes:
+    """
+    Return the byte form of a command.
+
+    :raises CodecError: if a key or value is not Unicode text (a lone surrogate) or has
+        4 GiB or more, or if a token or a time is not valid. The writes in a batch are
+        not checked; :func:`hraftd.kv.batches.batched` has done that.
+    """
+    try:
+        if _suits_lines(command):
+            return b"".join(_in_lines(command))
+        return _bytes_of(command)
+    except UnicodeEncodeError as error:
+        raise CodecError("a key or value is not Unicode text") from error
+    except struct.error as error:
+        raise CodecError("a key, a value or a number is too large") from error
+
+
+def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
+    """
+    Return what :func:`encode_command` does, and yield every few milliseconds.
+
+    While one client sends 100,000 keys at a time, writes of others wait half as long
+    as if these were encoded at once. This lets go of the command before the end: it may
+    take long to free it.
+    """
+    parts: list[bytes] = []
+    try:
+        for part in _in_lines(command) if _suits_lines(command) else _parts_of(command):
+            parts.append(part)
+            yield
+    except (UnicodeEncodeError, struct.error):
+        # This says what is wrong.
+        return encode_command(command)
+    del command
+    yield
+    return b"".join(parts)
+
+
+def _suits_lines(command: Command) -> TypeGuard[Set]:
+    return (
+        isinstance(command, Set) and command.ttl is None and len(command.pairs) >= _MANY
+    )
+
+
+def _in_lines(command: Set) -> Iterator[bytes]:
+    """Yield the byte form P, or else S if a key or value contains a line end."""
+    # Each part with a line end before it.
+    columns: tuple[list[bytes], list[bytes]] = ([], [])
+    for some in _slices(command.pairs):
+        for column, texts in zip(columns, zip(*some, strict=True), strict=True):
+            lines = "\n".join(texts)
+            if lines.count("\n") >= len(some):
+                yield from _parts_of(command)
+                return
+            column += (b"\n", lines.encode())
+        # Only a pause.
+        yield b""
+    keys, values = (column[1:] for column in columns)
+    lengths = _TWO.pack(sum(map(len, keys)), sum(map(len, values)))
+    yield b"".join((_SET_IN_LINES, lengths, *keys, *values))
+
+
+def _bytes_of(command: Command | Operation) -> bytes:
+    """Return any byte form but P."""
+    match command:
+        # Without patterns for the fields, which would take most of the time.
+        case Set():
+            return _set_header(command) + _written_pairs(command.pairs)
+        case Get():
+            return _GET + _written_text(command.key)
+        case Delete():
+            return _DELETE + _written_text(command.key)
+        case Transaction():
+            parts = [_transaction_header(command)]
+            for operations in (command.then, command.otherwise):
+                parts += (_COUNT.pack(len(operations)), *map(_bytes_of, operations))
+            return b"".join(parts)
+        case Once():
+            return _once_header(command.token) + _bytes_of(command.command)
+        case Stamped():
+            time = _written_milliseconds(command.now)
+            if command.command is None:
+                return _EXPIRE + time
+            return _STAMP + time + _bytes_of(command.command)
+        case EtcdCommand():
+            return _ETCD + _ENCODER.encode(command)
+        case SetKeepingTTL(key, value):
+            return _SET_KEEPING_TTL + _written_text(key) + _written_text(value)
+        case Expire(key, ttl):
+            time = _written_milliseconds(ttl or 0, least=0 if ttl is None else 1)
+            return _CHANGE_TTL + _written_text(key) + time
+        case DeletePrefix(prefix):
+            return _DELETE_PREFIX + _written_text(prefix)
+        case Batch():
+            return _BATCH + _ENCODER.encode(command)
+        case JournalEntry(application, epoch, payload):
+            numbers = _EPOCH_AND_LENGTH.pack(epoch, len(payload))
+            return _JOURNAL_ENTRY + _written_text(application) + numbers + payload
+        case RequireVersion():
+            return _REQUIRE_VERSION + _COUNT.pack(command.version)
+        case BackupPiece(name, number, piece):
+            _check_token(name)
+            lengths = _TWO.pack(number, len(piece))
+            return _BACKUP_PIECE + _written_text(name) + lengths + piece
+        case _:
+            assert_never(command)
+
+
+def _parts_of(command: Command) -> Iterator[bytes]:
+    """Yield what :func:`_bytes_of` returns, a few milliseconds' work at a time."""
+    match command:
+        case Set():
+            yield _set_header(command)
+            yield from map(_written_pairs, _slices(command.pairs))
+        case Transaction():
+            yield _transaction_header(command)
+            for operations in (command.then, command.otherwise):
+                yield _COUNT.pack(len(operations))
+                for some in _slices(operations):
+                    yield b"".join(map(_bytes_of, some))
+        case Once():
+            yield _once_header(command.token)
+            yield from _parts_of(command.command)
+        case Stamped() if command.command is not None:
+            yield _STAMP + _written_milliseconds(command.now)
+            yield from _parts_of(command.command)
+        case _:
+            yield _bytes_of(command)
+
+
+def _set_header(command: Set) -> bytes:
+    count = _COUNT.pack(len(command.pairs))
+    if command.ttl is None:
+        return _SET + count
+    return _SET_EXPIRING + _written_milliseconds(command.ttl, least=1) + count
+
+
+def _transaction_header(command: Transaction) -> bytes:
+    conditions = b"".join(map(_written_condition, command.conditions))
+    return _letter_of(command) + _COUNT.pack(len(command.conditions)) + conditions
+
+
+def _letter_of(command: Transaction) -> bytes:
+    kinds = map(type, command.then + command.otherwise)
+    return _TRANSACTION if _TTL_OPERATIONS.isdisjoint(kinds) else _TTL_TRANSACTION
+
+
+def _once_header(token: str) -> bytes:
+    _check_token(token)
+    return _ONCE + _written_text(token)
+
+
+def _slices(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
+    for start in range(0, len(items), _WRITTEN_AT_ONCE):
+        yield items[start : start + _WRITTEN_AT_ONCE]
+
+
+def _written_pairs(pairs: Sequence[tuple[str, str]]) -> bytes:
+    parts: list[bytes] = []
+    pack = _TWO.pack
+    for name, text in pairs:
+        key, value = name.encode(), text.encode()
+        parts += (pack(len(key), len(value)), key, value)
+    return b"".join(parts)
+
+
+def _written_condition(condition: Condition) -> bytes:
+    written = _LETTERS[type(condition)] + _written_text(condition.key)
+    if isinstance(condition, HasValue):
+        written += _written_text(condition.value)
+    elif isinstance(condition, _WITH_INDEXES):
+        indexes = condition.indexes
+        written += struct.pack(f">I{len(indexes)}Q", len(indexes), *indexes)
+    return written
+
+
+def _written_text(text: str) -> bytes:
+    encoded = text.encode()
+    return _COUNT.pack(len(encoded)) + encoded
+
+
+def _written_milliseconds(number: int, least: int = 0) -> bytes:
+    _check_milliseconds(number, least)
+    return _MILLISECONDS.pack(number)
+
+
+def _check_milliseconds(number: int, least: int) -> None:
+    if not least <= number <= MAX_MILLISECONDS:
+        raise CodecError(f"{number} milliseconds cannot be")
+
+
+def _check_token(token: str) -> None:
+    if not is_token(token):
+        raise CodecError(
+            f"a token is 1 to {MAX_TOKEN_LENGTH} letters, all of them visible ASCII"
+        )
+
+
+# Decoding. Each function takes the position of what it reads, and returns the position
+# behind it too. That may be beyond the end: a slice there is short without an error. So
+# whoever calls them compares the last position with the length of the command.
+
+
+def decode_command(data: bytes) -> Command:
+    """
+    Return the command that :func:`encode_command` made these bytes from.
+
+    :raises CodecError: if it never makes such bytes.
+    """
+    try:
+        command, end = _read_command(data)
+    except struct.error as error:
+        raise CodecError("the command breaks off") from error
+    except UnicodeDecodeError as error:
+        raise CodecError("a key or value of the command is not UTF-8") from error
+    if end > len(data):
+        raise CodecError("the command breaks off")
+    if end < len(data):
+        raise CodecError(f"{len(data) - end} bytes follow the command")
+    return command
+
+
+def _read_command(data: bytes) -> tuple[Command, int]:
+    if not data:
+        raise CodecError("the command is empty, without even its kind")
+    if data[:1] == _SET_IN_LINES:
+        columns, end = _read_lines(data, 1)
+        return _set_of(columns), end
+    if data[:1] == _EXPIRE:
+        now, end = _read_milliseconds(data, 1)
+        return Stamped(now), end
+    if data[:1] == _REQUIRE_VERSION:
+        return _read_requirement(data)
+    if data[:1] == _JOURNAL_ENTRY:
+        return _read_journal_entry(data, 1)
+    time, token, position = read_envelope(data)
+    kind = data[position : position + 1]
+    command: Any
+    if kind == _BACKUP_PIECE and token is None:
+        command, end = _read_backup_piece(data, position + 1)
+    elif kind == _BATCH and token is None:
+        command, end = _read_batch(data, position + 1), len(data)
+    elif kind == _ETCD and token is None:
+        command, end = _read_etcd(data, position + 1), len(data)
+    elif kind in _TRANSACTIONS:
+        command, end = all_at_once(_read_transaction(data, position + 1))
+    elif kind == _DELETE_PREFIX:
+        prefix, end = _read_text(data, position + 1)
+        command = DeletePrefix(prefix)
+    elif kind in (_GET, _SET_KEEPING_TTL, _CHANGE_TTL):
+        raise CodecError(f"this version does not know the command {kind!r}")
+    else:
+        command, end = _read_operation(data, position)
+    if token is not None:
+        command = Once(token, command)
+    return command if time is None else Stamped(time, command), end
+
+
+def decode_long(
+    data: bytes, position: int, before_value: bytes
+) -> Generator[None, None, LongSet | Transaction | None]:
+    """
+    Decode a write that has many parts, and yield every few milliseconds.
+
+    :param position: where it begins (:func:`read_envelope`).
+    :param before_value: put before each value of a :class:`Set`.
+    :return: ``None`` if it is neither a :class:`Set` nor a :class:`Transaction`.
+    """
+    kind = data[position : position + 1]
+    position += 1
+    if kind in _TRANSACTIONS:
+        transaction, end = yield from _read_transaction(data, position)
+        if end != len(data):
+            raise CodecError("the command has another length than its operations")
+        return transaction
+    if kind == _SET_IN_LINES and position == 1:
+        return LongSet(_iterate_lines(data, before_value))
+    ttl: int | None = None
+    if kind == _SET_EXPIRING:
+        ttl, position = _read_milliseconds(data, position, least=1)
+    elif kind != _SET:
+        return None
+    return LongSet(_iterate_pairs(data, position, before_value), ttl)
+
+
+def _iterate_pairs(
+    data: bytes, position: int, before_value: bytes
+) -> Iterator[_Columns]:
+    (left,) = _COUNT.unpack_from(data, position)
+    position += _COUNT.size
+    while left:
+        # Fewer if they are long.
+        fit = _READ_AHEAD_BYTES * left // max(len(data) - position, 1)
+        some = min(left, _READ_AHEAD, fit + 1)
+        columns, position = _read_pairs(data, position, before_value, some)
+        yield columns
+        left -= some
+    if position != len(data):
+        raise CodecError("the command has another length than its pairs")
+
+
+def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
+    keys_length, values_length = _TWO.unpack_from(data, 1)
+    start = 1 + _TWO.size
+    middle = start + keys_length
+    end = middle + values_length
+    if end != len(data):
+        raise CodecError("the command has another length than its pairs")
+    more_keys, more_values = _lines(data, start, middle), _lines(data, middle, end)
+    keys: list[str] = []
+    values: list[bytes] = []
+    while True:
+        if not keys and (text := next(more_keys, None)) is not None:
+            keys = text.decode().split("\n")
+        if not values and (text := next(more_values, None)) is not None:
+            if not text.isascii():
+                # Only to check that it is UTF-8.
+                text.decode()
+            values = [before_value + value for value in text.split(b"\n")]
+        count = min(len(keys), len(values))
+        if not count:
+            break
+        yield keys[:count], values[:count]
+        keys, values = keys[count:], values[count:]
+    if keys or values:
+        raise CodecError("the command has another number of keys than of values")
+
+
+def _lines(data: bytes, start: int, end: int) -> Iterator[bytes]:
+    """Yield a text in parts, which are cut at line ends."""
+    while (cut := data.find(b"\n", start + _READ_AHEAD_BYTES, end)) >= 0:
+        yield data[start:cut]
+        start = cut + 1
+    yield data[start:end]
+
+
+def decode_pairs(data: bytes, before_value: bytes) -> _Columns | None:
+    """
+    Return the keys, and the values in UTF-8, of a :class:`Set` of keys that stay.
+
+    Nearly all commands are that, and the store keeps values in UTF-8. So this is faster
+    than :func:`decode_command`.
+
+    :param before_value: put before each value.
+    :return: ``None`` for all other commands, and for malformed ones.
+    """
+    kind = data[:1]
+    if kind == _SET_IN_LINES:
+        read = _read_lines
+    elif kind == _SET:
+        read = _read_pairs
+    else:
+        return None
+    try:
+        columns, end = read(data, 1, before_value)
+    except (struct.error, UnicodeDecodeError, CodecError):
+        return None
+    return columns if end == len(data) else None
+
+
+def _read_requirement(data: bytes) -> tuple[RequireVersion, int]:
+    (version,) = _COUNT.unpack_from(data, len(_REQUIRE_VERSION))
+    if not BATCH_VERSION <= version <= NEWEST_VERSION:
+        raise CodecError(f"this version does not know wire version {version}")
+    return RequireVersion(version), len(_REQUIRE_VERSION) + _COUNT.size
+
+
+def _read_journal_entry(data: bytes, position: int) -> tuple[JournalEntry, int]:
+    application, position = _read_text(data, position)
+    epoch, length = _EPOCH_AND_LENGTH.unpack_from(data, position)
+    start = position + _EPOCH_AND_LENGTH.size
+    end = start + length
+    return JournalEntry(application, epoch, data[start:end]), end
+
+
+def _read_batch(data: bytes, position: int) -> Batch:
+    try:
+        return _BATCH_DECODER.decode(data[position:])
+    except msgspec.DecodeError as error:
+        raise CodecError(f"the batch is malformed: {error}") from error
+
+
+def _read_etcd(data: bytes, position: int) -> EtcdCommand:
+    try:
+        return _ETCD_DECODER.decode(data[position:])
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise CodecError(f"the etcd command is malformed: {error}") from error
+
+
+def _read_backup_piece(data: bytes, position: int) -> tuple[BackupPiece, int]:
+    name, position = _read_text(data, position)
+    _check_token(name)
+    number, length = _TWO.unpack_from(data, position)
+    start = position + _TWO.size
+    end = start + length
+    return BackupPiece(name, number, data[start:end]), end
+
+
+def _read_transaction(
+    data: bytes, position: int
+) -> Generator[None, None, tuple[Transaction, int]]:
+    """Read the transaction after its letter, and yield every few milliseconds."""
+    letter = data[position - 1 : position]
+    parts: list[tuple[Any, ...]] = []
+    read: Callable[[bytes, int], tuple[object, int]]
+    for read in (_read_condition, _read_operation, _read_operation):
+        (count,) = _COUNT.unpack_from(data, position)
+        position += _COUNT.size
+        items: list[object] = []
+        for number in range(1, count + 1):
+            item, position = read(data, position)
+            items.append(item)
+            if number % _READ_AHEAD == 0:
+                yield
+        parts.append(tuple(items))
+    transaction = Transaction(*parts)
+    if letter != _letter_of(transaction):
+        raise CodecError(f"the operations of the transaction do not fit {letter!r}")
+    return transaction, position
+
+
+def _read_operation(data: bytes, position: int) -> tuple[Operation, int]:
+    kind = data[position : position + 1]
+    position += 1
+    ttl: int | None = None
+    if kind == _SET_EXPIRING:
+        ttl, position = _read_milliseconds(data, position, least=1)
+    if kind in (_SET, _SET_EXPIRING):
+        columns, position = _read_pairs(data, position)
+        return _set_of(columns, ttl), position
+    if kind in (_DELETE, _GET):
+        key, position = _read_text(data, position)
+        return Delete(key) if kind == _DELETE else Get(key), position
+    if kind == _SET_KEEPING_TTL:
+        key, position = _read_text(data, position)
+        value, position = _read_text(data, position)
+        return SetKeepingTTL(key, value), position
+    if kind == _CHANGE_TTL:
+        key, position = _read_text(data, position)
+        ttl, position = _read_milliseconds(data, position)
+        return Expire(key, ttl or None), position
+    if not kind:
+        raise CodecError("the command breaks off")
+    raise CodecError(f"this version does not know the command {kind!r}")
+
+
+def _read_condition(data: bytes, position: int) -> tuple[Condition, int]:
+    letter = data[position : position + 1]
+    key, position = _read_text(data, position + 1)
+    condition = _CONDITIONS.get(letter)
+    if condition is None:
+        raise CodecError(f"this version does not know the condition {letter!r}")
+    if condition is HasValue:
+        value, position = _read_text(data, position)
+        return HasValue(key, value), position
+    if condition in (Exists, Absent):
+        return condition(key), position
+    (count,) = _COUNT.unpack_from(data, position)
+    position += _COUNT.size
+    end = position + count * 8
+    if end > len(data):
+        # Checked first: a malformed count must not make Python allocate gigabytes.
+        raise CodecError("the command breaks off in the indexes of a condition")
+    return condition(key, struct.unpack_from(f">{count}Q", data, position)), end
+
+
+def _read_text(data: bytes, position: int) -> tuple[str, int]:
+    (length,) = _COUNT.unpack_from(data, position)
+    start = position + _COUNT.size
+    end = start + length
+    return data[start:end].decode(), end
+
+
+def _read_milliseconds(data: bytes, position: int, least: int = 0) -> tuple[int, int]:
+    (number,) = _MILLISECONDS.unpack_from(data, position)
+    _check_milliseconds(number, least)
+    return number, position + _MILLISECONDS.size
+
+
+def _set_of(columns: _Columns, ttl: int | None = None) -> Set:
+    keys, values = columns
+    return Set(tuple(zip(keys, map(bytes.decode, values), strict=True)), ttl)
+
+
+def _read_pairs(
+    data: bytes, position: int, before_value: bytes = b"", count: int | None = None
+) -> tuple[_Columns, int]:
+    if count is None:
+        (count,) = _COUNT.unpack_from(data, position)
+        position += _COUNT.size
+    keys: list[str] = []
+    values: list[bytes] = []
+    for _ in range(count):
+        key_length, value_length = _TWO.unpack_from(data, position)
+        start = position + _TWO.size
+        middle = start + key_length
+        position = middle + value_length
+        keys.append(data[start:middle].decode())
+        value = data[middle:position]
+        if not value.isascii():
+            # Only to check that it is UTF-8.
+            value.decode()
+        values.append(before_value + value)
+    return (keys, values), position
+
+
+def _read_lines(
+    data: bytes, position: int, before_value: bytes = b""
+) -> tuple[_Columns, int]:
+    keys_length, values_length = _TWO.unpack_from(data, position)
+    start = position + _TWO.size
+    middle = start + keys_length
+    end = middle + values_length
+    keys = data[start:middle].decode().split("\n")
+    value_lines = data[middle:end]
+    if not value_lines.isascii():
+        value_lines.decode()
+    values = value_lines.split(b"\n")
+    if len(keys) != len(values):
+        raise CodecError(f"the command has {len(keys)} keys and {len(values)} values")
+    return (keys, [before_value + value for value in values]), end

@@ -1,0 +1,304 @@
+"""
+Runs the nodes of a cluster for development, from start to end.
+
+One loop prints the log lines of the nodes, checks whether they have formed a cluster,
+and ends after Ctrl-C. Nothing blocks it for long, except a terminal that the user has
+paused. Another thread serves the page (:mod:`hraftd.lab.page_server`), on
+which one can kill nodes and start them again.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import tempfile
+import time
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from attrs import define, field
+
+from hraftd.cli.command_names import quoted
+from hraftd.cli.exit_codes import DONE, FAILED, Stop
+from hraftd.common.paths import exists
+from hraftd.lab.browser import can_be_seen, open_browser, play
+from hraftd.lab.children import Nodes, as_typed
+from hraftd.lab.page_server import PageServer
+from hraftd.lab.plan import SECURITY, choose
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from contextlib import AbstractContextManager
+
+    from hraftd.cli.output import Screen
+    from hraftd.lab.plan import DevOptions, Place
+
+#: Seconds to wait for events before checking everything else.
+_MOMENT = 0.2
+
+#: Timeout in seconds for the nodes to form a cluster. Most of that time is spent on
+#: loading several Python programs from the disk.
+_READY = 60.0
+
+#: Timeout in seconds for the nodes to stop.
+STOPPED = 15.0
+
+_COLOURS = ("cyan", "yellow", "magenta", "green", "blue", "red")
+
+_SIGNALS = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")
+
+_INTRODUCTION = """
+A cluster of {count} is ready, and {leader.id} leads it:
+
+{nodes}
+
+Try, in another terminal:
+
+{settings}
+    {curl} -XPUT {scheme}{leader.http}/key/greeting -d hello
+    {curl} {scheme}{other.http}/key/greeting
+    {curl} "{scheme}{other.http}/key/greeting?level=linearizable"
+    {hraftd} list
+    {hraftd} status
+
+Kill one of the processes, and see what the others do. To start it again,
+in a terminal of its own, here for the leader:
+
+    {hraftd} {start}
+
+The data is in {directory}{how_long}.
+Ctrl-C stops it.
+
+"""
+
+
+def run(wanted: DevOptions, screen: Screen) -> int:
+    """
+    Run a cluster until Ctrl-C.
+
+    :raises Stop: if it cannot be started, or all nodes have ended.
+    """
+    is_seen = can_be_seen(os.environ, is_terminal=screen.is_terminal)
+    in_browser = wanted.browser and is_seen
+    if wanted.puzzle is not None:
+        return play(wanted.puzzle, screen, in_browser)
+    plan = choose(wanted)
+    with _directory(wanted) as name, _caught_signals() as signals:
+        security = _security(Path(name), wanted)
+        nodes = Nodes(plan.places(), Path(name), security, wanted.data_dir is not None)
+        cluster = DevCluster(nodes, screen, signals, wanted)
+        cluster.open_page(in_browser)
+        try:
+            return cluster.run()
+        finally:
+            cluster.stop()
+
+
+def _directory(wanted: DevOptions) -> AbstractContextManager[str]:
+    if wanted.data_dir is not None:
+        # Absolute, since it is printed for use in another directory.
+        return nullcontext(str(wanted.data_dir.resolve()))
+    # On Windows a file may stay open for a moment after its process has ended.
+    return tempfile.TemporaryDirectory(prefix="hraftd-dev-", ignore_cleanup_errors=True)
+
+
+@contextmanager
+def _caught_signals() -> Iterator[list[int]]:
+    """Collect the signals that ask this process to stop."""
+    signals: list[int] = []
+    numbers = [getattr(signal, name) for name in _SIGNALS if hasattr(signal, name)]
+    before = {
+        number: signal.signal(number, lambda number, _: signals.append(number))
+        for number in numbers
+    }
+    try:
+        yield signals
+    finally:
+        for number, disposition in before.items():
+            signal.signal(number, disposition)
+
+
+def _security(directory: Path, wanted: DevOptions) -> Path | None:
+    """
+    Return the directory that makes the cluster secure, if it is to be.
+
+    A cluster whose data was kept stays as it was.
+    """
+    security = directory / SECURITY
+    if exists(security):
+        return security
+    if not wanted.secure:
+        return None
+    from hraftd.security.directory import make_directory
+    from hraftd.security.errors import SecurityError
+
+    try:
+        make_directory(security)
+    except SecurityError as error:
+        raise Stop(FAILED, str(error)) from error
+    return security
+
+
+@define
+class DevCluster:
+    """A cluster for development, and what is printed about it."""
+
+    nodes: Nodes
+    screen: Screen
+    #: The signals that this process has received.
+    signals: list[int]
+    wanted: DevOptions
+    _page: PageServer = field(init=False)
+    _is_stopping: bool = False
+
+    def open_page(self, in_browser: bool) -> None:
+        """Print the address of the page, before anything else."""
+        self._page = PageServer(self.nodes, self.wanted.slow)
+        self._line("Watch the cluster, and take it apart, in a browser:")
+        self._line("")
+        self._line(f"    {self._page.address}")
+        self._line("")
+        if in_browser:
+            open_browser(self._page.address)
+
+    def run(self) -> int:
+        """
+        Start the nodes, and return after Ctrl-C.
+
+        :raises Stop: if they do not form a cluster, or all of them have ended.
+        """
+        for place in self.nodes.places:
+            try:
+                self.nodes.start(place)
+            except OSError as error:
+                raise Stop(FAILED, f"cannot start a process: {error}") from error
+        self._page.start()
+        ready_by = time.monotonic() + _READY
+        is_ready = False
+        while not self.signals:
+            ended = self._show_lines()
+            if is_ready:
+                if not self.nodes.running and not self.nodes.killed:
+                    raise Stop(FAILED, "all nodes have ended; start hraftd dev again")
+            elif ended:
+                why = f"{ended[0]} has ended; its last lines above say why"
+                raise Stop(FAILED, why)
+            elif (leader := self._leader()) is not None:
+                is_ready = True
+                self._page.is_ready = True
+                self._introduce(leader)
+            elif time.monotonic() > ready_by:
+                why = f"no cluster after {_READY:g} seconds; see the lines above"
+                raise Stop(FAILED, why)
+        return DONE
+
+    def stop(self) -> None:
+        """
+        Stop all nodes.
+
+        Kill those that take too long; after a second Ctrl-C, kill all.
+        """
+        self._is_stopping = True
+        self._page.stop()
+        asked = len(self.signals)
+        self._line("stopping; Ctrl-C again kills the nodes" if asked else "stopping")
+        for child in self.nodes.children.values():
+            child.stop()
+        deadline = time.monotonic() + STOPPED
+        while self.nodes.running and time.monotonic() < deadline:
+            self._show_lines()
+            if len(self.signals) > asked:
+                break
+        for child in self.nodes.running:
+            child.kill()
+            self._line(f"{child.name} was killed")
+        self._show_lines()
+        if self.nodes.is_kept:
+            self._line(f"all have stopped; the data is kept in {self.nodes.directory}")
+        else:
+            self._line("all have stopped, and their data is removed")
+
+    def _leader(self) -> Place | None:
+        """Return the leader, if all nodes agree on it and know each other."""
+        names = frozenset(place.id for place in self.nodes.places)
+        states = [child.state for child in self.nodes.children.values()]
+        told = {one and (frozenset(one["voters"]), one["leader"]) for one in states}
+        leads = (one for one in self.nodes.places if told == {(names, one.id)})
+        return next(leads, None)
+
+    # Output.
+
+    def _line(self, text: str, name: str = "") -> None:
+        """Print a line, with the name of the node that has logged it."""
+        prefix = name and f"{name} | "
+        try:
+            if self.wanted.json:
+                self.screen.error(prefix + text)
+            elif name:
+                colour = _COLOURS[list(self.nodes.children).index(name) % len(_COLOURS)]
+                self.screen.prefixed(prefix, colour, text)
+            else:
+                self.screen.line(text)
+        except OSError:
+            # While the nodes are being stopped, nothing else matters.
+            if not self._is_stopping:
+                raise
+
+    def _show_lines(self) -> list[str]:
+        """Print what the nodes have logged, and return which of them have ended."""
+        ended = []
+        for line in self.nodes.events.take(_MOMENT):
+            self._line(line.text, line.name)
+            if line.is_last:
+                ended.append(line.name)
+        return ended
+
+    def _introduce(self, leader: Place) -> None:
+        """Print the nodes, and what to try with them."""
+        if self.wanted.json:
+            self.screen.json(self._document(leader))
+            return
+        nodes, security = self.nodes, self.nodes.security
+        first, *others = nodes.places
+        settings = {"HRAFTD_ENDPOINTS": ",".join(one.http for one in nodes.places)}
+        curl, scheme = "curl", ""
+        if security is not None:
+            settings["HRAFTD_SECURE"] = str(security)
+            password = (security / "admin.password").read_text("ascii").strip()
+            authority = quoted(str(security / "ca.pem"))
+            curl, scheme = f"curl --cacert {authority} -u admin:{password}", "https://"
+        lines = [f"export {name}={quoted(value)}" for name, value in settings.items()]
+        if sys.platform == "win32":
+            lines = [f"set {name}={value}" for name, value in settings.items()]
+        text = _INTRODUCTION.format(
+            count=len(nodes.places),
+            leader=leader,
+            other=next((place for place in others if place != leader), first),
+            nodes="\n".join(
+                f"    {place.id}  {nodes.scheme}//{place.http}  "
+                f"process {nodes.children[place.id].pid}"
+                for place in nodes.places
+            ),
+            settings="\n".join(f"    {line}" for line in lines),
+            curl=curl,
+            scheme=scheme,
+            hraftd=as_typed(),
+            start=quoted(*nodes.arguments(leader)),
+            directory=nodes.directory,
+            how_long=", and stays there" if nodes.is_kept else " until it stops",
+        )
+        for line in text.splitlines():
+            self._line(line)
+
+    def _document(self, leader: Place) -> dict[str, Any]:
+        pids = {name: child.pid for name, child in self.nodes.children.items()}
+        return {
+            "leader": leader.id,
+            "nodes": [
+                {"id": one.id, "http": one.http, "raft": one.raft, "pid": pids[one.id]}
+                for one in self.nodes.places
+            ],
+            "data_dir": str(self.nodes.directory),
+        }

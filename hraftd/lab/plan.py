@@ -1,0 +1,225 @@
+"""
+The nodes of a cluster for development, with their ports and directories.
+
+With ``--data-dir`` the ports are stored in a file there. The nodes know each other by
+their ports, so they must have the same ones the next time.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from attrs import asdict, field, frozen
+from attrs.validators import and_, ge, instance_of, le
+
+from hraftd.cli.dev_options import MAX_NODES
+from hraftd.cli.exit_codes import FAILED, USAGE, Stop
+from hraftd.common.paths import is_dir
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+
+#: The default HTTP port of the first node.
+_PORT = 11_000
+
+#: The distance from the HTTP port of a node to its Raft port.
+_TO_RAFT = 1_000
+
+#: The name of the file that stores the ports.
+NOTE = "hraftd-dev.json"
+
+#: The name of the directory that makes the cluster secure.
+SECURITY = "secure"
+
+
+@frozen
+class Plan:
+    """A cluster: the number of nodes, and the HTTP port of the first."""
+
+    nodes: int = field(
+        default=3, validator=and_(instance_of(int), ge(1), le(MAX_NODES))
+    )
+    port: int = field(
+        default=_PORT,
+        validator=and_(instance_of(int), ge(1), le(65_535 - _TO_RAFT - MAX_NODES)),
+    )
+
+    def places(self) -> tuple[Place, ...]:
+        return tuple(
+            Place(f"node{number}", self.port + number, self.port + _TO_RAFT + number)
+            for number in range(self.nodes)
+        )
+
+
+@frozen
+class Place:
+    """A node and its ports."""
+
+    id: str
+    http_port: int
+    raft_port: int
+
+    @property
+    def http(self) -> str:
+        return f"localhost:{self.http_port}"
+
+    @property
+    def raft(self) -> str:
+        return f"localhost:{self.raft_port}"
+
+    def arguments(
+        self, directory: Path, first: Place, security: Path | None = None
+    ) -> list[str]:
+        """
+        Return the command line of ``hraftd`` that runs it.
+
+        :param first: the node that starts the cluster; the others join it.
+        :param security: the directory of a secure cluster.
+        """
+        join = [] if self == first else ["--join", first.http]
+        secure = [] if security is None else ["--secure", str(security)]
+        return [
+            *("--id", self.id, "--haddr", self.http, "--raddr", self.raft),
+            *join,
+            *secure,
+            str(directory / self.id),
+        ]
+
+
+@frozen
+class DevOptions:
+    """What :mod:`~hraftd.cli.dev_options` reads; ``None`` if not given."""
+
+    nodes: int | None = None
+    port: int | None = None
+    free_ports: bool = False
+    data_dir: Path | None = None
+    json: bool = False
+    browser: bool = True
+    secure: bool = False
+    slow: int = 1
+    puzzle: int | None = None
+
+
+def is_free(port: int) -> bool:
+    """
+    Return whether a node could listen on a port.
+
+    :raises Stop: if the system does not allow to find out.
+    """
+    with closing(socket.socket()) as probe:
+        if sys.platform != "win32":
+            # As Twisted does. On Windows this option has another meaning.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("127.0.0.1", port))
+        except PermissionError as error:
+            if sys.platform == "win32":
+                # Windows reports a port that another program uses like this.
+                return False
+            raise Stop(
+                FAILED, f"port {port}: {error.strerror}; take another --port"
+            ) from error
+        except OSError:
+            return False
+    return True
+
+
+def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan:
+    """
+    Return a cluster that can be started now.
+
+    Creates the directory of ``--data-dir`` if it is new, and stores the ports there.
+
+    :raises Stop: if there is no such cluster, with what to do about it.
+    """
+    noted = None if wanted.data_dir is None else _read_note(wanted.data_dir)
+    if noted is None:
+        plan = Plan(wanted.nodes or 3, wanted.port or _PORT)
+        if wanted.free_ports:
+            plan = _first_free(plan, is_free)
+    else:
+        plan = noted
+        _check_agrees(wanted, noted)
+    for port in _ports(plan):
+        if not is_free(port):
+            raise Stop(
+                FAILED,
+                f"port {port} is taken; stop what listens there, or take --free-ports "
+                "or another --port"
+                if noted is None
+                else f"port {port} is taken, and the nodes in {wanted.data_dir} know "
+                "each other by it; stop what listens there, or take another --data-dir",
+            )
+    if wanted.data_dir is not None and noted is None:
+        _write_note(wanted.data_dir, plan)
+    return plan
+
+
+def _ports(plan: Plan) -> list[int]:
+    places = plan.places()
+    return [place.http_port for place in places] + [place.raft_port for place in places]
+
+
+def _first_free(plan: Plan, is_free: Callable[[int], bool]) -> Plan:
+    # In steps of ten, so that the last digit still shows the number of the node.
+    for port in range(_PORT, _PORT + _TO_RAFT, 10):
+        plan = Plan(plan.nodes, port)
+        if all(is_free(each) for each in _ports(plan)):
+            return plan
+    raise Stop(FAILED, f"there are no free ports from {_PORT} on; take another --port")
+
+
+def _check_agrees(wanted: DevOptions, noted: Plan) -> None:
+    for option, said, is_so in (
+        ("--nodes", wanted.nodes, noted.nodes),
+        ("--port", wanted.port, noted.port),
+    ):
+        if said not in (None, is_so):
+            raise Stop(
+                USAGE,
+                f"{wanted.data_dir} is of a cluster with {option} {is_so}; leave the "
+                "option out, or take another --data-dir",
+            )
+
+
+def _read_note(directory: Path) -> Plan | None:
+    """Return the cluster that a directory has; ``None`` if the directory is new."""
+    try:
+        text = (directory / NOTE).read_text("utf-8")
+    except FileNotFoundError:
+        if is_dir(directory) and any(directory.iterdir()):
+            raise Stop(
+                FAILED,
+                f"{directory} is not empty, and not of an earlier hraftd dev; take an "
+                "empty or a new --data-dir",
+            ) from None
+        return None
+    except OSError as error:
+        raise _unusable(directory, error) from error
+    try:
+        return Plan(**json.loads(text))
+    except (RecursionError, TypeError, ValueError) as error:
+        raise Stop(
+            FAILED,
+            f"{directory / NOTE} is damaged; write into it the nodes and the first "
+            f'port that this cluster had, as in {{"nodes": 3, "port": {_PORT}}}',
+        ) from error
+
+
+def _write_note(directory: Path, plan: Plan) -> None:
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / NOTE).write_text(json.dumps(asdict(plan)) + "\n", "utf-8")
+    except OSError as error:
+        raise _unusable(directory, error) from error
+
+
+def _unusable(directory: Path, error: OSError) -> Stop:
+    return Stop(FAILED, f"--data-dir {directory}: {error.strerror}; take another one")

@@ -1,0 +1,288 @@
+"""
+The HTTP interface of the laboratory, for its page.
+
+===========================  ===========================================================
+``GET /`` and ``/page/...``  the page and its files
+``GET /save``                the page as one file, for a history to be kept
+``GET /events``              what has happened and what happens, as server-sent events
+``POST /process``            kills, pauses and starts a process
+``POST /wires``              cuts, slows down and mends wires
+``POST /disk``               makes a node's disk slow, hung or healthy
+``POST /speed``              slow motion
+``POST /nodes/ID/txn``       a write at one particular node
+``POST /txn``                a write at the leader, or at any node
+===========================  ===========================================================
+
+All paths stand behind a secret, the first part of the path, which
+:class:`Guard` checks. So another program or web page cannot reach any of them, unless
+it has seen the address.
+"""
+
+from __future__ import annotations
+
+import json
+from hmac import compare_digest
+from inspect import signature
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IPushProducer
+from twisted.web.resource import Resource
+from zope.interface import implementer
+
+from hraftd.client.connections import AnswerLost, Connections, NotSent
+from hraftd.client.request import Ask, RequestKind
+from hraftd.lab.laboratory import NotPossible
+from hraftd.lab.stage_files import FILES, as_one_file
+from hraftd.web.app import new_app
+from hraftd.web.page_files import KINDS
+from hraftd.web.responses import Refusal, answer, begin_events, raw_answer, refuse
+from hraftd.web.routes.page import POLICY
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.client.responses import Reply
+    from hraftd.lab.event_merger import Moment
+    from hraftd.lab.laboratory import Laboratory
+    from hraftd.lab.plan import Place
+    from hraftd.security.access import Latest
+
+#: How long a node may take for a request that is passed on to it, in seconds.
+_TIMEOUT = 15.0
+
+#: The longest body that the page sends.
+_BODY_BYTES = 8 << 20
+
+#: How many bytes of events may wait for a browser that does not read.
+_WAITING = 4 << 20
+
+#: Seconds between two reports of the state, while much happens and while nothing does.
+_SHORT, _LONG = 0.1, 0.2
+
+#: A request of twisted.web, which has no types for half of what is used here.
+Request: TypeAlias = Any
+
+_encode = json.JSONEncoder(separators=(",", ":")).encode
+
+
+def _event(moment: Moment) -> bytes:
+    return f"data: {_encode(moment)}\n\n".encode("ascii")
+
+
+class Guard(Resource):
+    """Lets only those in who know the secret, and no page of another site."""
+
+    isLeaf = True
+
+    def __init__(self, secret: str, port: int, routes: Routes) -> None:
+        """
+        Protect all routes.
+
+        :param port: where the server listens; on this machine only.
+        """
+        Resource.__init__(self)
+        self._secret = secret.encode("ascii")
+        self._hosts = {b"127.0.0.1:%d" % port, b"localhost:%d" % port}
+        self._inside: Any = routes.app.resource()
+
+    def render(self, request: Request) -> Any:
+        """Answer a request whose path begins with the secret."""
+        host = request.getHeader(b"host")
+        origin = request.getHeader(b"origin")
+        if host not in self._hosts or origin not in (None, b"http://" + host):
+            return refuse(request, 403, "a page of another site may do nothing here")
+        secret, *request.postpath = request.postpath
+        if not compare_digest(secret, self._secret):
+            reason = "open the whole address that hraftd dev has printed"
+            return refuse(request, 403, reason)
+        request.prepath.append(secret)
+        for name, value in (
+            (b"Content-Security-Policy", POLICY),
+            (b"X-Content-Type-Options", b"nosniff"),
+            # The nodes' pages, to which there are links, must not learn the secret.
+            (b"Referrer-Policy", b"no-referrer"),
+        ):
+            request.setHeader(name, value)
+        return self._inside.render(request)
+
+
+@implementer(IPushProducer)
+class _Stream:
+    """The events for one open page."""
+
+    def __init__(self, request: Request) -> None:
+        self._request = request
+        self._is_paused = False
+        self._waiting = b""
+        request.registerProducer(self, True)
+
+    def send(self, events: bytes) -> None:
+        """Send events, or keep them for a browser that does not read."""
+        self._waiting += events
+        if not self._is_paused:
+            self.resumeProducing()
+        elif len(self._waiting) > _WAITING:
+            # It opens the stream again, and then gets what is still known.
+            self._request.transport.abortConnection()
+
+    def pauseProducing(self) -> None:
+        self._is_paused = True
+
+    def resumeProducing(self) -> None:
+        self._is_paused = False
+        waiting, self._waiting = self._waiting, b""
+        self._request.write(waiting)
+
+    def stopProducing(self) -> None:
+        """Do nothing: the request itself tells when its connection is lost."""
+
+
+class Routes:
+    """The routes of a laboratory."""
+
+    app = new_app()
+
+    def __init__(
+        self, laboratory: Laboratory, reactor: IReactorTime, access: Latest | None
+    ) -> None:
+        """
+        Serve a laboratory.
+
+        :param access: of the administrator, if the cluster is secure.
+        """
+        self._laboratory = laboratory
+        self._reactor = reactor
+        self._connections = Connections(reactor, access=access)
+        self._streams: dict[_Stream, None] = {}
+        #: Whether the cluster has been ready once. Before that there is nothing to see.
+        self.is_ready = False
+        self._has_news = False
+        self._told_at = 0.0
+        #: What has happened and no page was told.
+        self._untold: list[Moment] = []
+
+    # The page.
+
+    @app.route("/", methods=["GET"])
+    def page(self, request: Request) -> bytes:
+        html = FILES["stage.html"].read_bytes()
+        return raw_answer(request, 200, KINDS[".html"], html)
+
+    @app.route("/save", methods=["GET"])
+    def save(self, request: Request) -> bytes:
+        """Answer with a page without a history; the browser puts that into it."""
+        return raw_answer(request, 200, KINDS[".html"], as_one_file(None).encode())
+
+    @app.route("/page/<name>", methods=["GET"])
+    def file(self, request: Request, name: str) -> bytes:
+        if path := FILES.get(name):
+            return raw_answer(request, 200, KINDS[path.suffix], path.read_bytes())
+        raise Refusal(404, "there is no such file")
+
+    @app.route("/events", methods=["GET"])
+    def events(self, request: Request) -> Deferred[None]:
+        """Answer with what has happened, and with what happens from now on."""
+        begin_events(request)
+        stream = _Stream(request)
+        if self.is_ready:
+            stream.send(self._past())
+        self._streams[stream] = None
+        request.notifyFinish().addBoth(lambda _: self._streams.pop(stream))
+        return Deferred()
+
+    def _past(self) -> bytes:
+        past = [*self._laboratory.moments.past(), self._laboratory.status()]
+        return b"".join(map(_event, past))
+
+    def begin(self) -> None:
+        """Show the cluster, which is ready now."""
+        self.is_ready = True
+        self._tell(self._past())
+
+    def _tell(self, events: bytes) -> None:
+        for stream in list(self._streams):
+            stream.send(events)
+
+    def look(self) -> None:
+        """Tell the pages what is new; to be called often."""
+        found, now = self._laboratory.look(), self._reactor.seconds()
+        self._untold += found
+        is_news = any(one.get("words") != "" for one in found)
+        self._has_news |= is_news
+        is_time = now - self._told_at >= (_SHORT if self._has_news else _LONG)
+        if not is_news and not is_time:
+            # Heartbeats wait, since each event costs the browser time.
+            return
+        events, self._untold = self._untold, []
+        if is_time:
+            self._told_at, self._has_news = now, False
+            events.append(self._laboratory.status())
+        if self.is_ready:
+            self._tell(b"".join(map(_event, events)))
+        else:
+            # A comment keeps the page waiting.
+            self._tell(b": not yet\n\n")
+
+    # What one can do.
+
+    @app.route("/<any(process, wires, disk, speed):what>", methods=["POST"])
+    def change(self, request: Request, what: str) -> bytes:
+        """Change the cluster as the object in the body says."""
+        if not self.is_ready:
+            raise Refusal(503, "the cluster is not ready yet")
+        change = getattr(self._laboratory, f"change_{what}")
+        names = list(signature(change).parameters)
+        try:
+            wanted = json.loads(_body(request))
+        except (RecursionError, ValueError):
+            wanted = None
+        if not isinstance(wanted, dict) or set(wanted) != set(names):
+            raise Refusal(400, f"the body has to be an object with {', '.join(names)}")
+        try:
+            change(**wanted)
+        except NotPossible as error:
+            raise Refusal(409, str(error)) from error
+        return answer(request, 200, {})
+
+    # What the nodes do.
+
+    @app.route("/nodes/<name>/txn", methods=["POST"])
+    async def write_at(self, request: Request, name: str) -> bytes:
+        """
+        Have one particular node write, also one that only believes that it leads.
+
+        That it fails may be the point of an experiment. So it is no error of this
+        server, and the browser does not complain: the answer has the node's answer.
+        """
+        try:
+            place = self._laboratory.place(name)
+        except NotPossible as error:
+            raise Refusal(404, str(error)) from error
+        reply = await self._ask(request, place)
+        return answer(request, 200, {"status": reply.status, "answer": reply.content})
+
+    @app.route("/txn", methods=["POST"])
+    async def write(self, request: Request) -> bytes:
+        try:
+            place = self._laboratory.anybody()
+        except NotPossible as error:
+            raise Refusal(503, str(error)) from error
+        reply = await self._ask(request, place)
+        return answer(request, reply.status, reply.content)
+
+    async def _ask(self, request: Request, place: Place) -> Reply:
+        """Pass a write on to a node, and return its answer."""
+        query = {"forward": "true"} if request.uri.endswith(b"?forward") else {}
+        ask = Ask(RequestKind.CHANGE, "POST", "/txn", query, body=_body(request))
+        try:
+            return await self._connections.ask(place.http, ask, _TIMEOUT)
+        except (NotSent, AnswerLost) as error:
+            raise Refusal(502, f"{place.id}: {error}") from error
+
+
+def _body(request: Request) -> bytes:
+    read: bytes = request.content.read(_BODY_BYTES + 1)
+    if len(read) > _BODY_BYTES:
+        raise Refusal(413, f"a body has at most {_BODY_BYTES} bytes")
+    return read

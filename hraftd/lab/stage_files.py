@@ -1,0 +1,77 @@
+"""
+The files of the stage, the laboratory's page, and that page as a single file.
+
+The stage's own files are in ``hraftd/lab/page``, where no node serves them. It shares
+some scripts with a node's page. A recorded history is one file that opens without a
+server. Browsers load modules only from servers, so :func:`as_one_file` combines them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64encode
+from hashlib import sha256
+from pathlib import Path
+
+from hraftd.web.page_files import DIRECTORY, KINDS
+
+#: Every file that the stage may load, by name.
+FILES = {
+    path.name: path
+    for directory in (DIRECTORY, Path(__file__).with_name("page"))
+    for path in directory.iterdir()
+    if path.suffix in KINDS
+}
+
+_IMPORT = re.compile(r'^import \{(.+?)\} from "\./(.+?)\.js";$', re.MULTILINE)
+_EXPORT = re.compile(r"^export (?=(?:function|class|const) (\w+))", re.MULTILINE)
+_HEAD = re.compile(r"<link .*<script .*?</script>", re.DOTALL)
+
+
+def as_one_file(content: object) -> str:
+    """
+    Return the stage as HTML that needs no other file.
+
+    :param content: the history that it plays: what JSON can express. ``None`` leaves
+        the place for it, which has ``null`` in it.
+    """
+    script = "".join(_modules("stage", {}))
+    style = "".join(
+        FILES[name].read_text("utf-8") for name in ("page.css", "stage.css")
+    )
+    # Text of the recording cannot end the element, nor begin another one.
+    data = json.dumps(content, separators=(",", ":")).replace("<", "\\u003c")
+    policy = (
+        f"default-src 'none'; script-src {_hash(script)}; style-src {_hash(style)}; "
+        "base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'"
+    )
+    head = (
+        f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n'
+        f"<style>{style}</style>\n"
+        f'<script type="application/json" id="content">{data}</script>\n'
+        f'<script type="module">{script}</script>'
+    )
+    html = FILES["stage.html"].read_text("utf-8")
+    return _HEAD.sub(lambda _: head, html, count=1)
+
+
+def _hash(text: str) -> str:
+    return f"'sha256-{b64encode(sha256(text.encode('utf-8')).digest()).decode()}'"
+
+
+def _modules(name: str, done: dict[str, None]) -> list[str]:
+    """Return a module as a function of its own, after all modules that it imports."""
+    if name in done:
+        return []
+    done[name] = None
+    text = FILES[f"{name}.js"].read_text("utf-8")
+    imports = _IMPORT.findall(text)
+    before = [part for _, other in imports for part in _modules(other, done)]
+    names = ", ".join(_EXPORT.findall(text))
+    text = _IMPORT.sub(lambda found: f"const {{{found[1]}}} = module_{found[2]};", text)
+    body = _EXPORT.sub("", text)
+    return [
+        *before,
+        f"const module_{name} = (() => {{\n{body}\nreturn {{ {names} }};\n}})();\n",
+    ]

@@ -1,0 +1,168 @@
+"""
+What ``--secure`` adds to a node: TLS below its HTTP port, a memory, and warnings.
+
+The certificates and users are in :mod:`hraftd.security`; the Raft port and the links to
+peers get them directly, and :mod:`hraftd.web` checks what users may do. A node without
+``--secure`` does not import them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from twisted.logger import Logger
+
+from hraftd.common.addresses import (
+    advertised_address,
+    is_loopback,
+    is_wildcard,
+    parse_address,
+)
+from hraftd.common.log_throttle import LogLimits
+from hraftd.common.paths import exists
+from hraftd.common.periodic import Periodic
+from hraftd.node.listening import CannotStart
+from hraftd.storage.database_file import sync_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.node.settings import Settings
+    from hraftd.security.credentials import NodeSecurity
+    from hraftd.security.tls import TlsFactory
+    from hraftd.web.site import HttpSite
+
+#: In seconds.
+_DAY = 86_400.0
+
+_log = Logger()
+
+#: The file in the data directory of a node that serves nobody without TLS and a user.
+_MARK = "hraftd.sqlite3-secure"
+
+
+def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
+    """Return the certificates and users of a node; ``None`` without ``--secure``."""
+    if settings.secure is None:
+        return None
+    from hraftd.security.credentials import NodeSecurity
+    from hraftd.security.errors import SecurityError
+
+    addresses = (
+        settings.me.http,
+        settings.me.raft,
+        # Clients may also use the addresses where the node listens.
+        advertised_address(settings.http_endpoint),
+        advertised_address(settings.raft_endpoint),
+    )
+    hosts = [parse_address(address).host for address in addresses if address]
+    try:
+        return NodeSecurity(
+            settings.secure, hosts, reactor, insecure_too=settings.insecure_too
+        )
+    except SecurityError as error:
+        raise CannotStart(f"--secure {settings.secure}: {error}") from error
+
+
+def remember_security(settings: Settings) -> None:
+    """
+    Mark the data directory of a secure node, and refuse to open its ports to everybody.
+
+    ``--insecure-too`` and ``--insecure`` remove the mark.
+
+    :raises CannotStart: if the node was secure, and the options do not say what it is.
+    """
+    if settings.data_dir is None:
+        return
+    mark = settings.data_dir / _MARK
+    is_secure = settings.secure is not None and not settings.insecure_too
+    try:
+        if exists(mark) == is_secure:
+            return
+        if is_secure:
+            mark.touch(0o600)
+        elif settings.insecure_too or settings.insecure:
+            mark.unlink()
+        else:
+            raise CannotStart(
+                f"{settings.data_dir} belongs to a secure node; start it with "
+                "--secure DIR, or with --insecure if anyone who can reach its ports "
+                "may have full access"
+            )
+        sync_directory(settings.data_dir)
+    except OSError as error:
+        raise CannotStart(f"{mark} cannot be changed: {error.strerror}") from error
+
+
+def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
+    """Return what weakens the protection of a node, each in a sentence."""
+    if security is not None:
+        found = [*security.weaknesses]
+        if settings.insecure_too:
+            found.append(
+                "with --insecure-too, anyone without TLS or without a user has full "
+                "access; start the node without it once everybody uses TLS"
+            )
+        return found
+    reachable = [
+        what
+        for what, endpoint in (
+            ("HTTP", settings.http_endpoint),
+            ("Raft", settings.raft_endpoint),
+        )
+        if _is_reachable(endpoint)
+    ]
+    if not reachable:
+        return []
+    return [
+        f"anyone who can reach the {' or the '.join(reachable)} port over the network "
+        "has full access; --secure demands a password"
+    ]
+
+
+def reminders(clock: IReactorTime, look: Callable[[], list[str]]) -> Periodic:
+    """Return what logs these weaknesses when a node starts, and then daily."""
+
+    def remind() -> None:
+        for what in look():
+            _log.warn("{what}", what=what)
+
+    return Periodic(clock, _DAY, remind)
+
+
+def _is_reachable(endpoint: str) -> bool:
+    if is_wildcard(endpoint):
+        return True
+    address = advertised_address(endpoint)
+    return address is not None and not is_loopback(address)
+
+
+def behind_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory:
+    from hraftd.security.fairness import SlowWork
+    from hraftd.security.tls import TlsFactory
+
+    limits = LogLimits(clock)
+
+    def failed(host: str, reason: str) -> None:
+        limits.log(
+            host,
+            reason,
+            lambda more: _log.warn(
+                "no TLS with the client at {host}: {reason}{more}",
+                host=host,
+                reason=reason,
+                more=more,
+            ),
+        )
+
+    return TlsFactory(
+        site,
+        lambda: security.current.certificates.http,
+        accepts_plain=security.insecure_too,
+        answer_to_plain=site.answer_to_plain,
+        failed=failed,
+        # Not the site's, as its clients would wait for those who are not clients yet.
+        slow_work=SlowWork(clock),
+    )

@@ -1,0 +1,138 @@
+"""
+The answers of the routes for keys (:mod:`hraftd.web.routes.keys`).
+
+Each function sets the status and the headers of a reply, and returns the body.
+"""
+
+from __future__ import annotations
+
+from json.encoder import encode_basestring
+from typing import TYPE_CHECKING
+
+from hraftd.kv.records import index_and_value, versioned
+from hraftd.kv.results import Ran, Removed
+from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_met
+from hraftd.web.parsing.transactions import value_and_index
+from hraftd.web.responses import (
+    answer,
+    json_answer,
+    not_modified,
+    raw_answer,
+    refuse,
+    tag,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.interfaces import Applied
+    from hraftd.kv.records import Listing, Versioned
+    from hraftd.web.parsing.headers import Preconditions
+    from hraftd.web.responses import Reply
+
+_JSON = b"application/json"
+_NO_KEY = "there is no such key"
+
+
+def value_of(
+    reply: Reply,
+    key: str,
+    record: bytes | None,
+    ttl: float | None,
+    conditions: Preconditions,
+    is_raw: bool,
+) -> bytes:
+    """
+    Answer with the value in a key's record, if the preconditions hold.
+
+    :param ttl: the seconds that the key has left, if it expires.
+    :param is_raw: whether to send the bare value instead of JSON.
+    """
+    if ttl is not None:
+        reply.setHeader(b"Hraftd-TTL", b"%.3f" % ttl)
+    if conditions is not NO_PRECONDITIONS:
+        found = None if record is None else versioned(record)
+        if not are_met(conditions.if_match, found):
+            return not_met(reply, found)
+        if found is not None and not are_met(conditions.if_none_match, found):
+            tag(reply, found.index)
+            return not_modified(reply)
+    if record is None:
+        return refuse(reply, 404, _NO_KEY)
+    index, value = index_and_value(record)
+    tag(reply, index)
+    if is_raw:
+        # Otherwise a browser might run a value that looks like HTML or a script.
+        reply.setHeader(b"X-Content-Type-Options", b"nosniff")
+        return raw_answer(reply, 200, b"text/plain; charset=utf-8", value.encode())
+    # The same as json.dumps, without a dictionary and a new encoder each time.
+    body = f"{{{encode_basestring(key)}: {encode_basestring(value)}}}\n".encode()
+    reply.describe(200, _JSON, len(body))
+    return body
+
+
+def listed(
+    reply: Reply,
+    index: int,
+    listing: Listing,
+    ttl_of: Callable[[str], float | None] | None,
+) -> bytes:
+    """
+    Answer with a page of keys, and the index at which it was read.
+
+    :param ttl_of: returns the seconds that a key has left; ``None`` if no key expires.
+    """
+    keys: list[dict[str, object]] = [
+        {"key": key, "value": found.value, "index": found.index}
+        for key, found in listing.items
+    ]
+    if ttl_of is not None:
+        for (key, _), described in zip(listing.items, keys, strict=True):
+            if (ttl := ttl_of(key)) is not None:
+                described["ttl"] = ttl
+    return answer(reply, 200, {"index": index, "keys": keys, "more": listing.more})
+
+
+def all_written(reply: Reply, outcome: Applied) -> bytes:
+    """Answer that keys were set."""
+    body = b'{"index": %d}\n' % outcome.index
+    reply.describe(200, _JSON, len(body))
+    return body
+
+
+def one_written(reply: Reply, outcome: Applied) -> bytes:
+    """Answer that a key was set, and which version it has now."""
+    tag(reply, outcome.index)
+    return all_written(reply, outcome)
+
+
+def deleted(reply: Reply, outcome: Applied) -> bytes:
+    """Answer that a key is gone, and whether it existed."""
+    existed = outcome.result
+    if isinstance(existed, Ran):
+        [existed] = existed.results
+    word = b"true" if existed else b"false"
+    body = b'{"index": %d, "deleted": %b}\n' % (outcome.index, word)
+    return json_answer(reply, 200, body)
+
+
+def prefix_deleted(reply: Reply, outcome: Applied) -> bytes:
+    """Answer that the keys with a prefix are gone, and how many there were."""
+    assert isinstance(outcome.result, Removed)
+    return answer(reply, 200, {"index": outcome.index, "deleted": outcome.result.keys})
+
+
+def ttl_changed(reply: Reply, outcome: Applied) -> bytes:
+    """Answer that a key has a new TTL, or that there is no such key."""
+    assert isinstance(outcome.result, Ran)
+    [exists] = outcome.result.results
+    return all_written(reply, outcome) if exists else refuse(reply, 404, _NO_KEY)
+
+
+def not_met(reply: Reply, found: Versioned | None) -> bytes:
+    """Answer that a precondition does not hold, and what the key holds instead."""
+    if found is not None:
+        tag(reply, found.index)
+    return refuse(
+        reply, 412, "the precondition does not hold", **value_and_index(found)
+    )

@@ -1,0 +1,278 @@
+"""``lock``, ``run`` and ``watch`` as processes, with a real node."""
+
+from __future__ import annotations
+
+import os
+import signal
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.client import NotAcquired
+from hraftd.client.blocking import Client
+from tests.cli import real
+from tests.ports import free_port
+from tests.processes import Program, until
+
+from . import Job, linux_only, posix_only, python
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+    from tests.nodes import Processes
+
+    Hraftd = Callable[..., real.Process]
+
+slow = pytest.mark.slow
+
+
+def waiters(client: Client, key: str) -> list[str]:
+    """Return the keys of the programs that wait for a lock."""
+    keys = [item.key for item in client.list().items]
+    return [other for other in keys if key in other and other != key]
+
+
+def test_lock_passes_on_the_token_and_the_status(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    holder = hraftd("lock", key, "--ttl", "10m", "--", *job.line("child"))
+    job.wait_for("start")
+    assert job.events("token") == [str(client.get(key).index)]
+    job.finish()
+    assert (holder.ended(), holder.text) == (7, "")
+    assert (client.get(key), job.running()) == (None, [])
+
+
+def test_run_sets_variables(hraftd: Hraftd, client: Client, job: Job, key: str) -> None:
+    client.set(f"{key}db/host", "$(ü) %PATH%")
+    job.finish()
+    assert hraftd("run", "--env", key, "--", *job.line()).ended() == 7
+    assert job.events("start") == ["$(ü) %PATH%"]
+
+
+@slow
+@linux_only
+def test_python_adds_no_locale_to_a_bare_environment(address: str, key: str) -> None:
+    line = real.command("lock", key, "--endpoint", address, "--", "/usr/bin/env")
+    ran = real.run_line(line, env={})
+    names = {variable.partition("=")[0] for variable in ran.stdout.splitlines()}
+    assert names == {"HRAFTD_FENCING_TOKEN", "HRAFTD_LOCK"}
+
+
+@slow
+def test_lock_is_shared_with_python_clients(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    with client.lock(key, 60, holder="python") as lock:
+        impatient = hraftd("lock", key, "--wait", "0", "--", *job.line())
+        assert impatient.ended() == 124
+        assert impatient.text.strip().endswith("is held by python")
+        hraftd("lock", key, "--", *job.line())
+        until(lambda: waiters(client, key), "the command waits")
+        assert not job.events("pid")
+    assert int(job.wait_for("token")[0]) > lock.token
+    with (
+        pytest.raises(NotAcquired, match=r"held by process \d+ on"),
+        client.lock(key, 60, wait=0),
+    ):
+        pass
+
+
+@slow
+def test_commands_under_a_lock_accept_its_variables(
+    hraftd: Hraftd, address: str, key: str
+) -> None:
+    inner = real.command("get", key, "--endpoint", address)
+    holder = hraftd("lock", key, "--", *inner)
+    assert (holder.ended(), len(holder.lines)) == (0, 1)
+
+
+@slow
+def test_a_deleted_lock_stops_the_command(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    holder = hraftd("lock", key, "--ttl", "3s", "--", *job.line("child", "stubborn"))
+    job.wait_for("start")
+    client.delete(key)
+    assert (holder.ended(), job.running()) == (123, [])
+    [line] = holder.lines
+    assert line.endswith("its key was removed; the command was stopped")
+
+
+@slow
+@posix_only
+def test_a_signal_ends_the_wait_for_a_lock(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    with client.lock(key, 600):
+        waiter = hraftd("lock", key, "--ttl", "10m", "--", *job.line())
+        until(lambda: waiters(client, key), "the command waits")
+        waiter.send(signal.SIGTERM)
+        assert (waiter.ended(), waiter.text) == (143, "")
+        assert waiters(client, key) == []
+    assert not job.events("pid")
+
+
+@slow
+@posix_only
+def test_lock_forwards_signals(hraftd: Hraftd, job: Job, key: str) -> None:
+    holder = hraftd("lock", key, "--", *job.line("stubborn"))
+    job.wait_for("start")
+    names = ["SIGINT", "SIGHUP", "SIGUSR1", "SIGTERM"]
+    for count, name in enumerate(names, 1):
+        # To the whole group, which must not deliver it twice.
+        os.killpg(holder.pid, getattr(signal, name))
+        job.wait_for("signal", count)
+    job.finish()
+    assert (holder.ended(), job.events("signal")) == (7, names)
+
+
+@pytest.fixture
+def terminal() -> Iterator[tuple[int, int]]:
+    ends = os.openpty()
+    yield ends
+    for end in ends:
+        os.close(end)
+
+
+@slow
+@linux_only
+def test_the_command_reads_the_terminal_and_gets_ctrl_c_once(
+    address: str, job: Job, key: str, terminal: tuple[int, int], tmp_path: Path
+) -> None:
+    keyboard, device = terminal
+    login = python(
+        "import os, sys; os.login_tty(os.open(sys.argv[1], os.O_RDWR)); "
+        "os.execv(sys.argv[2], sys.argv[2:])"
+    )
+    lock = real.command("lock", key, "--endpoint", address, "--")
+    line = [*login, os.ttyname(device), *lock, *job.line("stubborn", "read")]
+    holder = Program(tmp_path, line=line)
+    holder.launch()
+    try:
+        os.write(keyboard, b"typed\n")
+        assert job.wait_for("read") == ["typed"]
+        # Paused, so that a forwarded copy could not merge with the terminal's signal.
+        with holder.standing_still():
+            os.write(keyboard, b"\x03")
+            job.wait_for("signal")
+        holder.send(signal.SIGTERM)
+        until(lambda: "SIGTERM" in job.events("signal"))
+        assert job.events("signal") == ["SIGINT", "SIGTERM"]
+        holder.send(signal.SIGINT)
+        assert job.wait_for("signal", 3)[-1] == "SIGINT"
+        job.finish()
+        assert holder.ended() == 7
+    finally:
+        holder.kill()
+
+
+@slow
+@pytest.mark.parametrize("command", ["lock a", "run --env a/"])
+def test_an_unreachable_cluster_gives_125(
+    hraftd: Hraftd, job: Job, command: str
+) -> None:
+    nowhere = f"localhost:{free_port()}"
+    assert hraftd(*command.split(), "--", *job.line(), endpoint=nowhere).ended() == 125
+    assert not job.events("pid")
+
+
+@slow
+@pytest.mark.parametrize("command", ["lock", "run --env", "watch"])
+def test_a_missing_program_gives_127(hraftd: Hraftd, key: str, command: str) -> None:
+    process = hraftd(*command.split(), key, "--", "no-such-program")
+    assert process.ended() == 127
+    assert process.lines[-1].endswith("no-such-program: command not found")
+
+
+@slow
+def test_run_starts_nothing_if_names_collide(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    client.set(f"{key}db/host", "a")
+    client.set(f"{key}db-host", "b")
+    runner = hraftd("run", "--env", key, "--", *job.line())
+    assert (runner.ended(), job.events("pid")) == (125, [])
+    assert "both set DB_HOST" in runner.text
+
+
+@slow
+def test_run_restarts_only_for_usable_new_values(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    client.set(f"{key}db/host", "a")
+    runner = hraftd("run", "--env", key, "--restart", "--", *job.line("child"))
+    job.wait_for("start")
+    client.set(f"{key}db-host", "collides")
+    runner.says("both set DB_HOST; the command keeps running")
+    assert len(job.running()) == 2
+    # Back to the values that the program has, and then a burst.
+    client.delete(f"{key}db-host")
+    for value in "bcd":
+        client.set(f"{key}db/host", value)
+    assert job.wait_for("start", 2) == ["a", "d"]
+    assert len(job.running()) == 2
+    job.finish(2)
+    assert runner.ended() == 7
+    assert runner.text.count("restarting the command after a change of DB_HOST") == 1
+
+
+@slow
+@posix_only
+def test_run_survives_an_outage_and_a_reload_signal(
+    hraftd: Hraftd, processes: Processes, job: Job
+) -> None:
+    node = processes.start("node0")
+    with Client(node.http) as client:
+        client.set("app/db/host", "a")
+        line = "run", "--env", "app/", "--restart", "--grace", "0.2", "--debounce", "0"
+        runner = hraftd(*line, "--", *job.line("stubborn"), endpoint=node.http)
+        job.wait_for("start")
+        node.kill()
+        runner.send(signal.SIGHUP)
+        assert job.wait_for("signal") == ["SIGHUP"]
+        node.start()
+        client.set("app/db/host", "a")
+        assert len(job.running()) == 1
+        client.set("app/db/host", "b")
+    assert job.wait_for("start", 2) == ["a", "b"]
+    assert runner.text.count("restarting") == 1
+
+
+def start_watch(
+    hraftd: Hraftd, client: Client, prefix: str, line: list[str]
+) -> real.Process:
+    """Start a watch that sees one change at once, however slowly it connects."""
+    before = str(client.set(f"{prefix}a", "0"))
+    client.set(f"{prefix}a", "1")
+    return hraftd("watch", prefix, "--after", before, "--debounce", "0.2", "--", *line)
+
+
+@slow
+@posix_only
+def test_watch_runs_again_after_changes_during_a_run(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
+    watcher = start_watch(hraftd, client, key, job.line("exclusive"))
+    job.wait_for("start")
+    for value in "234":
+        client.set(f"{key}a", value)
+    job.finish(1)
+    job.wait_for("start", 2)
+    assert "exited with status 7" in watcher.text
+    watcher.ctrl_c()
+    assert (watcher.ended(), job.running()) == (0, [])
+    assert (len(job.events("start")), job.events("overlap")) == (2, [])
+
+
+@slow
+def test_watch_runs_after_a_restore(
+    hraftd: Hraftd, client: Client, job: Job, key: str, tmp_path: Path
+) -> None:
+    backup = str(tmp_path / "backup")
+    assert hraftd("backup", backup).ended() == 0
+    job.finish()
+    start_watch(hraftd, client, key, job.line()).says("exited with status 7")
+    assert hraftd("restore", backup, "--yes").ended() == 0
+    job.wait_for("start", 2)

@@ -1,0 +1,210 @@
+"""The guard process, driven through its pipes as the supervisor drives it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hraftd.cli.programs import supervisor
+from hraftd.cli.programs.channel import now
+from hraftd.cli.programs.supervisor import Outcome
+from tests.processes import until
+
+from . import Job, linux_only, posix_only, python
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+KILLED = 137
+TERMINATED = KILLED if sys.platform == "win32" else 143
+
+windows_only = pytest.mark.skipif(sys.platform != "win32", reason="needs Windows")
+
+
+class Guard:
+    def __init__(self) -> None:
+        self.process, self.channel = supervisor.spawn_guard()
+        assert self.channel.receive() == ["ready"]
+
+    def start(
+        self,
+        line: Sequence[str],
+        grace: float = 100,
+        keep_leftovers: bool = False,
+        deadline: Any = None,
+    ) -> None:
+        settings = grace, keep_leftovers, deadline
+        self.channel.send("start", line, dict(os.environ), *settings)
+
+    def outcome(self) -> Outcome:
+        until(lambda: self.process.poll() is not None, "the guard ends")
+        *_, (kind, *fields) = iter(self.channel.receive, None)
+        assert kind == "ended"
+        return Outcome(*fields)
+
+
+@pytest.fixture
+def guard(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Guard]:
+    if getattr(request, "param", None) == "process group":
+        # As on macOS. It still reaps orphans, which a container's init may not do.
+        patch = (
+            "import hraftd.cli.programs.linux as linux; linux.become_subreaper(); "
+            "linux.become_subreaper = lambda: False"
+        )
+        code = supervisor._GUARD.replace("from hraftd", f"{patch}; from hraftd")
+        monkeypatch.setattr(supervisor, "_GUARD", code)
+    guard = Guard()
+    yield guard
+    guard.channel.close()
+    guard.process.kill()
+    guard.process.wait()
+
+
+each_kind_of_tree = pytest.mark.parametrize(
+    "guard", ["native", pytest.param("process group", marks=linux_only)], indirect=True
+)
+
+
+@each_kind_of_tree
+def test_leftovers_are_gone_before_the_end_is_reported(guard: Guard, job: Job) -> None:
+    job.finish()
+    guard.start(job.line("child"))
+    assert guard.outcome() == Outcome(7)
+    assert (len(job.events("pid")), job.running()) == (2, [])
+
+
+def test_leftovers_can_be_kept(guard: Guard, job: Job) -> None:
+    job.finish()
+    guard.start(job.line("child"), keep_leftovers=True)
+    assert guard.outcome() == Outcome(7)
+    assert len(job.running()) == 1
+
+
+@linux_only
+def test_a_daemon_is_killed_after_the_grace_period(guard: Guard, job: Job) -> None:
+    job.finish()
+    guard.start(job.line("daemon"), grace=0.05)
+    assert guard.outcome() == Outcome(7)
+    assert (len(job.events("pid")), job.running()) == (2, [])
+
+
+@each_kind_of_tree
+def test_stop_ends_the_tree(guard: Guard, job: Job) -> None:
+    guard.start(job.line("child"))
+    job.wait_for("start")
+    guard.channel.send("stop")
+    assert (guard.outcome(), job.running()) == (Outcome(TERMINATED), [])
+
+
+@each_kind_of_tree
+def test_the_tree_ends_when_hraftd_dies(guard: Guard, job: Job) -> None:
+    guard.start(job.line("child"))
+    job.wait_for("start")
+    guard.channel.close()
+    assert (guard.outcome(), job.running()) == (Outcome(TERMINATED), [])
+
+
+@each_kind_of_tree
+def test_the_deadline_kills_a_program_that_ignores_sigterm(
+    guard: Guard, job: Job
+) -> None:
+    guard.start(job.line("child", "stubborn"), deadline=[now() + 100] * 2)
+    job.wait_for("start")
+    guard.channel.send("deadline", now() + 0.05, now() + 0.1)
+    assert (guard.outcome(), job.running()) == (Outcome(KILLED, expired=True), [])
+
+
+@posix_only
+def test_sigterm_comes_first_and_a_late_renewal_changes_nothing(
+    guard: Guard, job: Job
+) -> None:
+    guard.start(job.line("stubborn"))
+    job.wait_for("start")
+    guard.channel.send("deadline", now(), now() + 100)
+    assert job.wait_for("signal") == ["SIGTERM"]
+    guard.channel.send("deadline", now() + 200, now() + 300)
+    job.finish()
+    assert guard.outcome() == Outcome(7, expired=True)
+    assert job.events("signal") == ["SIGTERM"]
+
+
+def test_nothing_starts_after_the_deadline(guard: Guard, job: Job) -> None:
+    guard.start(job.line(), deadline=[now(), now() + 100])
+    assert guard.outcome() == Outcome(None, expired=True)
+
+
+@posix_only
+def test_a_signal_gives_its_number_plus_128(guard: Guard, job: Job) -> None:
+    guard.start(job.line())
+    job.wait_for("start")
+    guard.channel.send("signal", signal.SIGHUP, False)
+    assert guard.outcome() == Outcome(129)
+
+
+@posix_only
+def test_ctrl_c_is_forwarded_to_a_program_in_another_group(
+    guard: Guard, job: Job
+) -> None:
+    code = "import os, sys; os.setpgid(0, 0); os.execv(sys.argv[1], sys.argv[1:])"
+    guard.start([*python(code), *job.line("stubborn")])
+    job.wait_for("start")
+    guard.channel.send("signal", signal.SIGINT, True)
+    assert job.wait_for("signal") == ["SIGINT"]
+
+
+@posix_only
+def test_the_program_does_not_inherit_pythons_ignored_sigpipe(guard: Guard) -> None:
+    guard.start(["sh", "-c", "kill -PIPE $$"])
+    assert guard.outcome() == Outcome(141)
+
+
+def test_a_missing_program_gives_127(guard: Guard) -> None:
+    guard.start(["no-such-program"])
+    assert guard.outcome() == Outcome(127, error="command not found")
+
+
+@posix_only
+def test_a_file_that_is_not_executable_gives_126(guard: Guard) -> None:
+    guard.start([__file__])
+    assert guard.outcome() == Outcome(126, error="Permission denied")
+
+
+@posix_only
+def test_a_script_without_a_shebang_runs_in_sh(guard: Guard, tmp_path: Path) -> None:
+    script = tmp_path / "script"
+    script.write_text("test \"$1\" = '$(exit) *' && exit 9\n")
+    script.chmod(0o755)
+    guard.start([str(script), "$(exit) *"])
+    assert guard.outcome() == Outcome(9)
+
+
+def test_arguments_do_not_pass_through_a_shell(guard: Guard, tmp_path: Path) -> None:
+    text, out = '$HOME %PATH% "a b" & *', tmp_path / "out"
+    code = "import sys; open(sys.argv[1], 'w').write(sys.argv[2])"
+    guard.start([*python(code), str(out), text])
+    assert (guard.outcome(), out.read_text()) == (Outcome(0), text)
+
+
+@windows_only
+@pytest.mark.parametrize(("argument", "status"), [("plain", 5), ("%DB_HOST%", 126)])
+def test_a_batch_file_gets_only_plain_arguments(
+    guard: Guard, tmp_path: Path, argument: str, status: int
+) -> None:
+    (tmp_path / "job.cmd").write_text("@exit 5\n")
+    guard.start([str(tmp_path / "job.cmd"), argument])
+    assert guard.outcome().status == status
+
+
+@windows_only
+def test_the_job_object_ends_with_the_guard(guard: Guard, job: Job) -> None:
+    guard.start(job.line("child"))
+    job.wait_for("start")
+    guard.process.kill()
+    until(lambda: not job.running(), "the tree is gone")

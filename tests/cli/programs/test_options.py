@@ -1,0 +1,71 @@
+"""Command lines that contain another command line."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+
+import pytest
+
+from hraftd.cli.exit_codes import USAGE, Stop
+from hraftd.cli.output import Screen
+from hraftd.cli.parsing import read_options
+from hraftd.cli.shell import _Shell
+from tests.cli.real import run_line
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("lock a -- ls --help -- x", {"command": ["ls", "--help", "--", "x"]}),
+        ("lock --ttl 1m a --wait 0 -- ls", {"name": "a", "ttl": 60, "wait": 0}),
+        ("lock a -- ls --ttl 1", {"ttl": 15, "wait": None}),
+        ("run --env a/ --allow path -- ls", {"env": "a/", "allow": ["PATH"]}),
+        ("watch a/ -- ls -l", {"prefix": "a/", "command": ["ls", "-l"]}),
+        ("watch '' -- ls", {"prefix": "", "command": ["ls"]}),
+        # These were valid before watch could run a command.
+        ("watch", {"prefix": "", "command": []}),
+        ("watch --", {"prefix": "", "command": []}),
+        ("watch a/ --", {"prefix": "a/", "command": []}),
+        ("watch -- a/", {"prefix": "a/", "command": []}),
+        ("watch --after 3 -- -a", {"prefix": "-a", "after": 3, "command": []}),
+    ],
+)
+def test_valid_lines(line: str, expected: dict[str, object]) -> None:
+    name, *arguments = shlex.split(line)
+    options = read_options(name, arguments)
+    assert {name: getattr(options, name) for name in expected} == expected
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("lock a", "a command is required after --"),
+        ("lock a -- ''", "a command is required after --"),
+        ("lock a ls -l", "unexpected 'ls'; write -- before a command"),
+        ("lock a --tll=1 -- ls", "unrecognized arguments: --tll=1"),
+        ("lock -- ls", "required: NAME"),
+        ("run", "a node runs without a command"),
+        ("run -- ls", "required: --env"),
+        ("run --env a/ --env b/ -- ls", "only once"),
+        ("watch -- nginx -s reload", "a command needs a prefix"),
+    ],
+)
+def test_invalid_lines(line: str, message: str) -> None:
+    name, *arguments = shlex.split(line)
+    with pytest.raises(Stop, match=message) as stopped:
+        read_options(name, arguments)
+    assert stopped.value.status == USAGE
+
+
+@pytest.mark.parametrize("line", ["lock a -- x", "run --env a -- x", "watch a -- x"])
+def test_the_shell_runs_no_programs(line: str) -> None:
+    with pytest.raises(Stop, match="works only outside of this shell"):
+        _Shell(Screen(), []).run(line.split())
+
+
+def test_other_commands_do_not_import_the_supervisor() -> None:
+    code = "import sys, hraftd.cli.process, hraftd.cli.dispatch\nprint(*sys.modules)"
+    modules = run_line([sys.executable, "-c", code]).stdout.split()
+    assert "hraftd.cli.keys" in modules
+    assert "hraftd.cli.programs" not in modules

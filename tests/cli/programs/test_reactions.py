@@ -1,0 +1,111 @@
+"""How often ``run`` and ``watch`` start their program, on a simulated clock."""
+
+from __future__ import annotations
+
+import sys
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from hraftd.cli.programs import run, watch
+from hraftd.cli.programs.signals import Signals
+from hraftd.cli.programs.supervisor import Outcome
+from tests import cli as commands
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+class FakeProgram:
+    """Stands in for the supervisor; the test decides when the program ends."""
+
+    def __init__(self) -> None:
+        self.is_stopping = False
+        self.ended: Deferred[Outcome] = Deferred()
+
+    def start(self, _: object, environment: Mapping[str, str]) -> Deferred[Outcome]:
+        self.environment = environment
+        return self.ended
+
+    def stop(self) -> None:
+        self.is_stopping = True
+
+
+class World:
+    def __init__(self) -> None:
+        self.shell = commands.Shell()
+        self.programs: list[FakeProgram] = []
+
+    def new_program(self, *_: object, **__: object) -> FakeProgram:
+        self.programs.append(FakeProgram())
+        return self.programs[-1]
+
+    def type(self, *lines: str) -> None:
+        for line in lines:
+            assert self.shell.run(line).status == 0
+        self.settle()
+
+    def begin(self, line: str) -> None:
+        self.shell.begin(f"{line} --debounce 1s -- {quote(sys.executable)}")
+        self.settle()
+
+    def end_program(self) -> None:
+        self.programs[-1].ended.callback(Outcome(0))
+        self.settle()
+
+    def settle(self) -> None:
+        """Let more time pass than the quiet period."""
+        clock = self.shell.group.clock
+        end = clock.seconds() + 2
+        self.shell.until(lambda: clock.seconds() > end)
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    def prepare(name: str, options: Any, screen: object) -> None:
+        options.signals = Signals(None)
+
+    world = World()
+    monkeypatch.setattr(commands, "prepare", prepare)
+    for module in (run, watch):
+        monkeypatch.setattr(module, "Supervisor", world.new_program)
+    return world
+
+
+def test_run_ignores_changes_that_leave_the_same_variables(world: World) -> None:
+    world.type("set app/x 1")
+    world.begin("run --env app/ --restart")
+    world.type("set app/x 1")
+    world.type("set app/x 2", "set app/x 1")
+    world.type("delete app/x", "set app/X 1")
+    [program] = world.programs
+    assert not program.is_stopping
+    world.type("set app/X 2")
+    assert program.is_stopping
+
+
+def test_a_restart_uses_changes_made_while_stopping(world: World) -> None:
+    world.type("set app/x 1")
+    world.begin("run --env app/ --restart")
+    world.type("set app/x 2")
+    world.type("set app/x 3")
+    world.end_program()
+    assert [one.environment["X"] for one in world.programs] == ["1", "3"]
+    assert not world.programs[-1].is_stopping
+
+
+def test_watch_runs_once_per_burst_and_once_more_for_a_busy_time(world: World) -> None:
+    world.begin("watch app/")
+    world.type("set other 1")
+    assert world.programs == []
+    world.type("set app/a 1", "set app/b 1")
+    world.end_program()
+    assert len(world.programs) == 1
+    for value in "234":
+        world.type(f"set app/a {value}")
+    assert len(world.programs) == 2
+    world.end_program()
+    world.end_program()
+    assert len(world.programs) == 3

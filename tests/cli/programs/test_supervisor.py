@@ -1,0 +1,59 @@
+"""What the supervisor does between starting the guard and starting the program."""
+
+from __future__ import annotations
+
+import os
+import signal
+from functools import partial
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hraftd.cli.programs.signals import Signal, Signals
+from hraftd.cli.programs.supervisor import Outcome, Supervisor
+from tests.processes import DEADLINE
+
+from . import python
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Reactor:
+    """Runs the calls of other threads when the test asks for it."""
+
+    def __init__(self) -> None:
+        self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
+
+    def callFromThread(self, function: Any, *arguments: object) -> None:
+        self.calls.put(partial(function, *arguments))
+
+
+@pytest.mark.parametrize(
+    ("event", "expected"),
+    [
+        ("nothing", Outcome(7)),
+        ("signal", Outcome(143)),
+        ("stop", Outcome(None)),
+        ("deadline", Outcome(None, expired=True)),
+    ],
+)
+def test_an_early_event_prevents_the_start(event: str, expected: Outcome) -> None:
+    reactor = Reactor()
+    signals = Signals(reactor)
+    # Otherwise the process of the tests would become a subreaper.
+    supervisor = Supervisor(reactor, signals, grace=1, keep_leftovers=True)
+    outcomes: list[Outcome] = []
+    ended = supervisor.start(python("raise SystemExit(7)"), os.environ)
+    ended.addCallback(outcomes.append)
+    match event:
+        case "signal":
+            signals.receive(Signal(signal.SIGTERM))
+        case "stop":
+            supervisor.stop()
+        case "deadline":
+            supervisor.set_deadline(0, 0)
+    while not outcomes:
+        reactor.calls.get(timeout=DEADLINE)()
+    assert outcomes == [expected]

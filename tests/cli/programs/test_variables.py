@@ -1,0 +1,69 @@
+"""How keys become environment variables."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+
+from hraftd.cli.programs.variables import (
+    UnusableKeys,
+    check_total_size,
+    directory_prefix,
+    to_variables,
+)
+
+from . import linux_only, posix_only
+
+
+def test_names_are_upper_case_with_underscores() -> None:
+    values = {"app/db/host": "$(a)\n", "app/log-level": "", "app/tls.cert": "c"}
+    expected = {"DB_HOST": "$(a)\n", "LOG_LEVEL": "", "TLS_CERT": "c"}
+    assert to_variables(values, "app/") == expected
+
+
+@pytest.mark.parametrize(
+    ("typed", "used"), [("app", "app/"), ("app/", "app/"), ("app.", "app."), ("", "")]
+)
+def test_a_prefix_ends_with_a_separator(typed: str, used: str) -> None:
+    assert directory_prefix(typed) == used
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"a/db/x": "", "a/DB_X": ""}, "'a/DB_X' and 'a/db/x' both set DB_X"),
+        ({"a/": ""}, "not a variable name"),
+        ({"a/2fa": ""}, "not a variable name"),
+        ({"a/x=y": ""}, "not a variable name"),
+        ({"a/straße": ""}, "not a variable name"),
+        ({"a/x": "secret\0"}, "'a/x' contains a NUL"),
+        ({"a/path": ""}, "--allow PATH"),
+        ({"a/ld/preload": ""}, "--allow LD_PRELOAD"),
+        ({"a/hraftd/user": "secret"}, "--allow HRAFTD_USER"),
+    ],
+)
+def test_unusable_keys_are_named(values: dict[str, str], message: str) -> None:
+    with pytest.raises(UnusableKeys, match=message) as refused:
+        to_variables(values, "a/")
+    assert "secret" not in str(refused.value)
+
+
+def test_a_protected_variable_can_be_allowed() -> None:
+    assert to_variables({"a/path": "/bin"}, "a/", ["PATH"]) == {"PATH": "/bin"}
+
+
+@linux_only
+def test_the_largest_accepted_value_can_be_passed() -> None:
+    value = "x" * (131_071 - len("X="))
+    subprocess.run(["/bin/true"], env=to_variables({"x": value}, ""), check=True)
+    with pytest.raises(UnusableKeys, match="'x' is too large"):
+        to_variables({"x": value + "x"}, "")
+
+
+@posix_only
+def test_the_total_size_is_limited() -> None:
+    count = os.sysconf("SC_ARG_MAX") // 100_000 + 1
+    with pytest.raises(UnusableKeys, match="too large for an environment"):
+        check_total_size(["true"], {f"V{n}": "x" * 100_000 for n in range(count)})

@@ -1,0 +1,238 @@
+"""backup and restore: files that are whole or not there, questions, bars."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import os
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.cli.exit_codes import FAILED, UNAVAILABLE, USAGE
+
+from . import Shell, Terminal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+
+class _Buffer(io.BytesIO):
+    """Bytes that can be looked at before they are read, as those of a real input."""
+
+    def peek(self, size: int = 0) -> bytes:
+        return self.getbuffer()[self.tell() :].tobytes()
+
+
+class _Bytes(io.TextIOWrapper):
+    def __init__(self, data: bytes = b"", is_terminal: bool = False) -> None:
+        super().__init__(_Buffer(data), "utf-8")
+        self._is_terminal = is_terminal
+
+    def isatty(self) -> bool:
+        return self._is_terminal
+
+
+def test_there_and_back(tmp_path: Path) -> None:
+    """What was there at the time of the backup is there again, and nothing else."""
+    shell = Shell()
+    for number in range(20):
+        shell.run(f"set k/{number} {number}")
+    file = tmp_path / "all.backup"
+    done = shell.run(f"backup {file} --endpoint localhost:11002")
+    assert (done.status, done.err) == (0, "")
+    assert done.out == f"{file.stat().st_size} bytes in {file}\n"
+    assert [path.name for path in tmp_path.iterdir()] == ["all.backup"]
+    shell.run("set k/0 changed")
+    shell.run("set later x")
+    done = shell.run(f"restore {file} --yes --json --endpoint localhost:11001")
+    assert (done.status, json.loads(done.out)["keys"]) == (0, 20)
+    assert shell.run("get k/0").out == "0\n"
+    assert shell.run("get later").status == 3
+
+
+def test_a_backup_replaces_no_device(tmp_path: Path) -> None:
+    """What is there and is no file is left alone, with ``--force`` as well."""
+    places = [tmp_path]
+    if sys.platform != "win32":
+        places.append(tmp_path / "pipe")
+        os.mkfifo(places[-1])
+    shell = Shell()
+    for place in places:
+        refused = shell.run(f"backup {place} --force")
+        assert refused.status == FAILED
+        assert "cannot be a file" in refused.err
+        assert not place.is_file()
+
+
+def test_through_pipes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """``-`` is the standard output and the standard input."""
+    shell = Shell()
+    shell.run("set a b")
+    monkeypatch.setattr(sys, "stdout", out := _Bytes())
+    assert shell.run("backup -").status == 0
+    data = out.buffer.getvalue()
+    file = tmp_path / "file"
+    shell.run(f"backup {file}")
+    assert len(data) == file.stat().st_size
+    shell.run("delete a")
+    monkeypatch.setattr(sys, "stdin", _Bytes(data))
+    assert shell.run("restore - --yes").status == 0
+    assert shell.run("get a").out == "b\n"
+
+
+def test_a_node_that_is_cut_off(tmp_path: Path) -> None:
+    """It gives no backup that could miss something, unless one asks for that."""
+    shell = Shell()
+    shell.run("set a b")
+    shell.group.cut("node2")
+    file = tmp_path / "all.backup"
+    command = f"backup {file} --endpoint localhost:11002 --timeout 2s"
+    assert shell.run(command).status == UNAVAILABLE
+    assert not file.exists()
+    assert shell.run(f"{command} --level none").status == 0
+    assert file.exists()
+
+
+def test_where_a_backup_cannot_go(tmp_path: Path) -> None:
+    """It is said before anybody is asked, and what is there stays as it is."""
+    shell = Shell(output=Terminal)
+    file = tmp_path / "there"
+    file.write_text("precious")
+    refused = shell.run(f"backup {file}")
+    assert (refused.status, file.read_text()) == (FAILED, "precious")
+    assert "--force" in refused.err
+    assert shell.run(f"backup {tmp_path}").status == FAILED
+    assert shell.run(f"backup {tmp_path}/no/where").status == FAILED
+    assert shell.run("backup -").status == USAGE
+    shell.output = io.StringIO
+    assert shell.run("backup - --json").status == USAGE
+    assert shell.run(f"backup {file} --force").status == 0
+    assert b"precious" not in file.read_bytes()
+
+
+def test_a_backup_that_breaks_off(tmp_path: Path) -> None:
+    """There is never half a one: the old file stays, and no other is left."""
+    shell = Shell()
+    shell.run(f"set a {'x' * 1000}")
+    file = tmp_path / "old"
+    file.write_text("yesterday's")
+    running = shell.begin(f"backup {file} --force")
+    # It has begun to write.
+    shell.until(lambda: (tmp_path / "old.part").exists())
+    running.deed.cancel()
+    shell.until(lambda: running.deed.called)
+    assert shell.ended(running).status == 130
+    assert [path.name for path in tmp_path.iterdir()] == ["old"]
+    assert file.read_text() == "yesterday's"
+    nobody = shell.run(f"backup {file} --force --endpoint localhost:1 --timeout 1s")
+    assert nobody.status == UNAVAILABLE
+    assert file.read_text() == "yesterday's"
+
+
+def test_a_restore_is_asked_for(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nothing is replaced before somebody has said yes."""
+    shell = Shell()
+    shell.run("set a b")
+    file = tmp_path / "all.backup"
+    shell.run(f"backup {file}")
+    shell.run("set a c")
+    for said in ("no\n", "", "y\n"):
+        monkeypatch.setattr(sys, "stdin", io.StringIO(said))
+        refused = shell.run(f"restore {file}")
+        assert refused.status == FAILED
+        assert "nothing was changed" in refused.err
+        assert shell.run("get a").out == "c\n"
+    monkeypatch.setattr(sys, "stdin", io.StringIO("yes\n"))
+    done = shell.run(f"restore {file}")
+    assert done.status == 0
+    assert "all keys at localhost:11000" in done.err
+    assert shell.run("get a").out == "b\n"
+
+
+def test_what_is_no_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is refused, whatever it is, and all keys are still there."""
+    shell = Shell()
+    shell.run("set a b")
+    file = tmp_path / "letter"
+    file.write_text("Dear Sir or Madam")
+    assert shell.run(f"restore {file} --yes").status == FAILED
+    assert shell.run(f"restore {tmp_path / 'nothing'} --yes").status == FAILED
+    assert shell.run(f"restore {tmp_path} --yes").status == FAILED
+    shell.run(f"backup {tmp_path / 'all'}")
+    data = (tmp_path / "all").read_bytes()
+    file.write_bytes(data[:-1])
+    assert shell.run(f"restore {file} --yes").status == FAILED
+    monkeypatch.setattr(sys, "stdin", _Bytes(data))
+    assert shell.run("restore -").status == USAGE
+    monkeypatch.setattr(sys, "stdin", _Bytes(data, is_terminal=True))
+    assert shell.run("restore - --yes").status == USAGE
+    assert shell.run("get a").out == "b\n"
+
+
+@pytest.mark.parametrize(
+    ("change", "said"),
+    [
+        (lambda data: b"", "is empty"),
+        (gzip.compress, "is compressed; unpack it first"),
+        (lambda data: data.replace(b"\n", b"\r\n"), "hraftd backup FILE"),
+        (lambda data: b"\xef\xbb\xbf" + data, "hraftd backup FILE"),
+        (lambda data: data.decode("cp437").encode("utf-16"), "hraftd backup FILE"),
+        (lambda data: b'{"a": "b", "c": "d"}', "is not a backup of hraftd"),
+    ],
+    ids=["empty", "gzip", "crlf", "bom", "utf16", "json"],
+)
+def test_a_backup_that_was_changed(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    change: Callable[[bytes], bytes],
+    said: str,
+) -> None:
+    """What other programs do to a backup is recognised before the user is asked."""
+    shell = Shell()
+    file = tmp_path / "all.backup"
+    shell.run(f"backup {file}")
+    changed = change(file.read_bytes())
+    file.write_bytes(changed)
+    ran = shell.run(f"restore {file}")
+    assert (ran.status, ran.out) == (FAILED, "")
+    assert ran.err.startswith(f"{file} ")
+    assert said in ran.err
+    monkeypatch.setattr(sys, "stdin", _Bytes(changed))
+    piped = shell.run("restore - --yes")
+    assert piped.status == FAILED
+    assert said in piped.err
+
+
+def test_bars(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """How far it is stands on the standard error, and only where somebody looks."""
+    monkeypatch.setenv("TERM", "xterm")
+    shell = Shell(output=Terminal)
+    shell.run("set a b")
+    file = tmp_path / "all.backup"
+    for command in (f"backup {file}", f"restore {file} --yes"):
+        done = shell.run(command)
+        assert done.status == 0
+        assert command.partition(" ")[0] in done.err
+        assert "bytes" in done.err
+        assert "\x1b" not in done.out.replace("\x1b[32m", "")
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no such modes")
+def test_who_can_read_a_backup(tmp_path: Path) -> None:
+    """Only its owner, as it has all data; also after an earlier attempt was killed."""
+    (tmp_path / "all.part").touch(0o644)
+    assert Shell().run(f"backup {tmp_path / 'all'}").status == 0
+    assert (tmp_path / "all").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="there such a file is just missing")
+def test_backup_to_a_path_that_cannot_be_checked(tmp_path: Path) -> None:
+    ran = Shell().run(f"backup '{tmp_path / ('x' * 300)}'")
+    assert ran.status == 1
+    assert "cannot be written" in ran.err

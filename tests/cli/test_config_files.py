@@ -1,0 +1,280 @@
+"""import and export against a cluster: what they change, print and refuse."""
+
+from __future__ import annotations
+
+import io
+import json
+from itertools import count
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from hraftd.cli.config_files import changes, consistent_read
+from hraftd.cli.exit_codes import FAILED, NOT_MET, USAGE
+from hraftd.client import Client
+from hraftd.gateway.limits import Limits
+
+from . import Ran, Shell, Terminal
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+
+@pytest.fixture
+def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(changes, "_PAGE_KEYS", 2)
+    monkeypatch.setattr(consistent_read, "_PAGE_KEYS", 2)
+    return Shell()
+
+
+def load(shell: Shell, document: object, options: str = "") -> Ran:
+    Path("a.json").write_text(json.dumps(document), "utf-8")
+    return shell.run(f"import a.json {options}")
+
+
+def stored(shell: Shell) -> dict[str, str]:
+    items = map(json.loads, shell.run("list --json").out.split("\n")[:-1])
+    return {item["key"]: item["value"] for item in items}
+
+
+def before_each(
+    monkeypatch: pytest.MonkeyPatch,
+    method: str,
+    interfere: Callable[[Client, int], Awaitable[object]],
+) -> None:
+    """Run another client's writes before each call of a method, counted from 0."""
+    original, calls = getattr(Client, method), count()
+
+    def replacement(client: Client, *arguments: Any, **options: Any) -> Deferred[Any]:
+        async def call() -> Any:
+            await interfere(client, next(calls))
+            return await original(client, *arguments, **options)
+
+        return Deferred.fromCoroutine(call())
+
+    monkeypatch.setattr(Client, method, replacement)
+
+
+def test_export_is_sorted_with_one_key_per_line(shell: Shell) -> None:
+    load(shell, {"app": {"é": "1", "b": {"c": "x\ny"}, "B": ""}, "apple": "no"})
+    expected = '{\n  "B": "",\n  "b/c": "x\\ny",\n  "é": "1"\n}\n'
+    assert shell.run("export app/") == Ran(0, expected, "")
+    assert shell.run("export app").out == expected
+    assert shell.run("export app --json").out.count("\n") == 1
+    assert shell.run("export app/b/c:") == Ran(
+        0, "{}\n", "hraftd export: warning: no key begins with 'app/b/c:'\n"
+    )
+    assert shell.run("export").status == USAGE
+
+
+def test_import_reads_an_export_back_exactly(shell: Shell) -> None:
+    names = [
+        "",
+        "/",
+        "a",
+        "a/",
+        "a//b",
+        "header",
+        "kvs",
+        "key",
+        " \r\n\0\u2028😀",
+        "<<",
+    ]
+    values = {name: f'{name}["1.10"]\r\n' for name in names} | {"flags": ""}
+    assert load(shell, values, "--prefix old/").status == 0
+    Path("out.json").write_bytes(shell.run("export old/").out.encode())
+    assert shell.run("import out.json --prefix new:").status == 0
+    assert json.loads(shell.run("export ''").out) == {
+        prefix + name: value
+        for prefix in ("old/", "new:")
+        for name, value in values.items()
+    }
+
+
+def test_import_writes_only_what_differs(shell: Shell) -> None:
+    load(shell, {"app": {"same": 1, "changed": 1, "extra": 1}, "apple": 1})
+    before = shell.run("get app/same --json").out
+    document = {"same": 1, "changed": 2, "new": 3}
+    done = load(shell, document, "--prefix app --prune")
+    index = json.loads(shell.run("get app/new --json").out)["index"]
+    assert done.out.splitlines() == [
+        "changed app/changed",
+        "deleted app/extra",
+        "added   app/new",
+        f"done, index {index}: 1 added, 1 changed, 1 deleted, 1 unchanged",
+    ]
+    assert list(stored(shell)) == ["app/changed", "app/new", "app/same", "apple"]
+    assert shell.run("get app/same --json").out == before
+    again = load(shell, document, "--prefix app --json")
+    assert json.loads(again.out) == {
+        "index": None,
+        "added": [],
+        "changed": [],
+        "deleted": [],
+    }
+
+
+def test_import_finds_its_keys_among_others(shell: Shell) -> None:
+    load(shell, {f"{letter}{digit}": 1 for letter in "abc" for digit in range(7)})
+    done = load(shell, {"a0": 1, "a6": 1, "b": 1, "b3": 1, "c6": 1, "d": 1})
+    assert done.out.endswith("2 added, 0 changed, 0 deleted, 4 unchanged\n")
+
+
+def test_dry_run_shows_a_diff(shell: Shell) -> None:
+    load(shell, {"a": 1, "b": 1, "text": "x\ny"}, "--prefix p/")
+    before = stored(shell)
+    document = {"a": 2, "c": "1\n2", "text": "x\nz"}
+    assert load(shell, document, "--prefix p/ --prune --dry-run").out.splitlines() == [
+        "- p/a = 1",
+        "+ p/a = 2",
+        "- p/b = 1",
+        "+ p/c = 1\\n2",
+        "~ p/text",
+        "    @@ -1,2 +1,2 @@",
+        "     x",
+        "    -y",
+        "    +z",
+        "dry run: 1 added, 2 changed, 1 deleted, 0 unchanged",
+    ]
+    assert stored(shell) == before
+
+
+def test_control_characters_do_not_reach_a_terminal(shell: Shell) -> None:
+    shell.output = Terminal
+    document = {"\x1b[2J": "\x9b2J"}
+    assert "+ \\x1b[2J = \\x9b2J" in load(shell, document, "--dry-run").out
+    assert "added   \\x1b[2J" in load(shell, document).out
+    assert shell.run("export ''").out == '{\n  "\\u001b[2J": "\\u009b2J"\n}\n'
+
+
+def test_export_is_utf8_in_any_locale(shell: Shell) -> None:
+    load(shell, {"a": "✓"})
+
+    class Pipe(io.TextIOWrapper):
+        def getvalue(self) -> str:
+            return self.buffer.getvalue().decode()
+
+    shell.output = lambda: Pipe(io.BytesIO(), "cp1252", newline="\r\n")
+    assert shell.run("export ''").out == '{\n  "a": "✓"\n}\n'
+
+
+@pytest.mark.parametrize(
+    ("document", "options", "status"),
+    [
+        ({"a": 1}, "--prune", USAGE),
+        ({"a": 1}, "--prune --prefix ''", USAGE),
+        ({}, "--prune --prefix app/", FAILED),
+        ({"section": {}}, "--prune --prefix app/", FAILED),
+    ],
+)
+def test_prune_refuses_to_wipe(
+    shell: Shell, document: object, options: str, status: int
+) -> None:
+    shell.run("set app/key 1")
+    assert load(shell, document, options).status == status
+    assert stored(shell) == {"app/key": "1"}
+
+
+def test_changed_key_keeps_its_ttl(shell: Shell) -> None:
+    shell.run("set brief 1 --ttl 1h")
+    shell.run("set permanent 1")
+    load(shell, {"brief": 2, "permanent": 2})
+    found = json.loads(shell.run("get brief --json").out)
+    assert found["value"] == "2"
+    assert 3590 < found["ttl"] < 3600
+    assert shell.run("ttl permanent").out == "none\n"
+
+
+@pytest.mark.parametrize(
+    ("key", "counts"),
+    [
+        ("same", "1 added, 2 changed"),
+        ("changed", "1 added, 0 changed"),
+        ("new", "0 added, 1 changed"),
+    ],
+)
+def test_import_starts_over_after_a_concurrent_write(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, key: str, counts: str
+) -> None:
+    load(shell, {"same": 1, "changed": 1})
+
+    async def write_once(client: Client, call: int) -> None:
+        if call == 0:
+            await client.set(key, "2")
+
+    before_each(monkeypatch, "transact", write_once)
+    document = {"same": "1", "changed": "2", "new": "2"}
+    assert counts in load(shell, document).out
+    assert stored(shell) == document
+
+
+def test_import_gives_up_on_a_contended_key(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before_each(monkeypatch, "transact", lambda client, _: client.set("a", "other"))
+    assert load(shell, {"a": 1, "b": 1}).status == NOT_MET
+    assert stored(shell) == {"a": "other"}
+
+
+def test_only_changes_count_towards_the_limit(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(changes, "_LIMITS", Limits(max_operations=3))
+    refused = load(shell, dict.fromkeys("abcd", 1), "--prefix p/")
+    assert refused.status == FAILED
+    assert refused.err.startswith("a.json: an import changes at most 3 keys")
+    assert stored(shell) == {}
+    assert load(shell, dict.fromkeys("abc", 1), "--prefix p/").status == 0
+    assert load(shell, dict.fromkeys("abcdef", 1), "--prefix p/").status == 0
+    assert load(shell, {"a": 1}, "--prefix p/ --prune").status == FAILED
+    assert len(stored(shell)) == 6
+
+
+def test_too_many_bytes_change_nothing(shell: Shell) -> None:
+    refused = load(shell, dict.fromkeys("abcdefghi", "x" * 1_000_000))
+    assert "8 MiB" in refused.err
+    assert stored(shell) == {}
+
+
+@pytest.mark.parametrize("is_key", [True, False])
+def test_oversized_setting_is_named_with_its_line(shell: Shell, is_key: bool) -> None:
+    line = f"{'K' * 1025}=1" if is_key else f"B={'x' * (1 << 20)}x"
+    Path("a.env").write_text(f"A=1\n{line}\n", "utf-8")
+    assert "warning: a.env, line 2: " in shell.run("import a.env --dry-run").err
+    refused = shell.run("import a.env")
+    assert (refused.status, refused.err[:15]) == (FAILED, "a.env, line 2: ")
+    assert stored(shell) == {}
+
+
+def test_export_is_one_state_despite_a_write_before_every_page(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load(shell, dict.fromkeys("bcdefg", "old"), "--prefix p/")
+
+    async def write(client: Client, call: int) -> None:
+        await client.set_all({"p/a": str(call), "p/z": str(call), "q": "elsewhere"})
+        if call == 1:
+            await client.delete("p/b")
+
+    before_each(monkeypatch, "list", write)
+    exported = json.loads(shell.run("export p/").out)
+    assert exported == {"a": "3", "z": "3", **dict.fromkeys("cdefg", "old")}
+
+
+def test_export_finishes_when_entries_have_no_events(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It does not have to wait for the watch's keep-alive."""
+    values = dict.fromkeys("abc", "1")
+    load(shell, values)
+
+    async def write(client: Client, call: int) -> None:
+        await client.delete("absent")
+
+    before_each(monkeypatch, "list", write)
+    start = shell.group.clock.seconds()
+    assert json.loads(shell.run("export ''").out) == values
+    assert shell.group.clock.seconds() - start < 2

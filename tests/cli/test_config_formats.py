@@ -1,0 +1,322 @@
+"""What each format of ``hraftd import`` means, and how a broken file is reported."""
+
+from __future__ import annotations
+
+import io
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+import yaml
+
+from hraftd.cli.config_files import json_format, reading
+from hraftd.cli.config_files.reading import read_settings
+from hraftd.cli.exit_codes import FAILED, USAGE, Stop
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+#: Written by etcdctl 3.4.23 and Consul 1.7.3.
+SAMPLES = Path(__file__).parent / "config_samples"
+
+
+@pytest.fixture(autouse=True)
+def in_scratch_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture(params=["libyaml", "python"])
+def either_loader(request: pytest.FixtureRequest) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        if request.param == "python":
+            patch.setattr(yaml, "__with_libyaml__", False)
+        yield
+
+
+def read(name: str, content: str | bytes, form: str | None = None) -> dict[str, str]:
+    Path(name).write_bytes(content.encode() if isinstance(content, str) else content)
+    return {key: one.value for key, one in read_settings(name, form, "").items()}
+
+
+def error(name: str, content: str | bytes) -> str:
+    with pytest.raises(Stop) as stop:
+        read(name, content)
+    assert stop.value.status == FAILED
+    return stop.value.line
+
+
+def test_json_keeps_spellings() -> None:
+    text = """{"a": {"b": 1.10, "c": -0, "d": 1E3, "none": {}}, "e": null, "f": true,
+        "list": [1.10, "ü", null, {"x": [NaN]}], "empty": []}"""
+    assert read("a.json", text) == {
+        "a/b": "1.10",
+        "a/c": "-0",
+        "a/d": "1E3",
+        "e": "null",
+        "f": "true",
+        "list": '[1.10, "ü", null, {"x": ["NaN"]}]',
+        "empty": "[]",
+    }
+
+
+def test_toml_keeps_spellings() -> None:
+    text = """
+version = 1.10  # a comment
+mode = 0o755
+db.port = 5_432
+on = true
+db.since = 1979-05-27 07:32:00Z # another one
+list = [1.10, 0xFF, true, "1", {a.b = false}, [07:32:00]]
+[[hosts]]
+name = 'C:\\new'
+[x.y]
+z = {w = +inf}
+[[hosts]]
+name = "tab\\t"
+[other]
+[x.v]
+"a.b" = 1
+[hosts.tls]
+on = false
+"""
+    assert read("a.toml", text) == {
+        "version": "1.10",
+        "mode": "0o755",
+        "db/port": "5_432",
+        "on": "true",
+        "db/since": "1979-05-27 07:32:00Z",
+        "list": '[1.10, "0xFF", true, "1", {"a": {"b": false}}, ["07:32:00"]]',
+        "hosts": r'[{"name": "C:\\new"}, {"name": "tab\t", "tls": {"on": false}}]',
+        "x/y/z/w": "+inf",
+        "x/v/a.b": "1",
+    }
+
+
+@pytest.mark.usefixtures("either_loader")
+def test_yaml_keeps_spellings() -> None:
+    text = """---
+version: 1.10
+mode: 0755
+on: no
+010: ~
+blank:
+text: |
+  two
+  lines
+list: [1.10, 0755, no, "1", !!str 2, null, {a: }]
+---
+"""
+    assert read("a.yaml", text) == {
+        "version": "1.10",
+        "mode": "0755",
+        "on": "no",
+        "010": "~",
+        "blank": "",
+        "text": "two\nlines\n",
+        "list": '[1.10, "0755", "no", "1", "2", null, {"a": null}]',
+    }
+
+
+@pytest.mark.usefixtures("either_loader")
+def test_yaml_merges_prefer_own_keys_and_then_the_first_source() -> None:
+    text = """
+a: &a {x: 1, y: &one 1}
+b: &b {x: 2, z: 2}
+c: {y: 3, <<: [*a, *b], "<<": *one}
+"""
+    merged = {key: value for key, value in read("a.yml", text).items() if key > "c"}
+    assert merged == {"c/x": "1", "c/y": "3", "c/z": "2", "c/<<": "1"}
+
+
+def test_env_is_not_expanded() -> None:
+    text = """# A comment.
+export A=$HOME/${B}
+B = "two\\nlines $A" # a comment
+C='it is # not one'
+D=
+E=a#b=c
+F= # nothing
+"""
+    assert read(".env", text) == {
+        "A": "$HOME/${B}",
+        "B": "two\nlines $A",
+        "C": "it is # not one",
+        "D": "",
+        "E": "a#b=c",
+        "F": "",
+    }
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("A.JSON", '{\n"a": "ü\\n✓"\n}\n'),
+        ("a.Toml", 'a = """ü\n✓"""\n'),
+        ("a.yml.example", "a: |-\n  ü\n  ✓\n"),
+        (".env.production", 'a="ü\n✓"\n'),
+        ("app.env", "a='ü\n✓'"),
+    ],
+)
+def test_files_as_windows_saves_them(name: str, text: str, encoding: str) -> None:
+    assert read(name, text.replace("\n", "\r\n").encode(encoding)) == {"a": "ü\n✓"}
+
+
+def test_format_option_overrides_the_name() -> None:
+    assert read("a.json", "a: 1", "yaml") == {"a": "1"}
+
+
+def test_only_json_is_recognized_without_an_extension() -> None:
+    assert read("settings", ' {"a": 1}') == {"a": "1"}
+    with pytest.raises(Stop, match="settings: unknown format; use --format") as stop:
+        read("settings", "[a]\nb = 1")
+    assert stop.value.status == USAGE
+
+
+def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1\nA=2")))
+    with pytest.raises(Stop, match="standard input, line 2: 'A' is already set"):
+        read_settings("-", "env", "")
+
+
+def test_output_of_a_failed_export_is_an_error() -> None:
+    assert error("dump", "") == "dump: the input is empty"
+    assert error("a.json", "\n") == "a.json: the input is empty"
+    assert read(".env", "") == read("a.yaml", "") == read("a.toml", "") == {}
+
+
+def test_missing_file() -> None:
+    with pytest.raises(Stop, match=r"absent\.json: No such file"):
+        read_settings("absent.json", None, "")
+
+
+DUMPED = {
+    "app/db/host": "db.example.com",
+    "app/empty": "",
+    "app/grüße": "zwei\nZeilen ✓",
+}
+
+
+@pytest.mark.parametrize(
+    ("sample", "expected"),
+    [("etcdctl", DUMPED), ("etcdctl-empty", {}), ("consul", {"app/": "", **DUMPED})],
+)
+def test_real_dumps(sample: str, expected: dict[str, str]) -> None:
+    assert read("dump", (SAMPLES / f"{sample}.json").read_bytes()) == expected
+
+
+@pytest.mark.parametrize(
+    ("sample", "reason"),
+    [
+        ("etcdctl-limit", "truncated"),
+        ("etcdctl-keys-only", "without --keys-only"),
+        ("etcdctl-binary", "the value of 'bin/blob' is binary"),
+    ],
+)
+def test_real_dumps_that_are_refused(sample: str, reason: str) -> None:
+    message = error("dump", (SAMPLES / f"{sample}.json").read_bytes())
+    assert message.startswith("dump, line 1: ")
+    assert reason in message
+
+
+ETCD = '{"header": {"cluster_id": 1, "revision": 1},\n'
+
+#: The extension, the content, the line at fault, and a part of the message.
+BROKEN = [
+    ("json", '{"a": {"x": "\\":"},\n"b": 1,\n"a": 2}', 3, "already set on line 1"),
+    ("json", '{"a": {\n"b": 1},\n"a/b": 2}', 3, "'a/b' is already set on line 2"),
+    ("json", '{"a": [{"b": 1,\n"b": 2}]}', 2, "'b' is already set"),
+    ("json", '{\n"a": 1,}', 2, "trailing comma"),
+    ("json", '{\n// why\n"a": 1}', 2, "comments are not allowed"),
+    ("json", '{"a": 1}\n{"b": 2}', 2, "Extra data"),
+    ("json", '{\n"a": "\\ud800"}', 2, "surrogate"),
+    ("json", '{\n"": "1"}', 2, "needs a --prefix"),
+    ("json", '[{"key": "a", "value": "text"}]', 1, "expected a JSON object"),
+    ("json", '[{"key": "a", "flags": 0,\n"value": "!"}]', 2, "not base64"),
+    ("json", '[\n{"key": 1, "flags": 0, "value": ""}]', 2, "not a string"),
+    ("json", ETCD + '"count": 3}', 2, "--count-only"),
+    ("json", ETCD + '"kvs": [1]}', 2, "has no key"),
+    ("json", ETCD + '"members": []}', 1, "expected the output of etcdctl get"),
+    ("json", '{"a":\n' + "[" * 5000, 2, "nested more than"),
+    ("toml", "a = 1\na = 2\n\nb = 3\n", 2, "already exists"),
+    ("toml", "[a]\nb = 1\n[a]\nc = 1\nd = 1\n", 3, "already exists"),
+    ("toml", "[t]\na = {b = 1, b = 2}\n", 2, "already exists"),
+    ("toml", '"a/b" = true\n\n[a]\nb = 2\n', 4, "'a/b' is already set on line 1"),
+    ("toml", '\n"a/b" = 1\nx = 1\na = {b = 2}\n', 4, "already set on line 2"),
+    ("toml", '"a/b" = 1\n\n[[a.b]]\nc = 1\n', 3, "already set on line 1"),
+    ("toml", "a = 1\nb = text\n", 2, "invalid TOML"),
+    ("toml", "\na = " + "[" * 5000, 2, "nested more than"),
+    ("toml", "\n" + "a." * 60 + "a = 1", 2, "nested more than"),
+    ("env", "A=1\n\n\nnot a setting\n", 4, "expected NAME=VALUE"),
+    ("env", "A=1\nB\n", 2, "expected NAME=VALUE"),
+    ("env", 'A=1\nB="open\nC=2\n', 2, "expected NAME=VALUE"),
+    ("env", '"A"=1', 1, "expected NAME=VALUE"),
+    ("env", 'A="1\n2"\n\nexport A=2', 4, "'A' is already set on line 1"),
+    ("env", b"A=1\nB=gr\xfc\xdfe", 2, "not valid UTF-8"),
+    ("env", b"A=1\n" + "B=2\n".encode("utf-16-le"), 2, "mixed encodings"),
+]
+
+BOMB = "a0: &a0 [x, x]\n" + "".join(
+    f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(40)
+)
+CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}]\n" for n in range(60))
+
+BROKEN_YAML = [
+    ("a: 1\nb: 2\n'a': 3", 3, "'a' is already set on line 1"),
+    ("a:\n  b: 1\na/b: 2", 3, "'a/b' is already set on line 2"),
+    ("a: 1\n---\nb: 2", 2, "second YAML document"),
+    ("\n- a", 2, "expected a mapping"),
+    ("a: 1\nb: c: d", 2, "invalid YAML"),
+    ("a:\n\tb: 1", 2, "not tabs"),
+    ("a:\n\xa0\xa0b: 1", 2, "no-break space"),
+    ("```yaml\na: 1\n```", 1, "Markdown fence"),
+    ("a: üüüü\nb: \x1b\n\n", 2, "U+001B"),
+    ("a: 1\nb: !!binary AAAA", 2, "'!!binary' is not supported"),
+    ("a: !Ref b", 1, "'!Ref' is not supported"),
+    ("a: {{ b }}", 1, "quote {{ templates }}"),
+    ("a: &a\n  b: *a", 2, "inside its own anchor"),
+    ("a:\n  <<: 1", 2, "merge only mappings"),
+    ("a:\n  <<: {b: 1}\n  <<: {b: 2}", 3, "'<<' is already set"),
+    ("\na: " + "[" * 200, 2, "nested more than"),
+    (BOMB, 17, "aliases expand"),
+    (f"a: &a {'x' * 100_000}\nb: [{'*a, ' * 400}]", 2, "aliases expand"),
+    (CHAIN, 50, "nested more than"),
+]
+
+
+@pytest.mark.parametrize(
+    ("extension", "content", "line", "reason"),
+    BROKEN,
+    ids=[f"{case[0]}-{number}" for number, case in enumerate(BROKEN)],
+)
+def test_error_names_file_and_line(
+    extension: str, content: str | bytes, line: int, reason: str
+) -> None:
+    message = error(f"a.{extension}", content)
+    assert message.startswith(f"a.{extension}, line {line}: ")
+    assert reason in message
+
+
+@pytest.mark.usefixtures("either_loader")
+@pytest.mark.parametrize(
+    ("content", "line", "reason"), BROKEN_YAML, ids=range(len(BROKEN_YAML))
+)
+def test_yaml_error_names_file_and_line(content: str, line: int, reason: str) -> None:
+    message = error("a.yaml", content)
+    assert message.startswith(f"a.yaml, line {line}: ")
+    assert reason in message
+
+
+def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "TOML file holds at most" in error("a.toml", "?" * (2 << 20))
+    assert "split the file" in error("a.env", "?\n" * 300_000)
+    monkeypatch.setattr(json_format, "MAX_NODES", 10)
+    assert "split the file" in error("a.json", "[" + "?," * 20)
+    monkeypatch.setattr(reading, "MAX_SIZE", 10)
+    assert "larger than" in error("a.yaml", "?" * 11)
+
+
+def test_long_names_cannot_multiply_without_limit() -> None:
+    members = ", ".join(f'"{number}": 1' for number in range(400))
+    assert "exceed 32 MiB" in error("a.json", f'{{"{"x" * 100_000}": {{{members}}}}}')

@@ -1,0 +1,347 @@
+"""get, set, delete, list and watch: what they do, what they show, how they end."""
+
+from __future__ import annotations
+
+import io
+import json
+import shlex
+from time import process_time
+
+import pytest
+
+from hraftd.cli.exit_codes import FAILED, NOT_MET, UNAVAILABLE, UNKNOWN, USAGE, Stop
+from hraftd.cli.keys import read_value
+from hraftd.cli.output import Screen
+
+from . import Ran, Shell, Terminal
+
+
+@pytest.fixture(scope="module")
+def shell() -> Shell:
+    return Shell()
+
+
+def test_set_and_get(shell: Shell) -> None:
+    """What is set at one node is read at another one."""
+    done = shell.run("set greeting 'hello world' --endpoint localhost:11001")
+    assert (done.status, done.err) == (0, "")
+    assert done.out.startswith("done, index ")
+    read = shell.run("get greeting --endpoint localhost:11002 --level linearizable")
+    assert read == Ran(0, "hello world\n", "")
+
+
+def test_raw(shell: Shell) -> None:
+    """``--raw`` writes the value and nothing else."""
+    shell.run("set raw 'a\n\nb\t'")
+    assert shell.run("get raw --raw").out == "a\n\nb\t"
+    assert shell.run("get raw").out == "a\n\nb\t\n"
+
+
+def test_json(shell: Shell) -> None:
+    """Scripts get all that is known, on one line, whatever is in it."""
+    text = 'quoted "ü"\n\x1b[31m'
+    index = json.loads(shell.run(f"set json '{text}' --json").out)["index"]
+    read = shell.run("get json --json")
+    assert read.out.count("\n") == 1
+    assert json.loads(read.out) == {
+        "key": "json",
+        "value": text,
+        "index": index,
+        "ttl": None,
+    }
+    deleted = json.loads(shell.run("delete json --json").out)
+    assert deleted == {"index": deleted["index"], "deleted": True}
+
+
+def test_a_key_that_is_not_there(shell: Shell) -> None:
+    """Status 3, and nothing where a script would read a value."""
+    assert shell.run("get nothing") == Ran(NOT_MET, "", "there is no key 'nothing'")
+    gone = shell.run("delete nothing")
+    assert gone == Ran(NOT_MET, "", "there was no key 'nothing'")
+    gone = shell.run("delete nothing --json")
+    assert (gone.status, json.loads(gone.out)["deleted"]) == (NOT_MET, False)
+    assert gone.err == "there was no key 'nothing'"
+
+
+def test_conditions(shell: Shell) -> None:
+    """Status 3 where a condition does not hold, and the index that there is."""
+    index = json.loads(shell.run("set lock node1 --if-absent --json").out)["index"]
+    again = shell.run("set lock node2 --if-absent")
+    assert (again.status, again.out) == (NOT_MET, "")
+    assert f"'lock' exists already, with index {index}" in again.err
+    wrong = shell.run(f"delete lock --if-index {index - 1}")
+    assert wrong.status == NOT_MET
+    assert shell.run("get lock").out == "node1\n"
+    right = shell.run(f"set lock node2 --if-index {index}")
+    assert right.status == 0
+    gone = shell.run("set nothing x --if-index 5")
+    assert gone == Ran(NOT_MET, "", "nothing was done: there is no key 'nothing'")
+
+
+def test_ttl(shell: Shell) -> None:
+    """A key with a time is gone after it."""
+    shell.run("set brief x --ttl 1.5")
+    assert shell.run("get brief").status == 0
+    shell.group.ticks(200)
+    assert shell.run("get brief").status == NOT_MET
+
+
+def test_a_value_from_the_standard_input() -> None:
+    """It is taken as it is; what is no text, or too much, is refused."""
+    assert read_value("-", io.BytesIO(b"a\n\n")) == "a\n\n"
+    assert read_value("--", io.BytesIO(b"a")) == "--"
+    assert read_value("-", io.BytesIO(bytes(8 << 20))) == "\0" * (8 << 20)
+    for data, said in (
+        (b"\xff", "not UTF-8"),
+        ("a".encode("utf-16"), "is UTF-16, as Windows writes it; save it as UTF-8"),
+        (bytes((8 << 20) + 1), "more than"),
+    ):
+        with pytest.raises(Stop, match=said) as stopped:
+            read_value("-", io.BytesIO(data))
+        assert stopped.value.status == FAILED
+
+
+def test_what_no_node_takes(shell: Shell) -> None:
+    """An empty key is a wrong command line; a node refuses one that is too long."""
+    empty = shell.run("set '' x")
+    assert (empty.status, empty.out) == (USAGE, "")
+    assert empty.err.endswith("(see hraftd set --help)")
+    long = shell.run(f"set {'k' * 1025} x")
+    assert long.status == FAILED
+    assert "1024" in long.err
+
+
+def test_list(shell: Shell) -> None:
+    """A table with aligned columns, and nothing cut off in a pipe."""
+    wide = "w" * 300
+    shell.run("set l/1 x")
+    shell.run(f"set l/日本 {wide}")
+    shell.run("set l/3 'a\nb'")
+    listed = shell.run("list l/").out.splitlines()
+    assert [line.split()[0] for line in listed] == ["KEY", "l/1", "l/3", "l/日本"]
+    assert listed[2].endswith(r"a\nb")
+    assert listed[3].endswith(wide)
+    # As wide as it looks, not as it counts.
+    assert len(listed[1].partition("x")[0]) == len(listed[3].partition("w")[0]) + 2
+
+
+def test_list_for_scripts(shell: Shell) -> None:
+    """The keys alone, or JSON in each line; after a key, and with a limit."""
+    for number in range(5):
+        shell.run(f"set s/{number} {number}")
+    assert shell.run("list s/ --keys").out == "s/0\ns/1\ns/2\ns/3\ns/4\n"
+    assert shell.run("list s/ --keys --after s/1 --limit 2").out == "s/2\ns/3\n"
+    lines = shell.run("list s/ --json --limit 2").out.splitlines()
+    assert [json.loads(line)["value"] for line in lines] == ["0", "1"]
+    assert shell.run("list nothing/") == Ran(0, "", "")
+
+
+def test_list_of_many(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All pages are listed, and nothing twice."""
+    monkeypatch.setattr("hraftd.cli.keys._PAGE", 2)
+    for number in range(5):
+        shell.run(f"set m/{number} x")
+    keys = [f"m/{number}" for number in range(5)]
+    assert shell.run("list m/ --keys").out.split() == keys
+    assert shell.run("list m/ --keys --limit 3").out.split() == keys[:3]
+    assert shell.run("list m/ --keys --limit 4").out.split() == keys[:4]
+    # The headings stand only above the first page.
+    first, *rows = shell.run("list m/").out.splitlines()
+    assert first.split() == ["KEY", "INDEX", "VALUE"]
+    assert [row.split()[0] for row in rows] == keys
+
+
+def test_watch(shell: Shell) -> None:
+    """One line for each change, as it happens; Ctrl-C ends it."""
+    watching = shell.begin("watch w/")
+    scripted = shell.begin("watch w/ --json")
+    shell.until(lambda: shell.network.open_connections)
+    shell.group.ticks(8)
+    shell.run("set w/1 'a\nb'")
+    shell.run("set x x")
+    shell.run("delete w/1")
+    shell.until(lambda: watching.out.count("\n") == scripted.out.count("\n") == 2)
+    first, second = map(json.loads, scripted.out.splitlines())
+    assert first == {
+        "event": "set",
+        "key": "w/1",
+        "value": "a\nb",
+        "index": first["index"],
+    }
+    assert (second["event"], second["value"]) == ("delete", None)
+    assert watching.out == (
+        f"{first['index']}  set     w/1 = a\\nb\n{second['index']}  delete  w/1\n"
+    )
+    for running in (watching, scripted):
+        assert not running.deed.called
+        running.deed.cancel()
+        shell.until(lambda running=running: running.deed.called)
+        assert shell.ended(running).status == 130
+    # What is missed is caught up with.
+    later = shell.begin(f"watch w/ --after {first['index']}")
+    shell.until(lambda: later.out)
+    assert later.out == f"{second['index']}  delete  w/1\n"
+    later.deed.cancel()
+    shell.until(lambda: later.deed.called)
+    shell.ended(later)
+
+
+# When it does not work.
+
+
+def test_somebody_who_waits_is_told() -> None:
+    """At a terminal, after a while and once; a script reads nothing but the end."""
+    told = "no answer yet from localhost:11000; trying for 8 s\n"
+    shell = Shell(output=Terminal)
+    assert "no answer yet" not in shell.run("set a b").err
+    shell.group.cut("node1", "node2")
+    assert shell.run("set a b --timeout 8s").err.startswith(told)
+    shell.output = io.StringIO
+    assert told not in shell.run("set a b --timeout 8s").err
+
+
+@pytest.mark.parametrize("command", ["get a", "set a b", "watch", "status", "list"])
+def test_nobody_to_wait_for(shell: Shell, command: str) -> None:
+    """When nothing listens, a command does not wait for its timeout."""
+    began = shell.group.clock.seconds()
+    ran = shell.run(f"{command} --endpoint localhost:1 --timeout 60s")
+    assert shell.group.clock.seconds() - began < 2
+    assert ran == Ran(
+        UNAVAILABLE,
+        "",
+        "localhost:1: connection refused; try again, or other nodes with --endpoint",
+    )
+
+
+def test_no_majority() -> None:
+    """A write that may or may not happen is status 4; one that did not is 5."""
+    shell = Shell()
+    for name in ("node1", "node2"):
+        shell.group.cut(name)
+    # The leader has not noticed yet.
+    unknown = shell.run("set a b --timeout 15s")
+    assert (unknown.status, unknown.out) == (UNKNOWN, "")
+    assert "before you repeat it" in unknown.err
+    refused = shell.run("set a b --timeout 15s")
+    assert refused.status == UNAVAILABLE
+    assert refused.err.count("try again") == 1
+
+
+def test_keys_in_a_pipe_are_exact(shell: Shell) -> None:
+    """What a script reads it can use as a key again; only a terminal gets escapes."""
+    keys = ["p/\t\u200b\x07 ", "p/\\x07", "p/caf\u00e9", "p/two\nlines"]
+    for key in keys:
+        assert shell.run(f"set {shlex.quote(key)} v").status == 0
+    assert shell.run("list p/ --null").out.split("\0") == [*sorted(keys), ""]
+    one_line = [key for key in sorted(keys) if "\n" not in key]
+    listed = shell.run("list p/ --keys").out.split("\n")
+    assert [key for key in listed if key in one_line] == one_line
+    table = shell.run("list p/").out
+    assert "p/\t\u200b\x07 " in table
+    assert "p/two\\nlines" in table
+
+
+def test_the_name_of_a_file_is_exact() -> None:
+    """It may have bytes that are no text."""
+    output = io.TextIOWrapper(io.BytesIO(), "utf-8")
+    Screen(output, output).json("b\udcff")
+    assert output.buffer.getvalue() == b'"b\xff"\n'
+
+
+# On a terminal.
+
+
+def test_a_terminal_is_as_fast_as_a_pipe() -> None:
+    """A long table costs a terminal about as much processor time as a pipe."""
+
+    def seconds(output: io.StringIO) -> float:
+        screen = Screen(output, output)
+        began = process_time()
+        screen.table(("KEY", ">INDEX", "VALUE"), rows)
+        return process_time() - began
+
+    rows = [(f"key{number}", number, "v" * 100) for number in range(3000)]
+    pipe, terminal = (
+        min(seconds(kind()) for _ in range(3)) for kind in (io.StringIO, Terminal)
+    )
+    # A tenth of a millisecond for each row is far more than either takes.
+    assert terminal < 5 * pipe + 0.3
+
+
+def test_nothing_from_the_cluster_moves_the_cursor() -> None:
+    """On a terminal, control characters are escapes, and lines stay lines."""
+    shell = Shell(output=Terminal)
+    shell.run("set 'e/\x1b[2J' 'a\n\x07\u202eb'")
+    for command in ("get 'e/\x1b[2J'", "list e/", "list e/ --keys"):
+        out = shell.run(command).out
+        assert "\x07" not in out
+        assert "\x1b[2J" not in out
+        assert "\u202e" not in out
+        assert "\\x07" in out or "--keys" in command
+    assert shell.run("get 'e/\x1b[2J'").out == "a\n\\x07\\u202eb\n"
+    # Some terminals take U+009B for Escape and a bracket.
+    shell.run("set ö 'a\x9b2J\u202eb'")
+    out = shell.run("get ö --json").out
+    assert out.isascii()
+    assert json.loads(out)["value"] == "a\x9b2J\u202eb"
+
+
+def test_a_table_fits_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A value that is wider than the terminal ends in an ellipsis, a row is a line."""
+    monkeypatch.setenv("COLUMNS", "60")
+    shell = Shell(output=Terminal)
+    shell.run(f"set wide {'w' * 5000}")
+    lines = shell.run("list").out.splitlines()
+    assert len(lines) == 2
+    assert "www…" in lines[1]
+
+
+def test_delete_prefix(shell: Shell) -> None:
+    for key in ("tree/a", "tree/b/c", "trees"):
+        shell.run(f"set {key} 1")
+    assert shell.run("delete --prefix ''").status == USAGE
+    assert shell.run("delete --prefix tree/ --if-index 3").status == USAGE
+    done = shell.run("delete --prefix tree/ --endpoint localhost:11001")
+    assert (done.status, done.out.partition(": ")[2]) == (0, "2 keys deleted\n")
+    assert shell.run("list tree --keys").out == "trees\n"
+    assert json.loads(shell.run("delete --prefix tree/ --json").out)["deleted"] == 0
+
+
+def test_ttl_is_shown_changed_and_kept() -> None:
+    shell = Shell()
+    assert shell.run("ttl a").status == shell.run("ttl a 1h").status == NOT_MET
+    shell.run("set a 1")
+    assert shell.run("ttl a").out == "none\n"
+    assert shell.run("ttl a 1d1h30s").out == "1d1h30s\n"
+    shell.run("set a 2 --keep-ttl")
+    read = json.loads(shell.run("get a --json --endpoint localhost:11002").out)
+    assert read["value"] == "2"
+    assert 90_020 < read["ttl"] < 90_030
+    assert "TTL" not in shell.run("list").out
+    assert " 1d1h" in shell.run("list --ttl").out
+    shell.output = Terminal
+    assert " 1d1h" in shell.run("list").out
+    assert json.loads(shell.run("ttl a none --json").out) == {"key": "a", "ttl": None}
+    assert "TTL" not in shell.run("list").out
+
+
+def test_get_waits_for_a_key(shell: Shell) -> None:
+    late = shell.run("get ready --wait 1s")
+    assert late == Ran(NOT_MET, "", "there is no key 'ready' after 1 s")
+    waiting = shell.begin("get ready --wait 60s")
+    shell.run("set ready/not yet")
+    assert not waiting.deed.called
+    shell.run("set ready yes")
+    shell.until(lambda: waiting.deed.called)
+    assert shell.ended(waiting) == Ran(0, "yes\n", "")
+
+
+def test_get_waits_for_the_cluster_too() -> None:
+    shell = Shell()
+    shell.run("set ready yes")
+    site = shell.network.sites.pop("localhost:11000")
+    waiting = shell.begin("get ready --wait 60s")
+    assert shell.run("get ready --wait 2s").status == UNAVAILABLE
+    shell.network.sites["localhost:11000"] = site
+    shell.until(lambda: waiting.deed.called)
+    assert shell.ended(waiting) == Ran(0, "yes\n", "")

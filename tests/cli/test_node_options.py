@@ -1,0 +1,408 @@
+"""The command line of a node: what it makes of options, and what it refuses."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.logger import LogLevel, capturedLogs, formatEvent
+from twisted.scripts.twistd import ServerOptions
+
+from hraftd.cli.node_options import Options
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.reads import ReadLevel
+from hraftd.node.node import Settings
+from hraftd.raft.configuration import Server, Suffrage
+from hraftd.raft.ready import Timing
+from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.server.voter_management import VotePolicy
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+def settings_of(*arguments: str) -> Settings:
+    options = Options()
+    options.parseOptions(list(arguments))
+    assert options.settings is not None
+    return options.settings
+
+
+def refusal_of(*arguments: str) -> str:
+    """Return the line that a command line ends with."""
+    with pytest.raises(SystemExit) as ended:
+        Options().parseOptions(list(arguments))
+    line = ended.value.code
+    # Python prints a text to the standard error, and ends with status 1.
+    assert isinstance(line, str)
+    assert line.startswith("hraftd: ")
+    assert line.endswith(" (see hraftd --help)")
+    assert "\n" not in line
+    return line
+
+
+class TestSettings:
+    def test_defaults(self) -> None:
+        """Without options: loopback, a cluster of one, a folder named after it."""
+        settings = settings_of()
+        assert settings == Settings(
+            me=Server("localhost:12000", "localhost:12000", "localhost:11000"),
+            raft_endpoint="tcp:12000:interface=127.0.0.1:backlog=1024",
+            http_endpoint="tcp:11000:interface=127.0.0.1:backlog=1024",
+            data_dir=Path("localhost_12000"),
+        )
+        assert settings.join == ()
+        assert settings.me.is_voter
+        assert settings.on_follower is OnFollower.ERROR
+        assert settings.read_level is ReadLevel.LOCAL
+        assert settings.votes == VotePolicy(60, 86_400)
+        assert settings.snapshots.threshold_entries == 8192
+        assert settings.snapshots.trailing_entries == 10240
+        assert settings.limits.max_key_bytes == 1024
+        assert settings.limits.max_value_bytes == 1 << 20
+        assert settings.limits.max_body_bytes == 8 << 20
+
+    def test_together(self) -> None:
+        """How many nodes begin a cluster together, which have to be named."""
+        assert settings_of("--expect", "3", "--join", "a:1").expect == 3
+        assert "--expect needs --join" in refusal_of("--expect", "3")
+        assert "'no' is not a number of nodes" in refusal_of(
+            "--expect", "no", "--join", "a:1"
+        )
+
+    def test_silence(self) -> None:
+        """When silent members lose their vote and their place; 0 is never."""
+        settings = settings_of("--dead-after", "5m", "--forget-after", "0")
+        assert settings.votes == VotePolicy(300, 0)
+        assert "--dead-after: 10ms is too short; take 0" in refusal_of(
+            "--dead-after", "10ms"
+        )
+
+    def test_election_timeout(self) -> None:
+        """It cannot be shorter than what the leases of other nodes rely on."""
+        assert settings_of().timing == Timing()
+        assert settings_of("--election-timeout", "2s").timing == Timing(80)
+        for value, reason in (
+            ("499ms", "lease reads at other nodes rely on at least 500ms"),
+            ("1000", "a number without a unit means seconds"),
+            ("soon", "is not a time"),
+        ):
+            assert reason in refusal_of("--election-timeout", value)
+
+    def test_everything(self) -> None:
+        """Each option arrives where it belongs."""
+        settings = settings_of(
+            *("--id", "node1", "--haddr", "0.0.0.0:1", "--raddr", "[::]:2"),
+            *("--hadv", "db1.example.org:3", "--radv", "[2001:db8::1]:4"),
+            *("--join", "a:5, b:6,:7", "--on-follower", "redirect"),
+            *("--nonvoter", "--read-level", "linearizable"),
+            *("--snapshot-threshold", "1000", "--snapshot-trailing=1"),
+            *("--max-key-bytes", "100", "--max-value-bytes=200", "/data"),
+        )
+        assert settings.me == Server(
+            "node1", "[2001:db8::1]:4", "db1.example.org:3", Suffrage.NONVOTER
+        )
+        assert settings.http_endpoint == "tcp:1:interface=0.0.0.0:backlog=1024"
+        assert settings.raft_endpoint == r"tcp6:2:interface=\:\::backlog=1024"
+        assert settings.join == ("a:5", "b:6", "localhost:7")
+        assert settings.on_follower is OnFollower.REDIRECT
+        assert settings.read_level is ReadLevel.LINEARIZABLE
+        assert settings.snapshots == SnapshotPolicy(
+            threshold_entries=1000, trailing_entries=1
+        )
+        assert settings.limits.max_key_bytes == 100
+        assert settings.limits.max_value_bytes == 200
+        assert settings.data_dir == Path("/data")
+
+    def test_allowed_origins(self) -> None:
+        """Pages of other sites are named one by one; a path is an error."""
+        settings = settings_of(
+            *("--allow-origin", "http://localhost:3000/"),
+            *("--allow-origin", "https://Example.org:443"),
+        )
+        assert settings.allowed_origins == (
+            "http://localhost:3000",
+            "https://example.org",
+        )
+        assert settings_of().allowed_origins == ()
+        with pytest.raises(SystemExit, match="'localhost' is not the origin"):
+            settings_of("--allow-origin", "localhost")
+
+    def test_proxies(self) -> None:
+        typed = "--trust-proxy", "10.0.0.5, fd00::1", "--trust-proxy", "10.1.0.0/24"
+        proxies = settings_of(*typed).trusted_proxies
+        found = [str(each) for each in proxies]
+        assert found == ["10.0.0.5/32", "fd00::1/128", "10.1.0.0/24"]
+        assert settings_of().trusted_proxies == ()
+        with pytest.raises(SystemExit, match="--trust-proxy: 'nginx' does not"):
+            settings_of("--trust-proxy", "nginx")
+
+    def test_secure(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """The directory is taken as it is; members are asked with TLS in any case."""
+        settings = settings_of("--secure", "secure", "--join", "https://a:1, b:2")
+        hadv = settings_of("--secure=x", "--hadv", "https://db:1/")
+        assert hadv.me.http == "db:1"
+        assert settings.secure == Path("secure")
+        assert settings.join == ("a:1", "b:2")
+        assert not settings.insecure_too
+        assert settings_of("--secure=x", "--insecure-too").insecure_too
+        assert settings_of().secure is None
+        assert settings_of("--insecure").insecure
+        monkeypatch.setenv("HOME", "/home/me")
+        monkeypatch.setenv("USERPROFILE", "/home/me")
+        assert settings_of("--secure", "~/x").secure == Path("/home/me/x")
+
+    @pytest.mark.parametrize(
+        ("typed", "meant"),
+        [
+            ("-haddr :1 -raddr=:2 -inmem", "--haddr :1 --raddr=:2 --inmem"),
+            ("--id node0 /data", "--id node0 /data"),
+            ("-id=a=b", "--id=a=b"),
+            ("-allow-origin=http://b", "--allow-origin=http://b"),
+            ("-insecure-too -version -help", "--insecure-too --version --help"),
+            ("-inmem=true --nonvoter=1", "--inmem --nonvoter"),
+            ("--inmem=no -nonvoter=false", ""),
+            # What hraftd does not know stays as it was typed, for the error to name it.
+            ("-bogus -n -", "-bogus -n -"),
+            # A directory that looks like an option.
+            ("-inmem -- -id", "--inmem -- -id"),
+        ],
+    )
+    def test_as_in_go(self, typed: str, meant: str) -> None:
+        """Long options may have one dash, and flags a value."""
+        assert Options().as_spelled(typed.split()) == meant.split()
+
+    def test_bare_word(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        """A directory that exists needs no path, nor does the default one."""
+        monkeypatch.chdir(tmp_path)
+        for last in (), ("--join", "localhost:1"), ("--insecure-too", "--secure=x"):
+            settings = settings_of("--id", "node0", *last, "node0")
+            assert settings.data_dir == Path("node0")
+        assert "'data' is no command" in refusal_of("--id", "node0", "data")
+        (tmp_path / "data").mkdir()
+        assert settings_of("--id", "node0", "data").data_dir == Path("data")
+
+    @pytest.mark.parametrize("level", list(LogLevel.iterconstants()))
+    def test_log_level(self, level: object) -> None:
+        """Each level of Twisted's logger has its name; the default is info."""
+        options = Options()
+        options.parseOptions([])
+        assert options.log_level is LogLevel.info
+        options.parseOptions(["--log-level", level.name])
+        assert options.log_level is level
+
+    def test_in_memory(self) -> None:
+        """In memory there is no directory, also where one is named."""
+        assert settings_of("--inmem").data_dir is None
+        assert settings_of("--inmem", "./there").data_dir is None
+
+    def test_endpoint_strings(self) -> None:
+        """An endpoint string is taken as it is; TCP says itself what others dial."""
+        settings = settings_of(
+            *("--raddr", "tcp:2:interface=127.0.0.1"),
+            *("--haddr", "unix:/run/hraftd", "--hadv", "localhost:80"),
+        )
+        assert settings.raft_endpoint == "tcp:2:interface=127.0.0.1"
+        assert settings.http_endpoint == "unix:/run/hraftd"
+        assert settings.me == Server("127.0.0.1:2", "127.0.0.1:2", "localhost:80")
+
+    @pytest.mark.parametrize(
+        ("server_id", "folder"),
+        [
+            ("node0", "node0"),
+            ("10.0.0.1:12000", "10.0.0.1_12000"),
+            ("[::1]:12000", "___1__12000"),
+            ("ünï", "ünï"),
+        ],
+    )
+    def test_folder_of_an_id(self, server_id: str, folder: str) -> None:
+        """Whatever an id may hold, a folder can be named after it everywhere."""
+        assert settings_of("--id", server_id).data_dir == Path(folder)
+
+
+WRONG = [
+    (["--bogus"], "option --bogus not recognized"),
+    (["--id"], "option --id requires argument"),
+    (["--id", ""], "--id: '' is not a valid node id"),
+    (["--id", "a b"], "--id: 'a b' is not a valid node id"),
+    (["--id", "a" * 129], "is not a valid node id; use up to 128"),
+    (["--haddr", ""], "--haddr: '' is not host:port"),
+    (["--haddr", "localhost:http"], "--haddr: 'http' in 'localhost:http' is no port"),
+    (["--haddr", "0.0.0.0:80"], "name one with --hadv HOST:PORT"),
+    (["--raddr", "[::]:80"], "name one with --radv HOST:PORT"),
+    (["--raddr", ":0"], "name one with --radv HOST:PORT"),
+    (["--raddr", "tcp:80"], "name one with --radv HOST:PORT"),
+    (["--raddr", "tcp:eighty"], "--raddr: 'eighty'"),
+    (["--haddr", "unix:/run/x"], "name one with --hadv HOST:PORT"),
+    (["--hadv", "0.0.0.0"], "--hadv: '0.0.0.0' is not host:port"),
+    (["--hadv", "db:0"], "--hadv: nobody can dial port 0"),
+    (["--hadv", "0.0.0.0:80"], "--hadv: nobody can dial '0.0.0.0:80'"),
+    (["--radv", "[::]:80"], "--radv: nobody can dial '[::]:80'"),
+    (["--haddr", ":1", "--raddr", ":1"], "--haddr and --raddr are both localhost:1"),
+    (["--join", ""], "--join: '' has no address; write host:port"),
+    (["--join", " , "], "--join: ' , ' has no address"),
+    (["--join", "https://a:1"], "--join: a node speaks HTTPS only with --secure DIR"),
+    (["--hadv", "https://a:1"], "--hadv: a node speaks HTTPS only with --secure DIR"),
+    (["--secure", ""], "--secure is empty"),
+    (["--insecure-too"], "--insecure-too changes only what --secure DIR does"),
+    (["--insecure", "--secure", "x"], "--insecure is for a node without --secure"),
+    (["--insecure", "--insecure-too"], "for a node without --secure and --insecure-to"),
+    (["--on-follower", "proxy"], "'proxy' is none of: error, redirect, forward"),
+    (["--read-level", "Weak"], "'Weak' is none of: none, local, weak, lease,"),
+    (["--audit-log", ""], "--audit-log is empty"),
+    (["--log-level", "verbose"], "'verbose' is none of: debug, info, warn, error"),
+    (["--nonvoter=perhaps"], "--nonvoter: 'perhaps' is neither true nor false"),
+    (["--nonvoter", "false"], "write --nonvoter=false, or ./false for a new data dir"),
+    (["--join", "a:1", "b:1"], "with commas, as in --join a:1,b:1"),
+    (["--join=a:1", "b:1"], "with commas, as in --join a:1,b:1"),
+    (["\u2013id", "node0"], "the dash of '\u2013id' is not a hyphen; type --id"),
+    (["\u2014\u2014inmem"], "is not a hyphen; type --inmem"),
+    (["ls"], "'ls' is no command; did you mean list?"),
+    (["--snapshot-threshold", "0"], "--snapshot-threshold: '0' is not a number"),
+    (["--snapshot-trailing", "0"], "'0' is not a number of entries"),
+    (["--max-key-bytes", "0"], "--max-key-bytes: '0' is not a number of bytes"),
+    (["--max-key-bytes", "-1"], "--max-key-bytes: '-1' is not a number of bytes"),
+    (["--max-value-bytes", "1k"], "--max-value-bytes: '1k' is not a number of bytes"),
+    (["--max-value-bytes", "8388608"], "the 8388608 bytes of a request"),
+    (["./a", "b"], "'b' is one argument too many"),
+    (["./a", "--id", "b"], "'--id' is one argument too many"),
+    ([""], "DATA_DIR is empty"),
+    # What later versions will know is not taken and ignored by this one.
+    (["--max-ttl", "5"], "option --max-ttl not recognized"),
+]
+if sys.platform != "win32":
+    # Windows guesses where the folder of such a user would be.
+    WRONG += [
+        (["~nobody.of.this.name/x"], "DATA_DIR ~nobody.of.this.name/x: "),
+        (["~nobody.of.this.name\0/x"], "DATA_DIR ~nobody.of.this.name"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "said"), WRONG, ids=[" ".join(words)[:40] for words, _ in WRONG]
+)
+def test_wrong_option(arguments: Sequence[str], said: str) -> None:
+    assert said in refusal_of(*arguments)
+
+
+def test_version(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as ended:
+        Options().parseOptions(["--version"])
+    assert ended.value.code == 0
+    assert capsys.readouterr().out.startswith("hraftd ")
+
+
+@pytest.mark.parametrize(
+    ("command", "option", "synopsis"),
+    [
+        ("/usr/bin/hraftd", "-h", "Usage: hraftd [options] [DATA_DIR]"),
+        ("hraftd.exe", "--help", "Usage: hraftd [options] [DATA_DIR]"),
+        ("twistd", "--help", "[options] [DATA_DIR]"),
+    ],
+)
+def test_help(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: str,
+    option: str,
+    synopsis: str,
+) -> None:
+    """Help begins with the command that was typed, names every option, and is 0."""
+    monkeypatch.setattr(sys, "argv", [command])
+    with pytest.raises(SystemExit) as ended:
+        Options().parseOptions([option])
+    assert not ended.value.code
+    shown = capsys.readouterr().out
+    assert shown.startswith(synopsis)
+    for name, *_ in Options.optFlags + Options.optParameters:
+        assert f"--{name}" in shown
+
+
+class TestEnvironment:
+    """Settings in the environment, as the systemd unit has them."""
+
+    @staticmethod
+    def start(*arguments: str) -> Options:
+        """Parse the command line of a process that is to run a node."""
+        command = ServerOptions()
+        command.parseOptions(["hraftd", *arguments])
+        options = command.subOptions
+        assert isinstance(options, Options)
+        return options
+
+    def test_secure(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """HRAFTD_SECURE is a default for a process of its own, unless it is empty."""
+        for value, arguments, meant in (
+            ("a", (), Path("a")),
+            ("a", ("--secure", "b"), Path("b")),
+            ("", (), None),
+        ):
+            monkeypatch.setenv("HRAFTD_SECURE", value)
+            settings = self.start(*arguments).settings
+            assert settings is not None
+            assert settings.secure == meant
+        monkeypatch.setenv("HRAFTD_SECURE", "a")
+        assert settings_of().secure is None
+
+    @pytest.mark.parametrize(
+        ("name", "said"),
+        [
+            ("HRAFTD_JOIN", "HRAFTD_OPTIONS=--join ..."),
+            ("HRAFTD_LOG_LEVEL", "HRAFTD_OPTIONS=--log-level ..."),
+            ("HRAFTD_OPTS", "HRAFTD_OPTIONS=..."),
+        ],
+    )
+    def test_unknown(
+        self, monkeypatch: pytest.MonkeyPatch, name: str, said: str
+    ) -> None:
+        """A setting that nobody reads is an error, even if it is empty."""
+        monkeypatch.setenv(name, "")
+        with pytest.raises(SystemExit, match=f"{name} in the environment") as ended:
+            self.start()
+        assert said in str(ended.value)
+        assert settings_of() == settings_of(), (
+            "a program that embeds a node may have it"
+        )
+
+    @pytest.mark.parametrize(
+        "name",
+        [
+            *("HRAFTD_HADDR", "HRAFTD_RADDR", "HRAFTD_OPTIONS", "MY_HRAFTD_JOIN"),
+            # Other commands read these.
+            *("HRAFTD_SECURE", "HRAFTD_CA", "HRAFTD_USER", "HRAFTD_ENDPOINTS"),
+            "HRAFTD_ENDPOINT",
+            # Kubernetes and Docker set these for a service called hraftd or hraftd-0.
+            *("HRAFTD_SERVICE_HOST", "HRAFTD_SERVICE_PORT", "HRAFTD_SERVICE_PORT_HTTP"),
+            *("HRAFTD_PORT", "HRAFTD_PORT_11000_TCP", "HRAFTD_PORT_11000_TCP_ADDR"),
+            *("HRAFTD_0_SERVICE_HOST", "HRAFTD_0_PORT_11000_TCP_PROTO", "HRAFTD_NAME"),
+        ],
+    )
+    def test_known(self, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+        """The unit's own settings are fine, and so are those of others."""
+        monkeypatch.setenv(name, "x")
+        self.start()
+
+    @pytest.mark.parametrize(
+        ("name", "value", "arguments"),
+        [
+            ("HRAFTD_HADDR", "localhost:11005", ["--haddr", "localhost:11005"]),
+            ("HRAFTD_RADDR", "localhost:12005", ["--raddr", "localhost:12005"]),
+            (
+                "HRAFTD_OPTIONS",
+                "-join 'a:1' --nonvoter",
+                ["-join", "a:1", "--nonvoter"],
+            ),
+        ],
+    )
+    def test_unit_variable_warns_unless_it_became_an_option(
+        self, monkeypatch: pytest.MonkeyPatch, name, value, arguments
+    ) -> None:
+        monkeypatch.setenv(name, value)
+        with capturedLogs() as events:
+            self.start(*arguments)
+            assert events == []
+            self.start()
+        [event] = events
+        assert formatEvent(event).startswith(f"{name} in the environment is ignored")

@@ -1,0 +1,190 @@
+"""``hraftd recover``: what it shows, and what it asks before it changes a node."""
+
+from __future__ import annotations
+
+import io
+import json
+import ssl
+import sys
+import threading
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.cli.exit_codes import DONE, FAILED
+from hraftd.cli.process import run_command
+from hraftd.cli.recover import WARNING, recover
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Set
+from hraftd.raft.configuration import Configuration, Server, Suffrage
+from hraftd.raft.messages import Entry, HardState
+from hraftd.storage.database import Database
+from tests.disks import CLUSTER, MEMBERS, NODE, reload
+from tests.security.authority import Authority
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+NEW = Configuration(
+    (
+        Server(NODE, "new:12000", "new:11000"),
+        Server("node1", "new:12001", "", Suffrage.NONVOTER),
+    )
+)
+
+
+class _Operator:
+    """Somebody at a terminal, with a stopped node and a file of members."""
+
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.data_dir = directory / "data"
+        self.members_file = directory / "members.json"
+        self._monkeypatch = monkeypatch
+        self.writes(NEW)
+        with closing(Database(self.data_dir, NODE)) as database:
+            database.open()
+            log = [
+                Entry(1, 1, MEMBERS),
+                Entry(2, 1, encode_command(Set((("a", "1"), ("b", "2"))))),
+            ]
+            database.write(HardState(1, NODE), log, CLUSTER)
+
+    def writes(self, members: Configuration) -> None:
+        document = [
+            {"id": server.id, "raft": server.raft, "voter": server.is_voter}
+            | ({"http": server.http} if server.http else {})
+            for server in members.servers
+        ]
+        self.members_file.write_text(json.dumps(document), "utf-8")
+
+    def recovers(self, *options: str, types: str = "") -> int:
+        """Run the command, answer what it asks, and return its exit status."""
+        arguments = [*options, str(self.data_dir), str(self.members_file)]
+        self._monkeypatch.setattr(sys, "stdin", io.StringIO(types))
+        return run_command("recover", arguments, recover)
+
+    @property
+    def members(self) -> Configuration | None:
+        snapshot = reload(self.data_dir).snapshot
+        return None if snapshot is None else snapshot.configuration
+
+
+@pytest.fixture
+def operator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> _Operator:
+    """Return somebody who has no time to read a manual."""
+    return _Operator(tmp_path, monkeypatch)
+
+
+def test_recovers_on_yes(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """
+    ``hraftd recover`` says what it has found, what it will do and what may go wrong,
+    and does it when the operator types yes.
+    """
+    assert operator.recovers(types="yes\n") == DONE
+    assert operator.members == NEW
+    said = capsys.readouterr()
+    assert said.err == "Type yes to continue: "
+    found, _, rest = said.out.partition(WARNING)
+    assert found == (
+        f"{NODE}, of cluster {CLUSTER}, has a log that ends at entry 2 of term 1; with "
+        "all of its entries there are 2 keys.\n"
+        "Its members have been:\n"
+        "  node0: voter, Raft at localhost:12000, HTTP at localhost:11000\n"
+        "They will be:\n"
+        "  node0: voter, Raft at new:12000, HTTP at new:11000\n"
+        "  node1: nonvoter, Raft at new:12001\n"
+    )
+    assert "indexes will rise by only a billion" in rest
+    assert rest.endswith("\nnode0 is recovered; recover node1 too, then start all.\n")
+
+
+def test_recovers_without_asking(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """With ``--yes`` it does not ask, but warns all the same."""
+    operator.writes(MEMBERS)
+    operator.recovers("--yes")
+    assert operator.members == MEMBERS
+    said, error = capsys.readouterr()
+    assert WARNING in said
+    assert "only a billion" not in said
+    assert error == ""
+    assert said.endswith("\nnode0 is recovered.\n")
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+def test_members_with_a_leader(
+    operator: _Operator,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    is_secure: bool,
+) -> None:
+    """It refuses as long as a member of the data's configuration is ready."""
+    status = 200
+
+    class Member(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(status if self.path == "/readyz" else 404)
+            self.end_headers()
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with HTTPServer(("127.0.0.1", 0), Member) as site:
+        if is_secure:
+            (tmp_path / "node.pem").write_bytes(Authority().issue())
+            context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+            context.load_cert_chain(tmp_path / "node.pem")
+            site.socket = context.wrap_socket(site.socket, server_side=True)
+        thread = threading.Thread(target=site.serve_forever, args=[0.01])
+        thread.start()
+        other = Server("node1", "localhost:1", f"localhost:{site.server_port}")
+        with closing(Database(operator.data_dir, NODE)) as database:
+            database.open()
+            known = Configuration((*MEMBERS.servers, other))
+            database.write(HardState(1, NODE), [Entry(3, 1, known)], CLUSTER)
+        try:
+            assert operator.recovers("--yes") == FAILED
+            assert capsys.readouterr().err.endswith("add --despite-leader\n")
+            assert operator.members is None
+            status = 503
+            assert operator.recovers("--yes") == DONE
+        finally:
+            site.shutdown()
+            thread.join()
+    assert operator.members == NEW
+
+
+@pytest.mark.parametrize("typed", ["", "\n", "y\n", "no\n", "YES\n", "yes please\n"])
+def test_recovers_on_nothing_but_yes(
+    operator: _Operator, capsys: pytest.CaptureFixture[str], typed: str
+) -> None:
+    """Whatever else is typed, or nothing, leaves the node as it is, with status 1."""
+    assert operator.recovers(types=typed) == FAILED
+    assert capsys.readouterr().err.endswith("hraftd recover: nothing was changed\n")
+    assert operator.members is None
+
+
+def test_left_out_of_recovery(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A node that is not among the members is refused before anything is asked."""
+    operator.writes(Configuration((Server("node1", "new:12001"),)))
+    assert operator.recovers("--yes") == FAILED
+    said, error = capsys.readouterr()
+    assert said == ""
+    assert "not to be a member" in error
+    assert operator.members is None
+
+
+def test_recovery_of_a_damaged_node(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """So is one whose data is damaged."""
+    (operator.data_dir / "hraftd.sqlite3").write_bytes(b"")
+    assert operator.recovers("--yes") == FAILED
+    assert " is damaged" in capsys.readouterr().err

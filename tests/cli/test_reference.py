@@ -1,0 +1,107 @@
+"""``hraftd completion`` and ``hraftd manual``, in the real shells if they are there."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.cli.command_names import COMMANDS
+from hraftd.cli.completion import script
+from hraftd.cli.manual import page
+from hraftd.cli.parsing import SHELLS
+from hraftd.cli.reference import all_commands
+
+from . import real
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+#: What is typed, and some of what is proposed.
+TYPED = [
+    ("hraftd st", {"status"}),
+    ("hraftd get --ra", {"--raw"}),
+    ("hraftd get --level li", {"linearizable"}),
+    ("hraftd --endpoint a:1 restore --y", {"--yes"}),
+    ("hraftd --endp", {"--endpoint"}),
+    ("hraftd completion ", set(SHELLS)),
+    ("hraftd --on-follower ", {"error", "redirect", "forward"}),
+    ("hraftd recover --", {"--yes", "--despite-leader", "--help", "--version"}),
+    ("hraftd get --timeout ", set()),
+    ("hraftd lock a --wai", {"--wait"}),
+    ("hraftd lock a -- ls --tt", set()),
+    ("hraftd run --env a -- mkfif", {"mkfifo"}),
+]
+
+
+def run(*arguments: str) -> str:
+    """Run a program, and return what it has written."""
+    if shutil.which(arguments[0]) is None:
+        pytest.skip(f"{arguments[0]} is not installed")
+    done = real.run_line(arguments)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@pytest.fixture
+def scripts(tmp_path: Path) -> Path:
+    for shell in SHELLS:
+        lines = script(shell, all_commands())
+        (tmp_path / shell).write_text("\n".join(lines) + "\n", "utf-8")
+    return tmp_path
+
+
+@pytest.mark.parametrize(("typed", "proposed"), TYPED)
+def test_bash(scripts: Path, typed: str, proposed: set[str]) -> None:
+    """Bash calls the function with the words that it has found."""
+    program = f"""
+        compopt() {{ :; }}
+        source {scripts / "bash"}
+        COMP_WORDS=({typed.replace(":", " : ")})
+        [[ {typed!r} == *" " ]] && COMP_WORDS+=("")
+        COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+        _hraftd
+        printf "%s\\n" "${{COMPREPLY[@]}}"
+    """
+    assert set(run("bash", "-c", program).split()) == proposed
+
+
+@pytest.mark.parametrize(("typed", "proposed"), TYPED)
+def test_fish(scripts: Path, typed: str, proposed: set[str]) -> None:
+    """Fish itself says what it proposes."""
+    found = run("fish", "-c", f"source {scripts / 'fish'}; complete -C {typed!r}")
+    assert {line.partition("\t")[0] for line in found.splitlines()} == proposed
+
+
+def test_zsh(scripts: Path) -> None:
+    """Zsh takes the script, and knows what completes hraftd."""
+    program = (
+        "autoload -U compinit; compinit -u -D; "
+        f"source {scripts / 'zsh'}; print $_comps[hraftd]"
+    )
+    assert run("zsh", "-f", "-c", program) == "_hraftd\n"
+
+
+def test_the_page_has_everything(tmp_path: Path) -> None:
+    """Each command and option stands there, in a form that ``man`` shows."""
+    lines = list(page(all_commands(), "1.0"))
+    text = "\n".join(lines).replace("\\-", "-")
+    assert set(COMMANDS) <= set(re.findall(r"^\.SS hraftd (\w+)", text, re.M))
+    for command in all_commands():
+        for option in command.options:
+            if option.names[-1] != "--help":
+                assert f"\\fB{option.names[0]}\\fR" in text
+    (tmp_path / "hraftd.1").write_text("\n".join(lines) + "\n", "utf-8")
+    assert run("mandoc", "-Tlint", str(tmp_path / "hraftd.1")) == ""
+
+
+@pytest.mark.slow
+def test_the_commands() -> None:
+    """Both write to the standard output; an unknown shell is an error."""
+    assert real.run("manual").stdout.startswith(".TH HRAFTD 1 ")
+    assert real.run("completion", "bash").stdout.endswith("-F _hraftd hraftd\n")
+    refused = real.run("completion", "csh")
+    assert refused.returncode == 2
+    assert "invalid choice: 'csh'" in refused.stderr

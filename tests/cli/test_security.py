@@ -1,0 +1,254 @@
+"""The directory of a secure cluster: how to make one, and how to ask with it."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import stat
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.cli import dispatch, security
+from hraftd.cli.exit_codes import DONE, FAILED, Stop
+from hraftd.cli.output import Screen
+from hraftd.cli.parsing import read_options
+from hraftd.common.environment import CLIENT_VARIABLES
+from hraftd.security.directory import read_directory
+from hraftd.security.users import ANYONE, Users, basic_authorization
+from tests.client.served import ServedNode
+
+from . import Ran, Terminal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    Ask = Callable[..., Ran]
+
+
+def run(*words: str, output: type[io.StringIO] = io.StringIO) -> Ran:
+    screen = Screen(output(), output())
+    try:
+        status = security.ACTIONS[words[0]](read_options(words[0], words[1:]), screen)
+    except Stop as stop:
+        return Ran(stop.status, screen.out.getvalue(), stop.line)
+    return Ran(status, screen.out.getvalue(), screen.err.getvalue())
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    """Return what ``hraftd secure`` has made."""
+    made = tmp_path / "secure"
+    assert run("secure", str(made)).status == DONE
+    return made
+
+
+def test_secure(tmp_path: Path) -> None:
+    """It explains each file; somebody at a terminal is told what to do next."""
+    made = run("secure", str(tmp_path / "a"))
+    names = [line.split()[0] for line in made.out.splitlines()]
+    assert {str(path) for path in (tmp_path / "a").iterdir()} == set(names)
+    if os.name == "posix":
+        assert stat.S_IMODE((tmp_path / "a").stat().st_mode) == 0o700
+    other = str(tmp_path / "b b")
+    *_, last = run("secure", other, output=Terminal).out.splitlines()
+    assert last.endswith((f"with --secure '{other}'", f'with --secure "{other}"'))
+    made = run("secure", str(tmp_path / "c"), "--json")
+    assert set(json.loads(made.out)["files"]) == {Path(path).name for path in names}
+
+
+def test_secure_replaces_nothing(directory: Path) -> None:
+    """A second call would lock everybody out."""
+    before = (directory / "ca.key").read_bytes()
+    again = run("secure", str(directory))
+    assert (again.status, again.out) == (FAILED, "")
+    assert "is not empty" in again.err
+    assert (directory / "ca.key").read_bytes() == before
+
+
+def test_user(directory: Path) -> None:
+    """The output is for curl and HRAFTD_USER; the password is stored nowhere."""
+    made = run("user", str(directory), "app", "write:app/", "read:config/")
+    assert (made.status, made.err) == (DONE, "")
+    [user] = made.out.splitlines()
+    text = read_directory(directory).text("users")
+    found = Users.parse(text, ()).find(basic_authorization(user))
+    assert found is not None
+    assert found.name == "app"
+    assert found.may_write("app/x")
+    assert found.may_read("config/x")
+    assert not found.may_write("config/x")
+    assert user.partition(":")[2] not in text
+    told = run("user", str(directory), "b", output=Terminal)
+    assert "not shown again" in told.err
+    assert json.loads(run("user", str(directory), "c", "--json").out)["name"] == "c"
+
+
+def test_another_password(directory: Path) -> None:
+    """Whoever wants to take rights away is told that this does not, and what does."""
+    where = str(directory)
+    run("user", where, "app", "write")
+    again = run("user", where, "app", "read")
+    assert "still works, and has its own rights (write)" in again.err
+    assert f"hraftd user {where} --set-rights app RIGHT..." in again.err
+    assert f"hraftd user {where} --remove-old app" in again.err
+    for said in ("", "app has one password, which stays; first add another\n"):
+        removed = run("user", where, "--remove-old", "app")
+        assert (removed.status, removed.err) == (DONE, said)
+        assert run("user", where, "--list").out.endswith("  read\n")
+    run("user", where, "app")
+    assert run("user", where, "--set-rights", "app", "read:a/", "read:b/").err == ""
+    run("user", where, "b", "write:b/")
+    rows = [line.split() for line in run("user", where, "--list").out.splitlines()]
+    assert [(name, *rights) for name, _, *rights in rows] == [
+        ("app", "read:a/", "read:b/"),
+        ("app", "read:a/", "read:b/"),
+        ("b", "write:b/"),
+    ]
+    assert run("user", where, "--remove", "app").status == DONE
+    (line,) = run("user", where, "--list", "--json").out.splitlines()
+    assert json.loads(line) == {
+        "name": "b",
+        "rights": ["write:b/"],
+        "sha256": rows[2][1],
+    }
+
+
+def test_anyone(directory: Path) -> None:
+    """Requests without a user have rights, but no password."""
+    made = run("user", str(directory), ANYONE, "read:public/")
+    assert made.out == "done; requests without a user have these rights\n"
+    users = Users.parse(read_directory(directory).text("users"), ())
+    assert users.anyone.may_read("public/x")
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        (["a b", "read"], "not a valid user name"),
+        (["a", "reed"], "is not a right"),
+        (["admin"], "admin"),
+        (["--remove", "a"], "no user a"),
+        (["--remove", "admin"], "admin.password"),
+        (["--set-rights", "a", "read"], "no user a"),
+    ],
+)
+def test_wrong_users(directory: Path, words: list[str], said: str) -> None:
+    """What is wrong is said, and nothing is written."""
+    before = (directory / "users").read_bytes()
+    ran = run("user", str(directory), *words)
+    assert (ran.status, ran.out) == (FAILED, "")
+    assert said in ran.err
+    assert (directory / "users").read_bytes() == before
+
+
+def test_a_directory_that_is_not_there(tmp_path: Path) -> None:
+    """The error says how to make it."""
+    ran = run("user", str(tmp_path / "none"), "app")
+    assert (ran.status, ran.out) == (FAILED, "")
+    assert f"hraftd secure {tmp_path / 'none'}" in ran.err
+
+
+# With a secure node.
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the directory of that node; the password of ``app`` is beside it."""
+    made = tmp_path_factory.mktemp("cluster") / "secure"
+    run("secure", str(made))
+    user = run("user", str(made), "app", "write:app/").out.strip()
+    made.with_name("app").write_text(user)
+    return made
+
+
+@pytest.fixture(scope="module")
+def node(secure: Path) -> Iterator[ServedNode]:
+    served = ServedNode(secure)
+    yield served
+    served.end()
+
+
+@pytest.fixture
+def ask(monkeypatch: pytest.MonkeyPatch, node: ServedNode) -> Ask:
+    """Return a function that asks the node, with these variables."""
+
+    def ask(*words: str, **variables: object) -> Ran:
+        for name in CLIENT_VARIABLES:
+            monkeypatch.delenv(name, raising=False)
+        monkeypatch.setenv("HRAFTD_ENDPOINTS", node.address)
+        for name, value in variables.items():
+            monkeypatch.setenv(f"HRAFTD_{name}", str(value))
+        screen = Screen(io.StringIO(), io.StringIO())
+
+        async def perform() -> int:
+            reactor = node.background.reactor
+            return await dispatch.perform(words[0], options, screen, reactor)
+
+        try:
+            options = read_options(words[0], words[1:])
+            status = node.background.wait(perform)
+        except Stop as stop:
+            return Ran(stop.status, screen.out.getvalue(), stop.line)
+        return Ran(status, screen.out.getvalue(), screen.err.getvalue())
+
+    return ask
+
+
+def test_the_administrator(ask: Ask, secure: Path) -> None:
+    """Whoever has the directory may do everything, by option or variable."""
+    assert ask("set", "x", "1", "--secure", str(secure)).status == DONE
+    assert ask("get", "x", SECURE=secure).out == "1\n"
+    assert "1 of 1 members answer" in ask("status", SECURE=secure).out
+    # The option goes before all variables.
+    told = {"CA": secure / "ca.pem", "USER": "app:wrong"}
+    assert ask("get", "x", "--secure", str(secure), **told).status == DONE
+
+
+def test_a_user(ask: Ask, secure: Path) -> None:
+    """Elsewhere the variables name the authority and the user, who has some rights."""
+    told = {"CA": secure / "ca.pem", "USER": secure.with_name("app").read_text()}
+    assert ask("set", "app/1", "v", **told).status == DONE
+    assert ask("get", "app/1", **told).out == "v\n"
+    for words in (["get", "x"], ["list"], ["remove", "node0"]):
+        ran = ask(*words, **told)
+        assert (ran.status, ran.out) == (FAILED, "")
+        assert "app may not" in ran.err
+        assert ran.err.endswith("the administrator may, with --secure DIR")
+
+
+def test_what_to_type(ask: Ask, secure: Path, tmp_path: Path) -> None:
+    """Whoever is not let in reads what to type, and never a password."""
+    ca = secure / "ca.pem"
+    other = tmp_path / "other"
+    run("secure", str(other))
+    (other / "ca.pem").write_bytes(ca.read_bytes())
+    how = "HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD"
+    for ran, said in (
+        (ask("get", "x"), how),
+        (ask("get", "x", CA=ca), how),
+        (ask("get", "x", CA=ca, USER="app:secret"), "no app with this password"),
+        (ask("get", "x", SECURE=other), f"does not know the password in {other}"),
+        (ask("get", "x", USER="app:secret"), "HRAFTD_CA"),
+        (ask("get", "x", USER="secret"), "HRAFTD_USER in the environment is not"),
+        (ask("get", "x", CA=ca, SECURE=secure), "unset one of them"),
+        (ask("get", "x", CA=tmp_path / "none"), "No such file"),
+        (ask("get", "x", SECURE=tmp_path / "none"), "hraftd secure"),
+    ):
+        assert (ran.status != DONE, ran.out) == (True, "")
+        assert said in ran.err
+        assert "secret" not in ran.err
+        assert "\n" not in ran.err
+
+
+def test_a_cluster_that_is_not_secure(ask: Ask, secure: Path) -> None:
+    """The other way round, too."""
+    plain = ServedNode()
+    try:
+        ran = ask("get", "x", "--endpoint", plain.address, SECURE=secure)
+    finally:
+        plain.end()
+    assert (ran.status, ran.out) == (FAILED, "")
+    assert ran.err.startswith("the cluster is not secure; leave out --secure")

@@ -1,0 +1,51 @@
+"""Variables that seem meant for a client, but have no effect, cause a warning."""
+
+import pytest
+
+from hraftd.common.environment import client_warnings, endpoints_variable
+
+
+def warnings(has_endpoints=False, **environment):
+    return list(client_warnings(environment, has_endpoints=has_endpoints))
+
+
+@pytest.mark.parametrize(
+    ("name", "meant"),
+    [
+        ("HRAFTD_URL", "HRAFTD_ENDPOINTS"),
+        ("HRAFTD_HOST", "HRAFTD_ENDPOINTS"),
+        ("HRAFTD_PORT", "HRAFTD_ENDPOINTS"),
+        ("HRAFTD_HADDR", "HRAFTD_ENDPOINTS"),
+        ("HRAFT_ENDPOINTS", "HRAFTD_ENDPOINTS"),
+        ("hraftd_endpoints", "HRAFTD_ENDPOINTS"),
+        ("HRAFTD_PASSWORD", "HRAFTD_USER"),
+        ("HRAFTD_CACERT", "HRAFTD_CA"),
+        ("HRAFTD_SECURE_DIR", "HRAFTD_SECURE"),
+    ],
+)
+def test_near_miss(name, meant):
+    assert warnings(**{name: "11001"}) == [
+        f"{name} in the environment is ignored; did you mean {meant}?"
+    ]
+    assert warnings(**{name: ""}) == []
+
+
+def test_variables_of_kubernetes_cause_no_warning():
+    assert not warnings(
+        HRAFTD_PORT="tcp://10.0.0.1:11000",
+        HRAFTD_PORT_11000_TCP_PORT="11000",
+        HRAFTD_SERVICE_HOST="10.0.0.1",
+    )
+
+
+def test_a_nodes_address_causes_no_warning_if_the_cluster_is_named():
+    assert not warnings(HRAFTD_HADDR="a:1", HRAFTD_ENDPOINT="b:2")
+    assert not warnings(has_endpoints=True, HRAFTD_HADDR="a:1")
+
+
+def test_the_plural_wins():
+    both = {"HRAFTD_ENDPOINT": "a:1", "HRAFTD_ENDPOINTS": "b:2"}
+    assert endpoints_variable(both) == "HRAFTD_ENDPOINTS"
+    [warning] = warnings(**both)
+    assert warning.startswith("HRAFTD_ENDPOINT in the environment is ignored")
+    assert not warnings(HRAFTD_ENDPOINT="a:1", HRAFTD_ENDPOINTS="a:1")

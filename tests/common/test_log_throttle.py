@@ -1,0 +1,102 @@
+"""How often mistakes of callers are logged."""
+
+from __future__ import annotations
+
+from twisted.internet.task import Clock
+
+from hraftd.common.log_throttle import MAX_TOPICS, PAUSE_SECONDS, LogLimits
+
+
+class Log:
+    """The lines that the limits let through."""
+
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.limits = LogLimits(self.clock)
+        self.lines: list[str] = []
+
+    def mistake(self, who: str = "a", kind: str = "x", first: int = 5) -> None:
+        """Log one mistake, if the limits allow it."""
+        self.limits.log(
+            who,
+            kind,
+            lambda more: self.lines.append(f"{who} {kind}{more}"),
+            first=first,
+        )
+
+    def read(self) -> list[str]:
+        """Return the lines since this was asked last."""
+        lines, self.lines = self.lines, []
+        return lines
+
+
+def test_once_a_minute() -> None:
+    """Then one a minute says how many were left out since the one before."""
+    log = Log()
+    for _ in range(600):
+        log.mistake()
+        log.clock.advance(1)
+    lines = log.read()
+    assert lines[:5] == ["a x"] * 5
+    assert lines[5] == "a x (55 more like it were not logged)"
+    assert lines[6:] == ["a x (59 more like it were not logged)"] * 8
+
+
+def test_quiet_for_long() -> None:
+    """After a long pause there are as many lines as at first."""
+    log = Log()
+    for _ in range(5):
+        log.mistake()
+    log.clock.advance(1000 * PAUSE_SECONDS)
+    log.read()
+    for _ in range(100):
+        log.mistake()
+    assert log.read() == ["a x"] * 5
+
+
+def test_once_a_day() -> None:
+    log = Log()
+    log.limits = LogLimits(log.clock, pause=86_400.0)
+    for _ in range(49):
+        log.mistake(first=1)
+        log.clock.advance(3600)
+    more = " more like it were not logged)"
+    assert log.read() == ["a x", f"a x (23{more}", f"a x (23{more}"]
+
+
+def test_topics() -> None:
+    """Another host, or another mistake, has lines of its own."""
+    log = Log()
+    for who, kind in (("a", "x"), ("b", "x"), ("a", "y")):
+        for _ in range(9):
+            log.mistake(who, kind, first=1)
+    assert log.read() == ["a x", "b x", "a y"]
+
+
+def test_many_callers() -> None:
+    """However many hosts there are, lines and memory have a limit."""
+    log = Log()
+    for number in range(5_000):
+        log.mistake(f"host{number}", first=1)
+        log.clock.advance(PAUSE_SECONDS / 5_000)
+    lines = log.read()
+    assert MAX_TOPICS < len(lines) <= MAX_TOPICS + 2
+    assert len(log.limits._topics) <= MAX_TOPICS + 1
+
+
+def test_old_topics_make_room() -> None:
+    """Topics without a mistake for a minute make room for new ones; the others stay."""
+    log = Log()
+    for number in range(MAX_TOPICS):
+        log.mistake(f"host{number}", first=1)
+    log.clock.advance(PAUSE_SECONDS / 2)
+    log.mistake("host0", first=1)
+    log.clock.advance(PAUSE_SECONDS / 2)
+    log.read()
+    for number in range(3):
+        log.mistake(f"new{number}", first=1)
+    log.mistake("host0", first=1)
+    assert log.read() == [
+        *("new0 x", "new1 x", "new2 x"),
+        "host0 x (1 more like it were not logged)",
+    ]

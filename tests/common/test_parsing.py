@@ -1,0 +1,107 @@
+"""Durations, truth values and whole numbers as people write them."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+
+import pytest
+
+from hraftd.common.parsing import parse_duration, parse_truth, parse_whole
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        ("30", "30"),
+        ("30s", "30"),
+        ("500ms", "0.5"),
+        ("1.5m", "90"),
+        ("5 min", "300"),
+        ("12h", "43200"),
+        ("7d", "604800"),
+        ("17.0", "17"),
+        ("3.1536E7", "31536000"),
+        ("1e-3", "0.001"),
+        (" 2 ", "2"),
+        (".5", "0.5"),
+        ("0.0000000000000000001", "1e-19"),
+        ("0", "0"),
+    ],
+)
+def test_duration(text: str, seconds: str) -> None:
+    """A number without a unit is in seconds; the result is exact."""
+    assert parse_duration(text) == Decimal(seconds)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "s",
+        "-1",
+        "+1",
+        "1y",
+        "1 h 5 m",
+        "nan",
+        "inf",
+        "1,5",
+        "1e999",
+        "\u0661",
+        "1S",
+    ],
+)
+def test_no_duration(text: str) -> None:
+    """The error repeats what was written, and shows how to write it."""
+    with pytest.raises(ValueError, match="is not a time; write for example") as raised:
+        parse_duration(text)
+    assert repr(text) in str(raised.value)
+
+
+def test_long_text() -> None:
+    """An error does not repeat a text of any length."""
+    for function in (parse_duration, parse_truth, parse_whole):
+        with pytest.raises(ValueError, match="999") as raised:
+            function("9" * 10_000)
+        assert len(str(raised.value)) < 200
+
+
+@pytest.mark.parametrize("text", ["1", "true", "True", "YES", "on", " yes\n"])
+def test_yes(text: str) -> None:
+    """There are several words for yes, in any case."""
+    assert parse_truth(text) is True
+
+
+@pytest.mark.parametrize("text", ["0", "false", "FALSE", "no", "off"])
+def test_no(text: str) -> None:
+    """There are several words for no, in any case."""
+    assert parse_truth(text) is False
+
+
+@pytest.mark.parametrize("text", ["", "2", "maybe", "tru"])
+def test_neither(text: str) -> None:
+    """All other words are an error, and so is no word."""
+    with pytest.raises(ValueError, match="neither true nor false"):
+        parse_truth(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "number"),
+    [
+        ("0", 0),
+        ("17", 17),
+        ("17.0", 17),
+        ("1.7E1", 17),
+        ("1e3", 1000),
+        ("9" * 18, None),
+    ],
+)
+def test_whole(text: str, number: int | None) -> None:
+    """A whole number may be written with decimals or an exponent, and stays exact."""
+    assert parse_whole(text) == (int(text) if number is None else number)
+
+
+@pytest.mark.parametrize("text", ["", "-1", "1.5", "1e-1", "1k", "1_000", "\u00b2"])
+def test_not_whole(text: str) -> None:
+    """All else is an error."""
+    with pytest.raises(ValueError, match="is not a whole number"):
+        parse_whole(text)

@@ -1,0 +1,135 @@
+"""Writes with a token are applied once, whatever happens between retries."""
+
+from __future__ import annotations
+
+import gc
+import sys
+
+import pytest
+
+from hraftd.encoding.values import encode_value
+from hraftd.kv import idempotency as tokens
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Get, Once, Set, Transaction, Write
+from hraftd.kv.idempotency import CHUNK_BYTES, CHUNK_TOKENS, MAX_TOKENS, Tokens
+from hraftd.kv.records import Versioned
+from hraftd.kv.results import Done, Result, result_of
+from hraftd.kv.store import KeyValueStore
+from tests.kv.stores import restored
+
+A = Set((("a", "1"),))
+B = Set((("a", "2"),))
+
+
+def once(store: KeyValueStore, index: int, token: str, command: Write) -> Result:
+    return result_of(store.apply(index, encode_command(Once(token, command))))
+
+
+def test_retry_is_not_applied_again() -> None:
+    """A retried write is applied once, and has one result: jetcd 0.8.2."""
+    store = KeyValueStore()
+    assert once(store, 7, "t", A) == Done(7, None)
+    store.apply(8, encode_command(B))
+    assert once(store, 9, "t", A) == Done(7, None)
+    assert store.get("a") == Versioned("2", 8)
+
+
+def test_oldest_is_forgotten_first() -> None:
+    """There are never too many; the oldest go first, by the log."""
+    table = Tokens()
+    for index in range(1, MAX_TOKENS + 1):
+        table.remember(f"t{index}", index, bytes(16), encode_value(None))
+    assert len(table) == MAX_TOKENS
+    first = table.find("t1")
+    assert first is not None
+    assert first.index == 1
+    table.remember("one more", MAX_TOKENS + 1, bytes(16), encode_value(None))
+    assert len(table) == MAX_TOKENS - CHUNK_TOKENS + 1
+    assert table.find("t1") is None
+    assert table.find(f"t{CHUNK_TOKENS}") is None
+    assert table.find(f"t{CHUNK_TOKENS + 1}") is not None
+    table.remember("t1", MAX_TOKENS + 2, bytes(16), encode_value(True))
+    again = table.find("t1")
+    assert again is not None
+    assert again.index == MAX_TOKENS + 2
+    # What is taken out of the map later is not the new one.
+    for index in range(MAX_TOKENS + 3, MAX_TOKENS + 4 * CHUNK_TOKENS):
+        table.remember(f"t{index}", index, bytes(16), encode_value(None))
+    assert table.find("t1") == again
+
+
+def test_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Large results drive out many small tokens, and are not held for long."""
+    monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 20_000)
+    monkeypatch.setattr(tokens, "CHUNK_BYTES", 2_000)
+    # So few are cleared at once that the large ones would have to wait for long.
+    monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
+    table = Tokens()
+    for index in range(1, 401):
+        table.remember(f"{index:>8}", index, bytes(16), encode_value(None))
+    assert len(table) == 400
+    for index in range(401, 500):
+        table.remember(f"{index:>8}", index, bytes(16), encode_value("x" * 5_000))
+        assert table._bytes <= 20_000
+        kept = sum(
+            len(token) + len(record)
+            for chunk in (*table._records._leaves, *table._chunks, *table._dropped)
+            for token, record in chunk.items()
+        )
+        # Once in the map, once in the chunks, and what is being cleared.
+        assert kept <= 4 * 20_000
+    assert len(table) == 3
+    assert table.find("     497") is not None
+    assert table.find("     496") is None
+
+
+def test_chunks_are_small() -> None:
+    """A chunk is full at so many bytes as well, so little goes at once."""
+    table = Tokens()
+    for index in range(1, 50):
+        table.remember(str(index), index, bytes(16), encode_value("x" * 100_000))
+    sizes = [sum(map(len, chunk.values())) for chunk in table.view()]
+    assert max(sizes) < CHUNK_BYTES + 101_000
+    assert len(sizes) == 5
+
+
+def test_eviction_goes_on_alike_after_a_restore(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A restored node forgets the same tokens: its chunks begin at the same ones."""
+    monkeypatch.setattr(tokens, "MAX_TOKENS", 20)
+    monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
+    monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 700)
+    monkeypatch.setattr(tokens, "CHUNK_BYTES", 130)
+    for moment in range(1, 60):
+        store, copy = KeyValueStore(), KeyValueStore()
+        for index in range(1, 120):
+            if index == moment:
+                copy = restored(store.snapshot())
+            # Some of them have larger results.
+            command = (
+                Transaction((), (Get("a"),) * (index % 7 == 0)) if index % 3 else A
+            )
+            result = once(store, index, f"t{index}", command)
+            if index >= moment:
+                assert once(copy, index, f"t{index}", command) == result
+        assert store.tokens == copy.tokens
+        assert [*store.snapshot()] == [*copy.snapshot()]
+
+
+@pytest.mark.skipif(
+    sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
+)
+def test_nothing_for_the_garbage_collector() -> None:
+    """However many there are, the collector gets no more objects to visit."""
+    gc.collect()
+    before = len(gc.get_objects())
+    store = KeyValueStore()
+    for index in range(1, 5001):
+        once(store, index, f"token-{index}", A)
+    copy = restored(store.snapshot())
+    assert store.tokens == copy.tokens == 5000
+    # It may leave a tuple alone only after those that are in there, two deep.
+    for _ in range(3):
+        gc.collect()
+    assert len(gc.get_objects()) < before + 150

@@ -1,0 +1,175 @@
+"""Transactions and conditional writes: what they do, and what they answer."""
+
+from __future__ import annotations
+
+import pytest
+
+from hraftd.encoding.entries import CodecError
+from hraftd.encoding.values import decode_value, encode_value
+from hraftd.kv import state as contents
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Delete, Get, Operation, Set, Transaction
+from hraftd.kv.conditions import (
+    Absent,
+    ChangedAt,
+    Condition,
+    Exists,
+    HasValue,
+    NotChangedAt,
+    holds,
+)
+from hraftd.kv.records import Versioned, record_of
+from hraftd.kv.results import (
+    MAX_RESULT_BYTES,
+    Done,
+    Ran,
+    Result,
+    TokenReused,
+    TooLarge,
+    plain,
+    result_of,
+)
+from hraftd.kv.store import KeyValueStore
+
+
+def filled(**values: str) -> KeyValueStore:
+    """Return a store whose keys were set by entries 1, 2, 3 and so on."""
+    store = KeyValueStore()
+    for index, (key, value) in enumerate(values.items(), 1):
+        store.apply(index, encode_command(Set(((key, value),))))
+    return store
+
+
+def apply(
+    store: KeyValueStore,
+    index: int,
+    conditions: tuple[Condition, ...],
+    then: tuple[Operation, ...],
+    otherwise: tuple[Operation, ...] = (),
+) -> Result:
+    command = encode_command(Transaction(conditions, then, otherwise))
+    return result_of(store.apply(index, command))
+
+
+@pytest.mark.parametrize(
+    ("condition", "of_7", "of_nothing"),
+    [
+        (Exists("k"), True, False),
+        (Absent("k"), False, True),
+        (HasValue("k", "vé"), True, False),
+        (HasValue("k", "v"), False, False),
+        (HasValue("k", "é"), False, False),
+        (HasValue("k", ""), False, False),
+        (HasValue("k", "\x07vé"), False, False),
+        (ChangedAt("k", (7,)), True, False),
+        (ChangedAt("k", (6, 7, 8)), True, False),
+        (ChangedAt("k", (6, 8)), False, False),
+        (ChangedAt("k", ()), False, False),
+        (NotChangedAt("k", (7,)), False, True),
+        (NotChangedAt("k", (6, 7)), False, True),
+        (NotChangedAt("k", (6,)), True, True),
+        (NotChangedAt("k", ()), True, True),
+    ],
+)
+def test_conditions(condition: Condition, of_7: bool, of_nothing: bool) -> None:
+    """Each condition, of a key that entry 7 has set and of one that is not there."""
+    assert holds(condition, record_of(7, "vé")) == of_7
+    assert holds(condition, None) == of_nothing
+
+
+def test_then() -> None:
+    """If all conditions hold, ``then`` is done, all at the one index."""
+    store = filled(a="1", b="2")
+    result = apply(
+        store,
+        9,
+        (Exists("a"), HasValue("b", "2"), Absent("c"), ChangedAt("b", (2,))),
+        (Set((("c", "3"), ("d", "4"))), Delete("a"), Delete("x"), Get("b"), Get("y")),
+        (Set((("wrong", ""),)),),
+    )
+    assert result == Ran(True, (None, True, False, Versioned("2", 2), None))
+    assert store.get("c") == Versioned("3", 9)
+    assert store.get("d") == Versioned("4", 9)
+    assert store.get("a") is None
+    assert len(store) == 3
+
+
+def test_too_large_changes_nothing() -> None:
+    """A transaction that gets more than it may is not carried out at all."""
+    large = "x" * (3 << 20)
+    store = filled(a=large, b=large, c="1")
+    both = (Set((("c", "2"), ("d", "3"))), Delete("c"), Get("a"), Get("b"))
+    assert apply(store, 9, (), (*both, Get("c"))) == Ran(
+        True, (None, True, Versioned(large, 1), Versioned(large, 2), None)
+    )
+    assert apply(store, 10, (), (Set((("c", "9"),)), *both, Get("a"))) == TooLarge(
+        MAX_RESULT_BYTES
+    )
+    assert (store.get("c"), store.get("d")) == (None, Versioned("3", 9))
+
+
+def test_one_value_is_never_too_large() -> None:
+    """Whatever one request can set, one can get."""
+    large = "x" * ((8 << 20) - 8)
+    store = filled(a=large)
+    assert apply(store, 2, (), (Get("a"),)) == Ran(True, (Versioned(large, 1),))
+
+
+def test_large_result_stops_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A large value is read no more often than it may be, however often asked for."""
+    reads = []
+
+    def counted(record: bytes) -> Versioned:
+        reads.append(record)
+        return Versioned("", 1)
+
+    monkeypatch.setattr(contents, "versioned", counted)
+    store = filled(a="x" * (1 << 20))
+    apply(store, 2, (), (Get("a"),) * 100_000)
+    assert len(reads) == 7
+
+
+RESULTS: list[Result] = [
+    None,
+    True,
+    False,
+    Ran(True, ()),
+    Ran(False, (None, True, False, Versioned("é", 2**62), Versioned("", 1))),
+    TooLarge(MAX_RESULT_BYTES),
+    Done(7, None),
+    Done(7, Ran(True, (Versioned("x" * 100_000, 3),))),
+    TokenReused(9),
+]
+
+
+@pytest.mark.parametrize("result", RESULTS)
+def test_results_travel(result: Result) -> None:
+    """Every result is the same on the node that has passed the command on."""
+    assert result_of(decode_value(encode_value(plain(result)))) == result
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        0,
+        1,
+        "x",
+        [],
+        {},
+        {"first": 1},
+        {"first": True and "1", "result": None},
+        {"first": 1, "result": {"first": 2, "result": None}},
+        {"first": 1, "result": {"reused": 2}},
+        {"reused": 1, "more": 2},
+        {"succeeded": 1, "results": []},
+        {"succeeded": True, "results": None},
+        {"succeeded": True, "results": [1]},
+        {"succeeded": True, "results": [["x"]]},
+        {"succeeded": True, "results": [["x", "1"]]},
+        {"too_large": None},
+    ],
+)
+def test_wrong_results(value: object) -> None:
+    """What no command returns is not taken for a result."""
+    with pytest.raises(CodecError, match="the result of no"):
+        result_of(value)

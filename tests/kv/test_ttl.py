@@ -1,0 +1,124 @@
+"""Lifetimes of keys: what ends them, and what restores and retries do to them."""
+
+from __future__ import annotations
+
+import tracemalloc
+from time import perf_counter
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Get, Set, Stamped, Transaction
+from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
+
+if TYPE_CHECKING:
+    from hraftd.kv.commands import Command
+
+
+@define
+class Told:
+    store: KeyValueStore = field(factory=KeyValueStore)
+    index: int = 0
+    #: How late it was each time when that was told.
+    times: list[int] = field(factory=list)
+
+    def __attrs_post_init__(self) -> None:
+        self.store.when_told = lambda: self.times.append(self.store.clock)
+
+    def do(self, command: Command) -> object:
+        self.index += 1
+        return self.store.apply(self.index, encode_command(command))
+
+    def put(self, now: int, ttl: int | None, *keys: str, value: str = "v") -> object:
+        return self.do(Stamped(now, Set(tuple((key, value) for key in keys), ttl)))
+
+    def keys(self) -> str:
+        return "".join(key for key, _ in self.store.page("", None, 1000).items)
+
+
+def test_no_change_without_room_for_the_result() -> None:
+    """A transaction that is not carried out gives nothing a lifetime."""
+    told = Told()
+    large = "x" * (3 << 20)
+    told.do(Set((("a", large),)))
+    short = Set((("a", "1"), ("b", "1")), 1)
+    command = Transaction((), (Get("a"), Get("a"), Get("a"), short))
+    assert told.do(Stamped(0, command)) == {"too_large": 8 << 20}
+    assert told.store.deadlines == 0
+    told.do(Stamped(1))
+    assert told.keys() == "a"
+
+
+def test_in_order_and_so_many_at_once() -> None:
+    """One command removes the keys that are due first, and only so many."""
+    told = Told()
+    total = EXPIRED_AT_ONCE + 10
+    for number in reversed(range(total)):
+        told.put(0, 100 + number, f"{(number * 7919) % total:05}")
+    assert told.store.next_due == 100
+    told.do(Stamped(10_000))
+    assert told.store.deadlines == len(told.store) == 10
+    left = {f"{(number * 7919) % total:05}" for number in range(total - 10, total)}
+    assert {key for key, _ in told.store.page("", None, 99).items} == left
+    told.do(Stamped(10_000))
+    assert len(told.store) == 0
+
+
+def test_who_is_told() -> None:
+    """Each telling of the time is passed on, also that of a restored state."""
+    told = Told()
+    told.do(Set((("x", "v"),)))
+    assert told.times == []
+    told.put(5, 10, "a")
+    told.put(6, 10, "b")
+    told.do(Stamped(20))
+    told.do(Stamped(30, Set((("a", "v"),), 1)))
+    assert told.times == [5, 6, 20, 30]
+    restoration = told.store.restore()
+    for piece in KeyValueStore().snapshot():
+        restoration.add(piece)
+    assert told.times[4:] == []
+    restoration.finish()
+    assert told.times[4:] == [0]
+
+
+def test_nothing_is_left_behind() -> None:
+    """However often a key gets another lifetime, it takes the room of one."""
+    told = Told()
+
+    def renew(times: int) -> None:
+        for now in range(times):
+            told.put(now, 1_000_000, "a")
+
+    renew(500)
+    tracemalloc.start()
+    try:
+        renew(3000)
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    # What the history of changes keeps is no part of this: about 300 bytes each.
+    assert held < 3000 * 500
+    assert told.store.deadlines == 1
+    pieces = [*told.store.snapshot()]
+    assert sum(map(len, pieces)) < 200
+
+
+def test_many_deadlines_take_no_longer() -> None:
+    """With fifty times as many deadlines, the next one is found about as soon."""
+
+    def measured(count: int) -> float:
+        told = Told()
+        for start in range(0, count, 500):
+            keys = (f"{number:06}" for number in range(start, start + 500))
+            told.put(0, 1000 + start, *keys)
+        best = 1.0
+        for step in range(5):
+            began = perf_counter()
+            assert told.store.next_due is not None
+            told.do(Stamped(1000 + 100 * step))
+            best = min(best, perf_counter() - began)
+        return best
+
+    assert measured(100_000) < 20 * max(measured(2_000), 1e-3)

@@ -1,0 +1,69 @@
+"""The disk of a node in ``hraftd dev``, which can be slow or hung."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.lab.node.disk import SLOW_SECONDS, Disk, DiskState
+from tests.processes import DEADLINE, until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+@pytest.mark.parametrize(
+    ("state", "delay"),
+    [
+        (DiskState.HEALTHY, 0),
+        (DiskState.SLOW, 20 * SLOW_SECONDS),
+        (DiskState.HUNG, None),
+    ],
+)
+def test_slow_motion_affects_only_a_slow_disk(
+    state: DiskState, delay: float | None
+) -> None:
+    disk = Disk()
+    disk.change(state)
+    disk.change_speed(20)
+    assert disk.delay == delay
+
+
+def test_slow_disk_delays_a_save() -> None:
+    disk = Disk()
+    disk.change(DiskState.SLOW)
+    began = time.monotonic()
+    disk.wait()
+    assert time.monotonic() >= began + SLOW_SECONDS
+
+
+@pytest.mark.parametrize(
+    "remedy",
+    [
+        lambda disk: disk.change(DiskState.HEALTHY),
+        Disk.release,
+        lambda disk: disk.change(DiskState.SLOW),
+    ],
+    ids=["healed", "released", "slowed"],
+)
+def test_change_applies_to_a_hung_save(remedy: Callable[[Disk], None]) -> None:
+    disk = Disk()
+    disk.change(DiskState.HUNG)
+    with ThreadPoolExecutor(1) as pool:
+        save = pool.submit(disk.wait)
+        try:
+            until(save.running, "the save waits")
+            remedy(disk)
+            save.result(DEADLINE)
+        finally:
+            disk.release()
+
+
+def test_released_disk_cannot_hang_again() -> None:
+    disk = Disk()
+    disk.release()
+    disk.change(DiskState.HUNG)
+    assert disk.delay == 0

@@ -1,0 +1,118 @@
+"""Wires that one can cut and slow down."""
+
+from __future__ import annotations
+
+import os
+import threading
+from typing import TYPE_CHECKING
+from unittest.mock import Mock
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from hraftd.lab.node.fault_injection import SLOW_SECONDS, Wire, Wires
+from hraftd.lab.node.instrumentation import Bench, _Distances
+from hraftd.lab.node.reports import Reports
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class TestWires(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.clock = Clock()
+        self.wires = Wires(self.clock)
+        self.sent = 0
+
+    def carry(self, answer: Deferred[str] | None = None) -> Deferred[str]:
+        """Send a request that is answered at once, or with that."""
+
+        def send() -> Deferred[str]:
+            self.sent += 1
+            return succeed("yes") if answer is None else answer
+
+        return self.wires.carry("b", send, 2.0, ConnectionError("silence"))
+
+    def test_whole(self) -> None:
+        """It makes no difference."""
+        assert self.successResultOf(self.carry()) == "yes"
+
+    def test_slow(self) -> None:
+        """It takes as much longer each way."""
+        self.wires.change("b", Wire.SLOW)
+        answer = self.carry()
+        self.assertNoResult(answer)
+        assert self.sent == 0
+        self.clock.advance(SLOW_SECONDS)
+        assert self.sent == 1
+        self.assertNoResult(answer)
+        self.clock.advance(SLOW_SECONDS)
+        assert self.successResultOf(answer) == "yes"
+
+    def test_cut(self) -> None:
+        """Nothing is sent, and nothing is heard until the timeout."""
+        self.wires.change("b", Wire.CUT)
+        answer = self.carry()
+        self.clock.advance(1.9)
+        self.assertNoResult(answer)
+        assert self.wires.seems_open("b")
+        self.clock.advance(0.2)
+        self.failureResultOf(answer, ConnectionError)
+        assert self.sent == 0
+        assert not self.wires.seems_open("b")
+
+    def test_cut_before_the_answer(self) -> None:
+        """The answer is lost too; when the wire is mended, the sender may try again."""
+        coming: Deferred[str] = Deferred()
+        answer = self.carry(coming)
+        self.wires.change("b", Wire.CUT)
+        coming.callback("yes")
+        self.assertNoResult(answer)
+        self.wires.change("b", Wire.WHOLE)
+        self.failureResultOf(answer, ConnectionError)
+        assert self.successResultOf(self.carry()) == "yes"
+        assert self.clock.getDelayedCalls() == []
+
+
+def test_a_wire_is_cut_before_the_node_has_wires() -> None:
+    """A node that starts again is told at once which wires are cut."""
+
+    class Reactor(Clock):
+        def callFromThread(self, change: Callable[..., object], *what: object) -> None:
+            change(*what)
+
+    bench = Bench(Reports(2))
+    parent = threading.Thread(target=bench.obey, args=["b", "cut"], daemon=True)
+    parent.start()
+    wires = bench.connect(Reactor())
+    parent.join(60)
+    assert wires["b"] is Wire.CUT
+
+
+def test_a_parent_that_does_not_read() -> None:
+    """A node goes on, however much it has to tell."""
+    out, into = os.pipe()
+    reports = Reports(into)
+
+    def tell() -> None:
+        for _ in range(20_000):
+            reports.tell("state", tail="x" * 100)
+
+    node = threading.Thread(target=tell, daemon=True)
+    node.start()
+    node.join(60)
+    assert not node.is_alive()
+    os.close(out)
+
+
+def test_round_trips_are_judged_without_slow_motion() -> None:
+    """Otherwise every leader in slow motion would ask for a longer election timeout."""
+    clock, bench = Clock(), Bench(Mock(Reports))
+    bench.connect(clock).times = 20
+    distances = _Distances(bench, Mock(), clock)
+    assert distances.round_trip("b") is None
+    response = distances.measure("b", Deferred())
+    clock.advance(2.0)
+    response.callback(None)
+    assert distances.round_trip("b") == 0.1

@@ -1,0 +1,233 @@
+"""The laboratory's HTTP interface, with real processes and without a browser."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from http.client import HTTPConnection
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.cli.real import DEADLINE, Process, free_base, until
+from tests.cli.test_dev import pids_of
+from tests.other_processes import is_running, kill
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = pytest.mark.slow
+
+
+class Laboratory:
+    """A running ``hraftd dev``, and requests to its page's server."""
+
+    def __init__(self, *options: str) -> None:
+        self.dev = Process("dev", "--port", str(free_base()), *options)
+        self.dev.says("Ctrl-C stops it.")
+        [address] = re.findall(r"^    (http://127\.0\.0\.1:\S+)$", self.dev.text, re.M)
+        self.url = urlsplit(address)
+        # The page's server learns a moment later that the cluster is ready.
+        self.status()
+
+    def ask(
+        self, method: str, path: str, content: object = None, **headers: str
+    ) -> tuple[int, Any]:
+        """Make a request. A path without a slash in front stands behind the secret."""
+        target = path if path.startswith("/") else self.url.path + path
+        body = None if content is None else json.dumps(content)
+        assert self.url.port is not None
+        http = HTTPConnection("127.0.0.1", self.url.port, timeout=DEADLINE)
+        with closing(http):
+            http.request(method, target, body, headers)
+            answer = http.getresponse()
+            return answer.status, json.loads(answer.read() or "null")
+
+    def status(self) -> dict[str, Any]:
+        """Return what the page is told of the cluster."""
+        assert self.url.port is not None
+        http = HTTPConnection("127.0.0.1", self.url.port, timeout=DEADLINE)
+        with closing(http):
+            http.request("GET", self.url.path + "events")
+            for line in http.getresponse():
+                if line.startswith(b'data: {"kind":"status"'):
+                    found: dict[str, Any] = json.loads(line[6:])
+                    return found
+        raise AssertionError("no status")
+
+    def member(self, name: str) -> dict[str, Any]:
+        [member] = [one for one in self.status()["members"] if one["id"] == name]
+        return dict(member)
+
+    def state(self, name: str) -> str:
+        return str(self.member(name)["state"])
+
+    def end(self) -> str:
+        """Stop it with Ctrl-C, and return everything that it has printed."""
+        self.dev.ctrl_c()
+        self.dev.ended()
+        output = self.dev.text
+        self.dev.end()
+        return output
+
+
+@pytest.fixture(scope="module")
+def laboratory() -> Iterator[Laboratory]:
+    """Start one for all tests."""
+    laboratory = Laboratory()
+    yield laboratory
+    laboratory.end()
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        *(("GET", path) for path in ("", "page/ring.js", "events")),
+        *(("POST", path) for path in ("process", "wires", "disk")),
+        *(("POST", path) for path in ("txn", "nodes/node0/txn")),
+    ],
+)
+def test_strangers(laboratory: Laboratory, method: str, path: str) -> None:
+    """Without the secret, or for a page of another site, there is nothing."""
+    ask = laboratory.ask
+    assert ask(method, f"/{path}", {})[0] == 403
+    assert ask(method, f"/wrong/{path}", {})[0] == 403
+    assert ask(method, path, {}, Host="rebound.test")[0] == 403
+    assert ask(method, path, {}, Origin="http://elsewhere.test")[0] == 403
+
+
+def test_wrong_requests(laboratory: Laboratory) -> None:
+    """Each gets a sentence."""
+    for path, content, status in (
+        ("process", [], 400),
+        ("process", {"node": "node0"}, 400),
+        ("process", {"node": "node9", "state": "down"}, 409),
+        ("process", {"node": ["node0"], "state": "down"}, 409),
+        ("process", {"node": "node0", "state": "gone"}, 409),
+        ("wires", {"node": "node0", "others": "node1", "state": "cut"}, 409),
+        ("wires", {"node": "node0", "others": ["node0"], "state": "cut"}, 409),
+        ("wires", {"node": "node0", "others": ["node1"], "state": 1}, 409),
+        ("disk", {"node": "node0"}, 400),
+        ("disk", {"node": "node9", "state": "hung"}, 409),
+        ("disk", {"node": "node0", "state": ["hung"]}, 409),
+        ("nodes/node9/txn", {"then": []}, 404),
+    ):
+        found, answer = laboratory.ask("POST", path, content)
+        assert (found, len(answer["error"]) > 5) == (status, True), (path, content)
+
+
+def test_a_node_has_no_such_routes(laboratory: Laboratory) -> None:
+    """Not even one that belongs to a laboratory: only the parent process does."""
+    [http] = re.findall(r"node0  http://(\S+)", laboratory.dev.text)
+    for path in ("/process", "/wires", "/disk", "/nodes/node0/txn", "/page/ring.js"):
+        with closing(HTTPConnection(http, timeout=DEADLINE)) as connection:
+            connection.request("POST", path, "{}")
+            assert connection.getresponse().status in (404, 405), path
+
+
+def test_processes(laboratory: Laboratory) -> None:
+    """Kill, start again with the same data, pause, go on; all of them, too."""
+
+    def change(name: str, state: str) -> None:
+        wanted = {"node": name, "state": state}
+        assert laboratory.ask("POST", "process", wanted) == (200, {})
+        until(lambda: laboratory.state(name) == state, f"{name} is {state}")
+
+    write = {"then": [{"set": "k", "value": "v"}]}
+    assert laboratory.ask("POST", "txn?forward", write)[0] == 200
+    for name in ("node0", "node1", "node2"):
+        change(name, "down")
+    assert laboratory.ask("POST", "txn?forward", write)[0] == 503
+    for name in ("node0", "node1", "node2"):
+        change(name, "up")
+    read = {"then": [{"get": "k"}]}
+    until(lambda: laboratory.ask("POST", "txn?forward", read)[0] == 200, "a leader")
+    _, answer = laboratory.ask("POST", "txn?forward", read)
+    assert answer["results"][0]["value"] == "v"
+    if sys.platform == "win32":
+        # A process cannot stand still there.
+        return
+    change("node1", "still")
+    # A browser that does not wait for the answer of a node is no fault.
+    assert laboratory.url.port is not None
+    with closing(HTTPConnection("127.0.0.1", laboratory.url.port)) as browser:
+        browser.request("POST", f"{laboratory.url.path}nodes/node1/txn", "{}")
+        laboratory.status()
+    change("node1", "up")
+    assert "Traceback" not in laboratory.dev.text
+
+
+def test_node_with_hung_disk_can_be_killed_healed_and_stopped() -> None:
+    laboratory = Laboratory()
+    members = laboratory.status()["members"]
+    name = next(member["id"] for member in members if member["role"] == "follower")
+
+    def change(what: str, state: str) -> None:
+        assert laboratory.ask("POST", what, {"node": name, "state": state}) == (200, {})
+
+    def unsaved_entries() -> int:
+        member = laboratory.member(name)
+        return int(member["last"] - member["stable"])
+
+    def hang_a_save() -> None:
+        change("disk", "hung")
+        write = {"then": [{"set": "k", "value": "v"}]}
+
+        def has_piled_up() -> bool:
+            laboratory.ask("POST", "txn?forward", write)
+            return unsaved_entries() > 1
+
+        until(has_piled_up, "entries wait for the disk")
+
+    try:
+        hang_a_save()
+        stable = laboratory.member(name)["stable"]
+        for state in ("down", "up"):
+            change("process", state)
+            until(lambda wanted=state: laboratory.state(name) == wanted, state)
+        # The entries were lost with the process, and the disk still hangs.
+        until(unsaved_entries, "the leader sends the entries again")
+        member = laboratory.member(name)
+        assert (member["disk"], member["stable"]) == ("hung", stable)
+        change("disk", "healthy")
+        until(lambda: not unsaved_entries(), "the entries are saved")
+        hang_a_save()
+    finally:
+        output = laboratory.end()
+    assert "all have stopped" in output
+    for complaint in ("Traceback", "was killed", "not everything has stopped"):
+        assert complaint not in output
+
+
+def test_all_ends_with_the_parent() -> None:
+    """Even if that is killed while a node stands still."""
+    laboratory = Laboratory("--nodes", "2")
+    pids = pids_of(laboratory.dev)
+    if sys.platform != "win32":
+        wanted = {"node": "node1", "state": "still"}
+        assert laboratory.ask("POST", "process", wanted)[0] == 200
+    kill(laboratory.dev.pid)
+    until(lambda: not any(map(is_running, pids.values())), "all ended")
+
+
+def test_secure() -> None:
+    """``--secure`` prints what one has to type, and the page can write there."""
+    laboratory = Laboratory("--nodes", "1", "--secure", "--no-browser")
+    try:
+        write = {"then": [{"set": "k", "value": "v"}]}
+        until(lambda: laboratory.ask("POST", "txn?forward", write)[0] == 200, "a write")
+        if shutil.which("curl") is None:
+            return
+        lines = laboratory.dev.text.splitlines()
+        [typed] = [line for line in lines if "curl" in line and "-XPUT" in line]
+        done = subprocess.run(
+            typed, shell=True, capture_output=True, text=True, check=True
+        )
+        assert '"index"' in done.stdout
+    finally:
+        laboratory.end()

@@ -1,0 +1,71 @@
+"""How a node divides its file descriptors."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.selectreactor import SelectReactor
+from twisted.internet.testing import MemoryReactorClock
+
+from hraftd.node import CannotStart, fd_limits
+from hraftd.node.fd_limits import RESERVED, connection_limits
+
+resource = pytest.importorskip("resource")
+
+#: Watches any number of connections.
+REACTOR = MemoryReactorClock()
+
+
+@pytest.fixture
+def limits(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return this process's soft and hard limit, which a test may change."""
+    both = [1024, 4096]
+
+    def change(_: int, new: tuple[int, int]) -> None:
+        if not 0 < new[0] <= 1 << 20:
+            raise ValueError("current limit exceeds maximum limit")
+        both[:] = new
+
+    monkeypatch.setattr(fd_limits.resource, "getrlimit", lambda _: tuple(both))
+    monkeypatch.setattr(fd_limits.resource, "setrlimit", change)
+    return both
+
+
+def test_too_few_descriptors(limits: list[int]) -> None:
+    """A node that could not work does not start, and says what to do."""
+    limits[:] = [47, 47]
+    with pytest.raises(CannotStart, match="and may open 47"):
+        connection_limits(REACTOR)
+
+
+INFINITY = resource.RLIM_INFINITY
+
+
+@pytest.mark.parametrize(
+    ("soft", "hard", "clients", "peers"),
+    [
+        (1024, 4096, 3556, 508),
+        (64, 64, 24, 8),
+        # macOS names a hard limit that it does not grant.
+        (256, INFINITY, 8932, 1276),
+        (INFINITY, INFINITY, None, None),
+    ],
+)
+def test_the_limit_is_raised_and_divided(
+    limits: list[int], soft: int, hard: int, clients: int | None, peers: int | None
+) -> None:
+    """The node takes what it may have, and keeps some for itself."""
+    limits[:] = [soft, hard]
+    assert connection_limits(REACTOR) == (clients, peers)
+    if clients is not None and peers is not None:
+        assert clients + peers + RESERVED == limits[0]
+
+
+def test_a_reactor_that_watches_few(limits: list[int]) -> None:
+    """
+    The reactor for macOS looks at no descriptor above 1,023, and that for Windows at no
+    more than 512 sockets.
+    """
+    limits[:] = [INFINITY, INFINITY]
+    reactor = SelectReactor.__new__(SelectReactor)
+    found = connection_limits(reactor)
+    assert found == (868, 124)

@@ -1,0 +1,204 @@
+"""What ``--secure`` adds to a node: refusals at the start, warnings, metrics."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from attrs import evolve
+from cryptography import x509
+from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.testing import MemoryReactorClock, StringTransport
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.node.listening import CannotStart
+from hraftd.node.secure_setup import (
+    behind_tls,
+    open_security,
+    remember_security,
+    reminders,
+    weaknesses,
+)
+from hraftd.security.directory import make_directory
+from tests.security.authority import CLIENT, SERVER, Authority
+
+from .test_node import SETTINGS
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    path = tmp_path / "secure"
+    make_directory(path)
+    return path
+
+
+def opened(directory: Path, **options: Any) -> Any:
+    settings = evolve(SETTINGS, secure=directory, **options)
+    return open_security(settings, MemoryReactorClock())
+
+
+def test_names(directory: Path) -> None:
+    """The certificate is for all addresses in the options, and the file's names."""
+    (directory / "names").write_text("# a load balancer\nkeys.example.org\n10.0.0.9\n")
+    security = opened(
+        directory,
+        me=evolve(SETTINGS.me, http="db1.example.org:1", raft="[2001:db8::1]:2"),
+        http_endpoint="tcp:1:interface=10.0.0.1",
+    )
+    certificate = x509.load_pem_x509_certificate(
+        security.current.certificates.of_node.pem
+    )
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    assert {
+        *("node.hraftd", "db1.example.org", "keys.example.org", "localhost"),
+        *("2001:db8::1", "10.0.0.1", "10.0.0.9", "127.0.0.1"),
+    } <= {str(name.value) for name in names.value}
+
+
+@pytest.mark.parametrize(
+    "junk",
+    ["a b", "a,b", "a:11000", "https://a", "a # b", "a..b", "10.0.0.300", "\x1b[2J"],
+)
+def test_junk_in_names_is_ignored_with_a_warning(directory: Path, junk: str) -> None:
+    valid = "*.example.org\nbücher.example.\nmy_service\n::1\n"
+    (directory / "names").write_text(valid, "utf-8")
+    assert list(opened(directory).weaknesses) == []
+    (directory / "names").write_text(f"{junk}\n{valid}", "utf-8")
+    security = opened(directory)
+    [warning] = security.weaknesses
+    assert f"ignoring the line {junk!r} of the file 'names'" in warning
+    pem = security.current.certificates.of_node.pem
+    extensions = x509.load_pem_x509_certificate(pem).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert {junk, "my_service"} & {name.value for name in names} == {"my_service"}
+
+
+def test_a_name_that_is_not_utf8_does_not_stop_the_start(directory: Path) -> None:
+    (directory / "names").write_bytes(b"a.example\nm\xfcnchen.example\n")
+    [warning] = opened(directory).weaknesses
+    assert "nchen.example" in warning
+
+
+OWN = Authority()
+LINES = {
+    "node.pem": {
+        "is not by the authority in ca.pem": Authority().issue(),
+        "expired on ": OWN.issue(days=-1),
+        "needs the DNS name node.hraftd": OWN.issue(["localhost"]),
+        "both for servers and for clients": OWN.issue(uses=SERVER),
+        "both for servers and for clients (": OWN.issue(uses=CLIENT),
+        "does not belong to its certificate": OWN.issue().partition(b"-----BEGIN EC")[0]
+        + b"-----BEGIN EC"
+        + OWN.issue().partition(b"-----BEGIN EC")[2],
+        "node.pem holds no private key": OWN.pem,
+    },
+    "users": {"line 1 of users": b"app\n", "users is not UTF-8": b"\xff"},
+    "admin.password": {"admin.password is missing or empty": b"\n"},
+    "http.pem": {"http.pem holds no certificate": b"x"},
+}
+
+
+@pytest.mark.parametrize(
+    ("name", "reason", "content"),
+    [
+        (name, reason, content)
+        for name, cases in LINES.items()
+        for reason, content in cases.items()
+    ],
+)
+def test_refused(directory: Path, name: str, reason: str, content: bytes) -> None:
+    """A node does not start with a directory that would not work later."""
+    (directory / "ca.pem").write_bytes(OWN.pem)
+    (directory / "ca.key").unlink()
+    for file, right in (("node.pem", OWN.issue()), (name, content)):
+        (directory / file).write_bytes(right)
+        (directory / file).chmod(0o600)
+    with pytest.raises(CannotStart) as refused:
+        opened(directory)
+    assert str(refused.value).startswith(f"--secure {directory}: ")
+    assert reason in str(refused.value)
+    assert "\n" not in str(refused.value)
+
+
+def test_memory(tmp_path: Path) -> None:
+    """A node that was secure is not opened to everybody unless somebody says so."""
+
+    def start(**options: Any) -> None:
+        remember_security(evolve(SETTINGS, data_dir=tmp_path, **options))
+
+    secure = {"secure": Path("x")}
+    for way_back in ({**secure, "insecure_too": True}, {"insecure": True}):
+        start()
+        start(**secure)
+        for _ in range(2):
+            with pytest.raises(CannotStart, match="belongs to a secure node; start it"):
+                start()
+        start(**secure)
+        start(**way_back)
+    start()
+    remember_security(evolve(SETTINGS, **secure))
+    with pytest.raises(
+        CannotStart, match=r"hraftd\.sqlite3-secure cannot be changed: "
+    ):
+        remember_security(evolve(SETTINGS, data_dir=tmp_path / "gone", **secure))
+
+
+def weak(security: Any = None, **options: Any) -> list[str]:
+    """Return what weakens the protection of a node with these options."""
+    return weaknesses(evolve(SETTINGS, **options), security)
+
+
+def test_open_ports() -> None:
+    """A node names ports that others reach without a password."""
+    assert weak() == []
+    assert weak(http_endpoint="unix:/run/hraftd") == []
+    for endpoint in ("tcp:1", "tcp:1:interface=10.0.0.1", "tcp6:1:interface=\\:\\:"):
+        (what,) = weak(http_endpoint=endpoint)
+        assert "can reach the HTTP port" in what
+    (what,) = weak(http_endpoint="tcp:1", raft_endpoint="tcp:2")
+    assert "can reach the HTTP or the Raft port" in what
+
+
+def test_weaknesses_of_a_secure_node(directory: Path) -> None:
+    """Its ports are not open, but what is in its directory may be weak or too old."""
+    assert weak(opened(directory), http_endpoint="tcp:1") == []
+    (what,) = weak(opened(directory), insecure_too=True)
+    assert "with --insecure-too, anyone without TLS" in what
+    (directory / "admin.password").write_text("admin\n")
+    (what,) = weak(opened(directory))
+    assert "admin.password holds a password that can be guessed" in what
+    (directory / "http.pem").touch(0o600)
+    (directory / "http.pem").write_bytes(OWN.issue(days=-1))
+    assert any("http.pem expired" in what for what in weak(opened(directory)))
+
+
+def test_reminders() -> None:
+    """They are logged at the start, and again each day."""
+    clock = MemoryReactorClock()
+    service = reminders(clock, lambda: ["the port is open"])
+    with capturedLogs() as events:
+        service.startService()
+        clock.pump([3600] * 49)
+        service.stopService()
+    assert [str(formatEvent(event)) for event in events] == ["the port is open"] * 3
+    assert clock.getDelayedCalls() == []
+
+
+def test_failed_handshakes(directory: Path) -> None:
+    """A client without TLS is told what to do, and logged, but not for ever."""
+    clock = MemoryReactorClock()
+    site: Any = Factory.forProtocol(Protocol)
+    site.answer_to_plain = b"ask with https://"
+    factory = behind_tls(site, opened(directory), clock)
+    with capturedLogs() as events:
+        for _ in range(100):
+            layer = factory.buildProtocol(None)
+            transport = StringTransport()
+            layer.makeConnection(transport)
+            layer.dataReceived(b"GET / HTTP/1.1\r\n")
+            assert transport.value() == b"ask with https://"
+            assert transport.disconnecting
+    lines = [str(formatEvent(event)) for event in events]
+    assert len(lines) == 5
+    assert lines[0] == ("no TLS with the client at 192.168.1.1: it speaks without TLS")

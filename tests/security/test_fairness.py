@@ -1,0 +1,122 @@
+"""Slow work, which takes turns with all other work, and connections that close."""
+
+from __future__ import annotations
+
+import pytest
+from pytest_twisted import ensureDeferred
+from twisted.internet import reactor
+from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
+from twisted.logger import LogLevel, capturedLogs
+
+from hraftd.security import contexts
+from hraftd.security.fairness import SlowWork, close_at_once
+from tests.security.test_tls import CA, Server, pause
+
+
+class Port:
+    """A port at which each piece of work takes so many seconds."""
+
+    def __init__(self, seconds: float = 0.001) -> None:
+        self.seconds = seconds
+        self.clock = Clock()
+        self.slow_work = SlowWork(self.clock)
+        self.done: list[int] = []
+
+    def step(self) -> None:
+        """Make the calls that are due, and not those that they ask for."""
+        due, self.clock.calls = self.clock.calls, []
+        for call in due:
+            call.func()
+
+    def work(self, number: int) -> None:
+        assert self.slow_work.has_time()
+        self.clock.rightNow += self.seconds
+        self.done.append(number)
+
+    def offer(self, number: int, *, first: bool = False) -> None:
+        """Do a piece of work now, or when it is its turn."""
+        if self.slow_work.has_time():
+            self.work(number)
+            self.slow_work.done()
+        else:
+            self.slow_work.add(
+                lambda: self.work(number), StringTransport(), first=first
+            )
+
+
+def test_turns() -> None:
+    """After two milliseconds others have their turn, and the rest keeps its order."""
+    port = Port()
+    for number in range(7):
+        port.offer(number)
+    assert port.done == [0, 1]
+    port.offer(7, first=True)
+    port.step()
+    assert port.done == [0, 1, 7, 2]
+    port.offer(8)
+    for _ in range(3):
+        port.step()
+    assert port.done == [0, 1, 7, 2, 3, 4, 5, 6, 8]
+    assert not port.clock.getDelayedCalls()
+
+
+def test_long_work() -> None:
+    """If one piece takes longer than a turn, others have their turn after each."""
+    port = Port(0.005)
+    for number in range(3):
+        port.offer(number)
+    assert port.done == [0]
+    port.step()
+    assert port.done == [0, 1]
+    port.step()
+    assert port.done == [0, 1, 2]
+    port.clock.advance(0.004)
+    port.offer(3)
+    assert port.done == [0, 1, 2]
+    port.step()
+    port.clock.advance(0.005)
+    port.offer(4)
+    assert port.done == [0, 1, 2, 3, 4]
+
+
+def test_without_a_crowd() -> None:
+    """Who comes when others have had as much time does not wait."""
+    port = Port()
+    for number in range(6):
+        port.offer(number)
+        port.offer(number)
+        port.clock.advance(0.002)
+    assert port.done == [0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5]
+
+
+def test_work_that_fails() -> None:
+    """It ends its own connection, and others have their turn."""
+    port = Port()
+    bad = StringTransport()
+    port.slow_work.add(lambda: 1 // 0, bad)
+    port.slow_work.add(lambda: port.work(1), StringTransport())
+    with capturedLogs() as events:
+        port.step()
+    assert [event["log_level"] for event in events] == [LogLevel.critical]
+    assert bad.disconnecting
+    assert port.done == [1]
+
+
+@pytest.mark.parametrize("context", [None, contexts.for_clients(CA)])
+@ensureDeferred
+async def test_the_descriptor_is_free(context: object) -> None:
+    """Whether the client speaks TLS or not, and only once."""
+    server = Server(accepts_plain=True)
+    await server.listen()
+    client = await server.connect(context)
+    client.transport.write(b"x")
+    await server.made[0].hear(1)
+    transport = server.made[0].transport
+    handle = transport.getHandle()
+    close_at_once(transport)
+    assert handle.fileno() == -1
+    assert server.made[0].over.called
+    await pause()
+    await client.over.addTimeout(10, reactor)
+    await server.close()

@@ -1,0 +1,116 @@
+"""Nodes without data agree on the one that begins their cluster."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from hraftd.errors import Stopped
+from hraftd.server.bootstrap import UNDECIDED, Founding, next_promise
+from tests.servers import Group, member
+
+
+@pytest.mark.parametrize(
+    ("mine", "seen", "next_one"),
+    [
+        pytest.param("", {}, "", id="it is alone"),
+        pytest.param("", {"c": ""}, "", id="one is missing"),
+        pytest.param("", {"c": "", "d": ""}, "b/1", id="it is the lowest"),
+        pytest.param("", {"a": "", "c": ""}, "", id="it is not, and waits"),
+        pytest.param("", {"c": "c/7"}, "c/7", id="somebody stands"),
+        pytest.param("", {"c": "c/7", "d": "d/1"}, "c/7", id="the lower one of two"),
+        pytest.param("", {"d": "c/7"}, "", id="it has not seen c itself"),
+        pytest.param("c/7", {"a": "a/3", "c": "c/7"}, "c/7", id="it does not leave"),
+        pytest.param("c/7", {"a": "a/3"}, "c/7", id="nor without an answer"),
+        pytest.param("c/7", {"c": "a/3"}, "a/3", id="c has given up"),
+        pytest.param("c/7", {"c": ""}, "c/7", id="an old answer of c"),
+        pytest.param("c/7", {"c": "b/9"}, "c/7", id="another node has its id"),
+        pytest.param("", {"a": "b/9", "c": "b/9"}, "b/1", id="it has lost its data"),
+        pytest.param("c/7", {"a": "c/7", "c": "c/8"}, "c/8", id="so has c"),
+        pytest.param("b/1", {"a": "a/3", "c": "c/7"}, "a/3", id="it gives up"),
+        pytest.param("b/1", {"a": "", "c": "c/7"}, "b/1", id="it stands"),
+    ],
+)
+def test_whom_a_node_promises(mine: str, seen: dict[str, str], next_one: str) -> None:
+    """Node b decides by what it sees of the others; three are expected."""
+    assert next_promise("b/1", mine, seen, 3) == next_one
+
+
+class FoundingTests(SynchronousTestCase):
+    """Servers without data that see each other's promises."""
+
+    def setUp(self) -> None:
+        self.group = Group()
+        self.founding = {one: self.start(one) for one in "abc"}
+
+    def start(self, server_id: str) -> Founding:
+        server = self.group.start(server_id)
+        server.be_to_join()
+        rng = Random(server_id)
+        founding = Founding(server, member(server_id), 3, rng)
+        self.group.turn()
+        return founding
+
+    def promises(self, but: str = "") -> dict[str, str]:
+        return {
+            server_id: server.founder
+            for server_id, server in self.group.servers.items()
+            if server_id != but and server.founder is not None
+        }
+
+    def consider(self, server_id: str) -> bool:
+        considered = Deferred.fromCoroutine(
+            self.founding[server_id].consider(self.promises(server_id))
+        )
+        self.group.turn()
+        return self.successResultOf(considered)
+
+    def test_one_begins(self) -> None:
+        """The lowest one stands, the others promise it, and it begins the cluster."""
+        assert self.promises() == dict.fromkeys("abc", UNDECIDED)
+        assert not any(map(self.consider, "cba"))
+        assert not any(map(self.consider, "cb"))
+        assert len(set(self.promises().values())) == 1
+        assert self.consider("a")
+        a = self.group.servers["a"]
+        self.group.until(lambda: a.leads_on)
+        assert a.founder is None
+        assert not self.consider("a"), "it has begun already"
+        for server_id in "bc":
+            server = self.group.servers[server_id]
+            server.expect_cluster(str(a.cluster_id))
+            answer = a.add_server(member(server_id))
+            self.group.until(lambda answer=answer: answer.called)
+            assert server.founder is None
+        assert a.status().configuration.voter_ids == set("abc")
+
+    def test_a_promise_is_told_when_it_is_on_disk(self) -> None:
+        """Nobody hears of a promise before, and a restart does not change it."""
+        a = self.group.servers["a"]
+        self.group.disk("a").hold()
+        considered = Deferred.fromCoroutine(
+            self.founding["a"].consider(self.promises("a"))
+        )
+        self.group.turn()
+        assert a.founder == UNDECIDED
+        self.group.disk("a").release()
+        self.successResultOf(considered)
+        promise = a.founder
+        assert promise is not None
+        assert promise.startswith("a/")
+        self.group.kill("a")
+        self.founding["a"] = self.start("a")
+        a = self.group.servers["a"]
+        assert (a.founder, a.is_to_join, a.cluster_id) == (promise, True, None)
+
+    def test_who_takes_no_part(self) -> None:
+        """A server that was only told to join says nothing, nor does an ended one."""
+        server = self.group.start("x")
+        server.be_to_join()
+        assert server.founder is None
+        server.stopService()
+        self.failureResultOf(server.promise("a/1"), Stopped)
+        self.group.turn()

@@ -1,0 +1,192 @@
+"""Votes move from members that do not answer to members that do."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+from attrs import evolve
+from twisted.logger import capturedLogs, formatEvent
+from twisted.trial.unittest import SynchronousTestCase
+
+from hraftd.raft.configuration import Suffrage
+from hraftd.server.timers import TICK
+from hraftd.server.voter_management import VotePolicy
+from tests.servers import Group, member
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+    from hraftd.server.raft_server import RaftServer
+
+#: Seconds after which the tests take a member for dead, and for gone.
+DEAD = 2.0
+GONE = 10.0
+
+
+@pytest.mark.parametrize("seconds", [-1.0, 0.5, float("nan")])
+def test_a_silence_that_restarts_are_not_taken_for(seconds: float) -> None:
+    """A silence that is too short is refused; 0 means never."""
+    with pytest.raises(ValueError, match=r"dead_after is .*at least 1 second"):
+        VotePolicy(dead_after=seconds)
+    assert VotePolicy() == VotePolicy(0, 0)
+
+
+class VoteCase(SynchronousTestCase):
+    """Three voters; a leads."""
+
+    policy = VotePolicy(DEAD, GONE)
+
+    def setUp(self) -> None:
+        self.group = Group(votes=self.policy)
+        self.a = self.group.first("a")
+        self.b = self.group.join("b")
+        self.c = self.group.join("c")
+
+    def tearDown(self) -> None:
+        assert not self.group.failures
+
+    def add(self, server_id: str, leader: RaftServer | None = None) -> Deferred[int]:
+        """Let a new server join."""
+        leader = leader or self.a
+        self.group.start(server_id)
+        return leader.add_server(member(server_id))
+
+    def die(self, server_id: str) -> None:
+        self.group.kill(server_id)
+        self.seconds(0.6)
+
+    def seconds(self, seconds: float) -> None:
+        self.group.ticks(round(seconds / TICK))
+
+    def voters(self, server: RaftServer | None = None) -> str:
+        configuration = (server or self.a).status().configuration
+        return "".join(voter.id for voter in configuration.voters)
+
+
+class VoteTests(VoteCase):
+    def test_dead_members_are_replaced_one_after_the_other(self) -> None:
+        """Members die and others join, again and again; the cluster works on."""
+        self.die("c")
+        for dead, newcomer in zip("cdef", "defg", strict=True):
+            joined = self.add(newcomer)
+            self.seconds(DEAD / 2)
+            assert self.voters() == f"ab{dead}", "a short silence costs no vote"
+            self.assertNoResult(joined)
+            self.seconds(DEAD)
+            assert self.voters() == f"ab{newcomer}"
+            self.successResultOf(joined)
+            assert self.a.status().failures_tolerated == 1
+            self.die(newcomer)
+        assert self.a.counts.votes_taken == 4
+
+    def test_a_restart_in_between(self) -> None:
+        """The newcomer gets an additional vote if the silent voter answers again."""
+        self.group.cut("c")
+        self.seconds(0.6)
+        joined = self.add("d")
+        self.seconds(DEAD / 2)
+        [waiting] = [one for one in self.a.status().members if one.server.id == "d"]
+        assert waiting.waits_for == "c"
+        self.assertNoResult(joined)
+        self.group.heal()
+        self.seconds(1)
+        self.successResultOf(joined)
+        assert self.voters() == "abcd"
+        assert not any(one.waits_for for one in self.a.status().members)
+
+    def test_one_of_four(self) -> None:
+        """Of four, a dead one loses its vote: then another may fail, and another."""
+        self.successResultOf(self.joined("d"))
+        assert self.a.status().failures_tolerated == 1
+        self.die("d")
+        self.seconds(1)
+        assert self.a.status().failures_tolerated == 0
+        self.seconds(DEAD)
+        assert self.voters() == "abc"
+        assert self.a.status().failures_tolerated == 1
+
+    def joined(self, server_id: str) -> Deferred[int]:
+        joined = self.add(server_id)
+        self.group.until(lambda: joined.called)
+        return joined
+
+    def test_it_returns(self) -> None:
+        """A member that lost its vote has its data, and gets a vote again."""
+        self.die("c")
+        self.successResultOf(self.joined("d"))
+        assert self.voters() == "abd"
+        self.seconds(1)
+        c = self.group.start("c")
+        assert self.voters(c) == "abc", "it does not know yet"
+        self.group.until(lambda: self.voters() == "abcd")
+        assert self.group.failures == []
+
+    def test_a_pause_is_no_silence(self) -> None:
+        """A leader whose process was suspended has heard nobody, and blames nobody."""
+        joined = self.add("d")
+        self.group.until(lambda: joined.called)
+        term = self.a.status().term
+        # All pause, so that it leads on.
+        self.group.suspend("abcd", 100 * DEAD)
+        self.seconds(1)
+        assert self.voters(self.group.leader()) == "abcd"
+        assert self.a.status().term == term
+        assert self.a.counts.votes_taken == 0
+
+    def test_gone_for_good(self) -> None:
+        """A member without a vote is removed after a long silence; a voter never is."""
+        self.die("c")
+        self.successResultOf(self.joined("d"))
+        self.die("d")
+        nonvoter = evolve(member("n"), suffrage=Suffrage.NONVOTER)
+        self.group.start("n")
+        self.a.add_server(nonvoter)
+        self.seconds(1)
+        self.die("n")
+        self.seconds(GONE - 4)
+        members = self.a.status().configuration
+        assert list(members.by_id) == ["a", "b", "c", "d", "n"]
+        self.seconds(5)
+        members = self.a.status().configuration
+        assert list(members.by_id) == ["a", "b", "d", "n"]
+        assert self.voters() == "abd"
+        assert self.a.counts.members_forgotten == 1
+
+
+class LogTests(VoteCase):
+    def test_what_the_log_says(self) -> None:
+        """The log names who is missing and how many failures the cluster tolerates."""
+        self.seconds(1)
+        with capturedLogs() as events:
+            self.die("c")
+            self.seconds(1)
+            self.add("d")
+            self.seconds(DEAD + 1)
+            self.die("d")
+            self.seconds(1)
+        lines = [str(formatEvent(event)) for event in events]
+        assert [line for line in lines if "tolerates" in line or "vote" in line] == [
+            "without an answer from c the cluster tolerates no failure",
+            "c has not answered for 2 s and loses its vote; it gets one again when it "
+            "is back",
+            "with the voters a, b, d the cluster tolerates one more failure",
+            "without an answer from d the cluster tolerates no failure",
+        ]
+
+
+class SwitchedOffTests(SynchronousTestCase):
+    """Without a policy, as in programs that do not ask for one."""
+
+    def test_nobody_loses_a_vote(self) -> None:
+        """A newcomer gets a vote at once, and a dead member keeps its own."""
+        group = Group()
+        a = group.first("a")
+        for server_id in "bc":
+            group.join(server_id)
+        group.kill("c")
+        group.join("d")
+        group.ticks(round(100 / TICK))
+        assert a.status().configuration.voter_ids == set("abcd")
+        assert a.status().failures_tolerated == 0
+        assert group.failures == []

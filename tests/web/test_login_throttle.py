@@ -1,0 +1,45 @@
+"""How many wrong passwords are answered, from one address and from many."""
+
+from __future__ import annotations
+
+from twisted.internet.task import Clock
+
+from hraftd.web.login_throttle import FIRST, MAX_ADDRESSES, PAUSE_SECONDS, Guesses
+
+
+def test_a_few_at_once_and_then_one_at_a_time() -> None:
+    clock = Clock()
+    guesses = Guesses(clock)
+    for _ in range(FIRST):
+        assert guesses.wait("a") == 0
+        assert not guesses.are_many
+        guesses.add("a")
+    assert guesses.are_many
+    assert (guesses.wait("a"), guesses.wait("b")) == (PAUSE_SECONDS, 0)
+    clock.advance(PAUSE_SECONDS - 0.5)
+    assert guesses.wait("a") == 1
+    clock.advance(0.5)
+    assert guesses.wait("a") == 0
+    assert not guesses.are_many
+    guesses.add("a")
+    assert guesses.wait("a") == PAUSE_SECONDS
+    clock.advance(FIRST * PAUSE_SECONDS)
+    for _ in range(FIRST):
+        assert guesses.wait("a") == 0
+        guesses.add("a")
+
+
+def test_thousands_of_addresses() -> None:
+    """They share a limit, and do not fill the memory."""
+    clock = Clock()
+    guesses = Guesses(clock)
+    answered = 0
+    for number in range(3 * MAX_ADDRESSES):
+        if not guesses.wait(str(number)):
+            guesses.add(str(number))
+            answered += 1
+    assert answered == MAX_ADDRESSES + FIRST
+    assert len(guesses._forgotten_at) == MAX_ADDRESSES + 1
+    clock.advance(FIRST * PAUSE_SECONDS)
+    assert guesses.wait("another") == 0
+    assert len(guesses._forgotten_at) == 0
