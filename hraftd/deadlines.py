@@ -1,5 +1,5 @@
 """The documented place of ``Patience``; see :mod:`hraftd.clock`."""
 
-from hraftd.clock import Patience
+from hraftd.common.retry import Patience
 
 __all__ = ["Patience"]

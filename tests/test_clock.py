@@ -11,7 +11,8 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.clock import Deadline, use_monotonic_time, within
+from hraftd.clock import use_monotonic_time
+from hraftd.common.timeouts import Deadline, within
 
 if TYPE_CHECKING:
     import pytest

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.clock import Deadline
+from hraftd.common.timeouts import Deadline
 
 if TYPE_CHECKING:
     from twisted.internet.task import Clock
@@ -14,7 +14,7 @@ def assert_quiet(clock: Clock) -> None:
     """
     Check that no timer is left on a clock.
 
-    The timer of a :class:`~hraftd.clock.Deadline` without waiting requests
+    The timer of a :class:`~hraftd.common.timeouts.Deadline` without waiting requests
     may be: it is kept for the next request, and ends by itself.
     """
     for call in clock.getDelayedCalls():

@@ -21,8 +21,9 @@ from twisted.logger import ILogObserver, Logger
 from twisted.python.components import Componentized
 
 from hraftd.cli.node_options import Exit, Options
-from hraftd.clock import use_monotonic_time, within
+from hraftd.clock import use_monotonic_time
 from hraftd.common.reactor_patches import read_quickly
+from hraftd.common.timeouts import within
 from hraftd.node.log_lines import LogLines, output_for
 from hraftd.node.log_writer import LogWriter
 from hraftd.node.node import CannotStart, Node

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from twisted.web.iweb import IAgent
 
     from hraftd.client.methods import AnyMethod
-    from hraftd.client.request import Duration
+    from hraftd.client.validation import Duration
     from hraftd.security.access import Latest
 
 

@@ -13,7 +13,7 @@ from hraftd.client.errors import NotAcquired
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
 
-    from hraftd.client.request import Duration
+    from hraftd.client.validation import Duration
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IReactorCore
 from hraftd.client.errors import HraftdError, NotMet
 from hraftd.client.retry import Call
 from hraftd.client.transactions import as_body
-from hraftd.clock import within
+from hraftd.common.timeouts import within
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

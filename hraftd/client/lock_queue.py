@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 
 from hraftd.client.errors import Closed, HraftdError
 from hraftd.client.transactions import Delete, Set
-from hraftd.clock import within
+from hraftd.common.timeouts import within
 
 if TYPE_CHECKING:
     from hraftd.client.keys import KeyIterators

@@ -48,8 +48,14 @@ from hraftd.client.errors import (
 )
 from hraftd.client.keepalive import before_end, renew, take_back, uncancelled
 from hraftd.client.lock_queue import Place
-from hraftd.client.request import checked_timeout, in_path, in_seconds, renewable, utf8
 from hraftd.client.transactions import Absent, Delete, Get, HasValue, Set
+from hraftd.client.validation import (
+    checked_timeout,
+    in_path,
+    in_seconds,
+    renewable,
+    utf8,
+)
 from hraftd.clock import sleep_until
 
 if TYPE_CHECKING:
@@ -58,9 +64,9 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.client.keys import KeyIterators
-    from hraftd.client.request import Duration
     from hraftd.client.responses import Found
     from hraftd.client.transactions import Condition
+    from hraftd.client.validation import Duration
 
 _T = TypeVar("_T")
 

@@ -9,13 +9,13 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.client.errors import Closed, HraftdError, NotMet
 from hraftd.client.keepalive import before_end, renew, take_back, uncancelled
-from hraftd.client.request import in_path, renewable, utf8
 from hraftd.client.transactions import Delete, HasValue
+from hraftd.client.validation import in_path, renewable, utf8
 from hraftd.clock import sleep_until
 
 if TYPE_CHECKING:
     from hraftd.client.keys import KeyIterators
-    from hraftd.client.request import Duration
+    from hraftd.client.validation import Duration
 
 _log = getLogger("hraftd.client")
 

@@ -38,13 +38,14 @@ from hraftd.client.connections import AnswerLost, NotSent
 from hraftd.client.endpoints import read_address
 from hraftd.client.errors import Closed, NotMet, Unavailable, Unknown, refusal
 from hraftd.client.reactor_check import is_running, warn_if_never_sent
-from hraftd.client.request import RequestKind, checked_level, checked_timeout
+from hraftd.client.request import RequestKind
 from hraftd.client.responses import (
     NotUnderstood,
     found_or_none,
     named_leader,
     retry_after,
 )
+from hraftd.client.validation import checked_level, checked_timeout
 from hraftd.client.waiters import ReactorWaiter
 from hraftd.clock import steady_seconds
 
@@ -55,8 +56,9 @@ if TYPE_CHECKING:
 
     from hraftd.client.connections import Connections
     from hraftd.client.endpoints import Endpoints
-    from hraftd.client.request import Ask, Duration
+    from hraftd.client.request import Ask
     from hraftd.client.responses import Reply
+    from hraftd.client.validation import Duration
     from hraftd.client.waiters import Waiter
 
 _T = TypeVar("_T")

@@ -26,7 +26,8 @@ from hraftd.client.transport_errors import (
     classify,
     timed_out,
 )
-from hraftd.clock import steady_seconds, within
+from hraftd.clock import steady_seconds
+from hraftd.common.timeouts import within
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from hraftd.client.locks import Lock
     from hraftd.client.methods import Method, RequestMethod
     from hraftd.client.mirrors import Mirror
-    from hraftd.client.request import Duration
     from hraftd.client.sse import Event
     from hraftd.client.transactions import HasValue
+    from hraftd.client.validation import Duration
     from hraftd.client.watching import Watch
     from hraftd.security.access import Latest
 

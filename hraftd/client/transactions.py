@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, assert_never
 
 from attrs import field, frozen
 
-from hraftd.client.request import checked_ttl, in_json, ttl_options, utf8
 from hraftd.client.responses import (
     Found,
     NotUnderstood,
@@ -18,12 +17,13 @@ from hraftd.client.responses import (
     index_in,
     read,
 )
+from hraftd.client.validation import checked_ttl, in_json, ttl_options, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from hraftd.client.request import Duration
     from hraftd.client.responses import Reply
+    from hraftd.client.validation import Duration
 
 
 @frozen

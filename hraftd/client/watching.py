@@ -22,17 +22,18 @@ from twisted.internet.task import deferLater
 from hraftd.client.bodies import AnswerBody
 from hraftd.client.connections import AnswerLost, NotSent
 from hraftd.client.errors import Compacted, Unavailable, refusal
-from hraftd.client.request import Ask, RequestKind, checked_timeout, query, utf8
+from hraftd.client.request import Ask, RequestKind
 from hraftd.client.responses import NotUnderstood, index_in, pages
 from hraftd.client.retry import pause_after
 from hraftd.client.sse import Changes, Event
+from hraftd.client.validation import checked_timeout, query, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
-    from hraftd.client.request import Duration
     from hraftd.client.responses import Page, Reply
     from hraftd.client.retry import Requests
+    from hraftd.client.validation import Duration
 
 #: Timeout in seconds for the beginning of an answer.
 OPEN_SECONDS = 5.0

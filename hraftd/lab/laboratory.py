@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field
 
+from hraftd.cli.dev_options import SLOWEST
 from hraftd.lab.event_merger import Moments
-from hraftd.lab.plan import SLOWEST
 
 if TYPE_CHECKING:
     from hraftd.lab.children import Nodes

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.leader import Leader
-    from hraftd.server.membership import Transfers
     from hraftd.server.status import Counts
+    from hraftd.server.transfers import Transfers
 
 
 @define(eq=False)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from hraftd.cli import exit_codes
 from hraftd.cli.closed_pipe import BROKEN_PIPE
 from hraftd.cli.command_names import COMMANDS
 
@@ -23,5 +24,5 @@ def test_every_command_is_described() -> None:
 def test_statuses_are_those_of_the_program() -> None:
     """Each one is explained, and no other."""
     listed = [int(number) for number in re.findall(r"^(\d+)  +\w", TEXT, re.M)]
-    numbers = [value for value in vars(endings).values() if type(value) is int]
+    numbers = [value for value in vars(exit_codes).values() if type(value) is int]
     assert listed == sorted([*numbers, BROKEN_PIPE])

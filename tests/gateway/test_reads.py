@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.clock import Deadline
+from hraftd.common.timeouts import Deadline
 from hraftd.gateway.client_requests import ClientRequests
 from hraftd.gateway.reads import MAX_QUESTIONS, Consistency, ReadGroup, ReadLevel
 from hraftd.interfaces import ReadIndex

@@ -15,8 +15,9 @@ _LABORATORY = "hraftd.lab"
 def test_a_node_does_not_import_it() -> None:
     """Neither for what an ordinary node is made of, nor for its command line."""
     program = (
-        "import sys, hraftd.__main__, hraftd.cli.tap, hraftd.cli.run_node, hraftd.web.site"
-        "\nprint(*sorted(sys.modules))"
+        "import sys, hraftd.__main__, hraftd.cli.tap, hraftd.cli.run_node\n"
+        "import hraftd.web.site\n"
+        "print(*sorted(sys.modules))"
     )
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True

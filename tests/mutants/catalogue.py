@@ -258,7 +258,7 @@ MUTANTS = (
     Mutant(
         "a client is answered when its write is appended",
         _SERVER,
-        "        self._proposals.wait(proposer, entry, size)\n",
+        "        self._driver.proposals.wait(proposer, entry, size)\n",
         "        proposer.applied(entry.index, None)\n",
         "NATS 2.12.1",
     ),

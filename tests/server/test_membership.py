@@ -34,7 +34,8 @@ from hraftd.raft.configuration import (
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server import proposals
-from hraftd.server.membership import MISSED_LOOKS, Change, FoundPeers
+from hraftd.server.address_book import MISSED_LOOKS, FoundPeers
+from hraftd.server.membership import Change
 from tests.servers import Group, member, set_command
 
 if TYPE_CHECKING:

@@ -243,7 +243,7 @@ def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     assert slow_parts(leader) == [("hung_disk", "c")]
     assert follower.status().last_contact < 0.2
     assert follower.staleness > 5
-    assert not follower._held
+    assert not follower._driver._held
     assert "without an answer from c" not in logged()
 
     group.disk("c").release()

@@ -197,12 +197,12 @@ class PlaceTests(Watched):
     def test_right_behind_a_restore(self) -> None:
         """A watch that begins between a restore and the next turn misses nothing."""
         self.node.store.apply(100, encode_command(Set((("a", "1"),))))
-        self.node.server._committed.last_applied = 100
+        self.node.server._driver.committed.last_applied = 100
         other = self.watch("/watch?prefix=b")
         self.history.forget()
-        self.node.server._committed.last_applied = 110
+        self.node.server._driver.committed.last_applied = 110
         self.node.store.apply(111, encode_command(Set((("a", "2"),))))
-        self.node.server._committed.last_applied = 111
+        self.node.server._driver.committed.last_applied = 111
         stream = self.watch("/watch?prefix=a&after=110")
         assert stream.changes == [("set", "a", "2")]
         assert other.events[-1].data["first"] == 111
@@ -464,7 +464,7 @@ class AliveTests(Watched):
         index = server.status().last_applied + 1
         # As if it had been applied in the same iteration of the reactor.
         self.node.store.apply(index, encode_command(Set((("a", "1"),))))
-        server._committed.last_applied = index
+        server._driver.committed.last_applied = index
         self.watchers._check_all()
         self.settle()
         assert [event.kind for event in stream.received] == [None, "set"]

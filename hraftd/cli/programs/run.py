@@ -18,7 +18,7 @@ from hraftd.cli.programs.variables import (
     to_variables,
 )
 from hraftd.client import HraftdError, Unavailable
-from hraftd.clock import within
+from hraftd.common.timeouts import within
 
 if TYPE_CHECKING:
     from argparse import Namespace

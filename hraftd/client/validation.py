@@ -1,0 +1,160 @@
+"""Checks the arguments of a client's methods, and encodes them for a request."""
+
+from __future__ import annotations
+
+import json
+from datetime import timedelta
+from math import inf
+from numbers import Real
+from typing import TypeAlias
+from urllib.parse import quote
+
+from hraftd.common.parsing import MAX_TTL_SECONDS, READ_LEVELS, parse_duration
+
+#: Seconds, a ``timedelta``, or a text such as ``500ms``, ``30s`` or ``10m``.
+Duration: TypeAlias = float | timedelta | str
+
+
+#: The shortest time to live, in seconds, of a key that a program renews. A shorter one
+#: would expire whenever the answer to a renewal is a little late.
+_SHORTEST_RENEWABLE = 1.0
+
+
+def utf8(value: object, what: str) -> bytes:
+    """
+    Return a text in UTF-8.
+
+    :raises TypeError: if it is not a string.
+    :raises ValueError: if it has half of a surrogate pair.
+    """
+    if not isinstance(value, str):
+        raise TypeError(f"{what} has to be a string, not {type(value).__name__}")
+    try:
+        return value.encode("utf-8")
+    except UnicodeEncodeError:
+        raise ValueError(
+            f"{what} has half of a surrogate pair, which is not a character"
+        ) from None
+
+
+def in_path(key: str, what: str = "a key") -> str:
+    """
+    Return a key or an id, encoded as one segment of a path.
+
+    :raises ValueError: if it is empty.
+    """
+    encoded = utf8(key, what)
+    if not encoded:
+        raise ValueError(f"{what} must not be empty")
+    return quote(encoded, safe="")
+
+
+def checked_level(level: str | None) -> str | None:
+    """
+    Return a read level.
+
+    :raises ValueError: if there is no such level.
+    """
+    if level is not None and level not in READ_LEVELS:
+        raise ValueError(
+            f"{level!r} is not a read level; there are {', '.join(READ_LEVELS)}"
+        )
+    return level
+
+
+def in_seconds(duration: Duration) -> float:
+    """
+    Return a duration in seconds.
+
+    :raises TypeError: if it is not a number, a ``timedelta`` or a text.
+    :raises ValueError: if it is a text, but no duration.
+    """
+    if isinstance(duration, str):
+        return float(parse_duration(duration))
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if not isinstance(duration, Real):
+        raise TypeError(
+            "a duration is a number of seconds, a timedelta or a text such as '30m', "
+            f"not {type(duration).__name__}"
+        )
+    return duration
+
+
+def checked_timeout(timeout: Duration) -> float:
+    """
+    Return a timeout in seconds.
+
+    :raises ValueError: if it is not a positive, finite duration.
+    """
+    seconds = in_seconds(timeout)
+    # Written so that a NaN fails too.
+    if not 0 < seconds < inf:
+        raise ValueError(
+            f"a timeout has to be a positive number of seconds, not {timeout!r}"
+        )
+    return seconds
+
+
+def checked_ttl(ttl: Duration) -> float:
+    """
+    Return a time to live in seconds, rounded to milliseconds.
+
+    :raises ValueError: if no node accepts it.
+    """
+    rounded = round(in_seconds(ttl), 3)
+    if not 0 < rounded <= MAX_TTL_SECONDS:
+        raise ValueError(
+            f"a time to live has to be 1 ms to ten years, not {rounded:g} s"
+        )
+    return rounded
+
+
+def ttl_options(ttl: Duration | None, *, keep_ttl: bool) -> dict[str, float]:
+    """
+    Return what a set says about the TTL, by the names in the HTTP API.
+
+    :raises ValueError: if it both gives a TTL and keeps the old one.
+    """
+    if ttl is None:
+        return {"keep_ttl": True} if keep_ttl else {}
+    if keep_ttl:
+        raise ValueError("ttl and keep_ttl exclude each other")
+    return {"ttl": checked_ttl(ttl)}
+
+
+def renewable(ttl: Duration) -> float:
+    """
+    Return the time to live in seconds of a key that is renewed three times in it.
+
+    :raises ValueError: if it is too short for that, or no node accepts it.
+    """
+    seconds = checked_ttl(ttl)
+    if seconds < _SHORTEST_RENEWABLE:
+        raise ValueError(
+            f"a time to live that is renewed has to be at least {_SHORTEST_RENEWABLE:g}"
+            f" s, not {seconds:g} s"
+        )
+    return seconds
+
+
+def query(**parameters: str | float | None) -> dict[str, str]:
+    """Return the parameters of a query, without those that are ``None``."""
+    said: dict[str, str] = {}
+    for name, value in parameters.items():
+        if isinstance(value, float):
+            # Without an exponent, which nodes do not accept.
+            said[name] = f"{value:.3f}".rstrip("0").rstrip(".")
+        elif value is not None:
+            utf8(str(value), name)
+            said[name] = str(value)
+    return said
+
+
+def in_json(content: object) -> bytes:
+    """
+    Return a JSON document as the body of a request.
+
+    :raises ValueError: if a string in it cannot be encoded in UTF-8.
+    """
+    return utf8(json.dumps(content, ensure_ascii=False), "a key or a value")

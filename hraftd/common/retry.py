@@ -1,0 +1,79 @@
+"""Retries an operation for a few seconds, typically through an election."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+from twisted.internet.task import deferLater
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
+    from twisted.python.failure import Failure
+
+
+_T = TypeVar("_T")
+
+
+#: Seconds between two attempts of :class:`Patience`.
+PAUSE = 0.05
+
+
+class Patience:
+    """
+    Retries what fails while there is no leader, for some seconds.
+
+    Only errors that say that nothing has happened may be retried.
+    """
+
+    def __init__(self, clock: IReactorTime, seconds: float) -> None:
+        self._clock = clock
+        self._seconds = seconds
+        self._ended = False
+
+    def end(self) -> None:
+        """Retry nothing from now on."""
+        self._ended = True
+
+    def insist(
+        self,
+        attempt: Callable[[], Deferred[_T]],
+        *worth_another: type[Exception],
+    ) -> Deferred[_T]:
+        """
+        Make attempts until one succeeds, or fails for good.
+
+        :param worth_another: the errors after which there is another attempt.
+        :return: fires or fails as the last attempt. Cancelling it cancels the attempt
+            in progress.
+        """
+        last = self._clock.seconds() + self._seconds - PAUSE
+        return self._attempt(attempt, worth_another, last)
+
+    # These are methods because two closures that call each other would leave a
+    # reference cycle behind for every request.
+
+    def _attempt(
+        self,
+        attempt: Callable[[], Deferred[_T]],
+        retry_on: tuple[type[Exception], ...],
+        last: float,
+    ) -> Deferred[_T]:
+        # If the first attempt succeeds, this errback is all that a retry costs.
+        return attempt().addErrback(self._retry, attempt, retry_on, last)
+
+    def _retry(
+        self,
+        failure: Failure,
+        attempt: Callable[[], Deferred[_T]],
+        retry_on: tuple[type[Exception], ...],
+        last: float,
+    ) -> Deferred[_T]:
+        failure.trap(*retry_on)
+        if self._ended or self._clock.seconds() > last:
+            failure.raiseException()
+        return deferLater(self._clock, PAUSE).addCallback(
+            lambda _: self._attempt(attempt, retry_on, last)
+        )

@@ -1,0 +1,166 @@
+"""Timeouts for Deferreds: one at a time, or thousands that share a timer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+    from twisted.python.failure import Failure
+
+_log = Logger()
+
+_T = TypeVar("_T")
+
+
+def within(
+    clock: IReactorTime,
+    seconds: float | None,
+    pending: Deferred[_T],
+    too_late: Callable[[], _T | Failure],
+) -> Deferred[_T]:
+    """
+    Wait for a Deferred, but not longer than a timeout.
+
+    When the timeout expires, or the returned Deferred is cancelled, ``pending`` is
+    cancelled too. Whatever it fires with after that is ignored: HTTP clients, for
+    example, report a cancelled request by many different errors.
+
+    :param seconds: the timeout; ``None`` for no limit.
+    :param too_late: called when the timeout expires. Returns the result to fire with
+        instead, or a :class:`~twisted.python.failure.Failure`.
+    """
+    expiry = None
+    is_waiting = True
+
+    def stop_waiting() -> None:
+        nonlocal is_waiting
+        is_waiting = False
+        if expiry is not None and expiry.active():
+            expiry.cancel()
+
+    def abandon(_: Deferred[_T]) -> None:
+        stop_waiting()
+        pending.cancel()
+
+    def expire() -> None:
+        stop_waiting()
+        outcome.callback(too_late())
+        pending.cancel()
+
+    def settled(result: Any) -> None:
+        if is_waiting:
+            stop_waiting()
+            outcome.callback(result)
+
+    outcome: Deferred[_T] = Deferred(abandon)
+    if seconds is not None:
+        expiry = clock.callLater(max(0.0, seconds), expire)
+    pending.addBoth(settled)
+    return outcome
+
+
+class Waiting(Protocol):
+    """What waits until a :class:`Deadline`."""
+
+    def too_late(self) -> object:
+        """Take note that the timeout has expired."""
+
+
+class Deadline:
+    """
+    One timeout for each of many requests, and one timer for all of them.
+
+    Thousands of requests wait at a time, and to start and cancel a timer for each would
+    cost too much. As all have the same timeout, the first request expires first, and
+    the timer only has to run for that one.
+    """
+
+    def __init__(self, clock: IReactorTime, seconds: float) -> None:
+        self._clock = clock
+        self._seconds = seconds
+        #: When each expires, in this order.
+        self._waiting: dict[Waiting, float] = {}
+        self._timer: IDelayedCall | None = None
+
+    def begin(self, waiting: Waiting) -> None:
+        """Start the timeout of a request."""
+        self._waiting[waiting] = self._clock.seconds() + self._seconds
+        if self._timer is None:
+            self._timer = self._clock.callLater(self._seconds, self._expire)
+
+    def end(self, waiting: Waiting) -> bool:
+        """Stop the timeout of a request; return whether it was still running."""
+        # The timer goes on: the next request needs it, and usually follows at once.
+        return self._waiting.pop(waiting, None) is not None
+
+    def _expire(self) -> None:
+        self._timer = None
+        now = self._clock.seconds()
+        late = []
+        for waiting, due in self._waiting.items():
+            if due > now:
+                self._timer = self._clock.callLater(due - now, self._expire)
+                break
+            late.append(waiting)
+        for waiting in late:
+            # One that is told may have stopped the timeout of another.
+            if self.end(waiting):
+                waiting.too_late()
+
+    def wait(
+        self, pending: Deferred[_T], too_late: Callable[[], Exception]
+    ) -> Deferred[_T]:
+        """
+        Wait for an outcome until the timeout expires.
+
+        The pending outcome is cancelled then, or when the returned Deferred is. If it
+        fails after that for another reason, the failure is logged.
+
+        :param too_late: returns the error to fail with if the timeout expires.
+        """
+        return _Pending(self, pending, too_late).outcome
+
+
+class _Pending:
+    """A Deferred that is waited for until a deadline."""
+
+    __slots__ = ("_deadline", "_pending", "_too_late", "outcome")
+
+    def __init__(
+        self,
+        deadline: Deadline,
+        pending: Deferred[Any],
+        too_late: Callable[[], Exception],
+    ) -> None:
+        self._deadline = deadline
+        self._pending = pending
+        self._too_late = too_late
+        self.outcome: Deferred[Any] = Deferred(self._abandon)
+        deadline.begin(self)
+        pending.addCallbacks(self._settled, self._failed)
+
+    def _settled(self, result: object) -> None:
+        if self._deadline.end(self):
+            self.outcome.callback(result)
+
+    def _failed(self, failure: Failure) -> None:
+        if self._deadline.end(self):
+            self.outcome.errback(failure)
+        elif failure.check(CancelledError) is None:
+            _log.failure(
+                "a request that nobody waits for any more failed", failure=failure
+            )
+
+    def _abandon(self, _: Deferred[Any]) -> None:
+        if self._deadline.end(self):
+            self._pending.cancel()
+
+    def too_late(self) -> None:
+        self.outcome.errback(self._too_late())
+        self._pending.cancel()

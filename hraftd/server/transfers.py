@@ -1,0 +1,96 @@
+"""
+Leadership transfers that a client waits for.
+
+Dissertation 3.10.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import define, frozen
+from twisted.internet.defer import Deferred, succeed
+
+from hraftd.errors import (
+    LeadershipLost,
+    NoSuchServer,
+    TransferFailed,
+)
+from hraftd.raft.errors import CannotTransfer, TransferInProgress
+
+if TYPE_CHECKING:
+    from hraftd.raft.consensus import ConsensusModule
+
+
+@frozen(eq=False)
+class _Transfer:
+    to: str
+    #: The tick at which clients stop waiting for a leader.
+    due: int
+    answer: Deferred[int]
+
+
+@define(eq=False)
+class Transfers:
+    """The leadership transfer of one server."""
+
+    _core: ConsensusModule
+    #: From its start until a next leader is known; ``None`` if there is none.
+    current: _Transfer | None = None
+
+    def begin(self, server_id: str | None) -> Deferred[int]:
+        """
+        See :meth:`hraftd.server.raft_server.RaftServer.transfer_leadership`.
+
+        Raises the errors that say that nothing has changed. The result comes within two
+        election timeouts.
+        """
+        core = self._core
+        leader = core.check_leader()
+        if server_id == core.server_id:
+            return succeed(core.current_term)
+        if server_id is None:
+            server_id = leader.successor
+        if server_id is None:
+            raise CannotTransfer("no other voter answers; nobody can take over")
+        if core.configuration.get(server_id) is None:
+            raise NoSuchServer(f"no member of this cluster is called {server_id}")
+        if server_id in leader.progress and not leader.has_contact(server_id):
+            raise TransferFailed(f"{server_id} does not answer and cannot take over")
+        if self.current is not None:
+            # The algorithm has ended that one; the next turn will tell its outcome.
+            raise TransferInProgress(
+                f"leadership is being handed over to {self.current.to}; try again"
+            )
+        core.transfer_leadership(server_id)
+        answer: Deferred[int] = Deferred()
+        due = core.now + 2 * core.timing.election_timeout
+        self.current = _Transfer(server_id, due, answer)
+        return answer
+
+    def look(self) -> None:
+        """Answer the client if the transfer has ended."""
+        transfer, core = self.current, self._core
+        if transfer is None or core.transferring_to is not None:
+            return
+        if core.leader_id is None and core.now < transfer.due:
+            return
+        self.current = None
+        if core.leader_id == transfer.to:
+            transfer.answer.callback(core.current_term)
+        elif core.leader_id is None:
+            # That server may still be elected.
+            transfer.answer.errback(
+                LeadershipLost(f"{transfer.to} was told to lead; no leader is known")
+            )
+        else:
+            transfer.answer.errback(
+                TransferFailed(
+                    f"{transfer.to} did not take over; {core.leader_id} leads"
+                )
+            )
+
+    def fail(self, error: Exception) -> None:
+        transfer, self.current = self.current, None
+        if transfer is not None:
+            transfer.answer.errback(error)
