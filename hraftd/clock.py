@@ -45,12 +45,12 @@ def steady_seconds(reactor: IReactorTime) -> Callable[[], float]:
     clock of a test, which is no real reactor, is used as it is.
     """
     if isinstance(reactor, ReactorBase):
-        return wakeful_seconds()
+        return boottime_clock()
     seconds: Callable[[], float] = reactor.seconds
     return seconds
 
 
-def wakeful_seconds() -> Callable[[], float]:
+def boottime_clock() -> Callable[[], float]:
     """
     Return a function that tells the time in seconds, also of a suspended machine.
 

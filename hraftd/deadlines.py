@@ -1,5 +1,5 @@
-"""The documented place of ``Patience``; see :mod:`hraftd.clock`."""
+"""The former home and name of :class:`hraftd.common.retry.Retrier`."""
 
-from hraftd.common.retry import Patience
+from hraftd.common.retry import Retrier as Patience
 
 __all__ = ["Patience"]

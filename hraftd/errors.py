@@ -11,7 +11,9 @@ from __future__ import annotations
 
 __all__ = [
     "DiskStalled",
+    "LeaderUnreachable",
     "LeadershipLost",
+    "NoResponse",
     "NoSuchServer",
     "NotReached",
     "OutdatedServer",
@@ -71,13 +73,18 @@ class TransferFailed(Exception):
     """The requested server did not take over the leadership. The text is a sentence."""
 
 
-class NotReached(Exception):
+class LeaderUnreachable(Exception):
     """There is no connection to the leader, so it was not asked. Nothing was done."""
 
 
-class Unanswered(Exception):
+class NoResponse(Exception):
     """The leader was sent a request and did not answer. It may have carried it out."""
 
 
 class SnapshotImpossible(Exception):
     """No snapshot can be taken at the moment. The text is a sentence."""
+
+
+# Names from earlier releases; docs/reference.rst lists them.
+NotReached = LeaderUnreachable
+Unanswered = NoResponse

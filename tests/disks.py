@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.interfaces import Stored
+    from hraftd.interfaces import PersistentState
 
 NODE = "node0"
 CLUSTER = "5fa2"
@@ -82,7 +82,7 @@ def snapshot_of(
     return Snapshot(last_index, last_term, MEMBERS, len(content), digest)
 
 
-def reload(data_dir: Path, node: str = NODE) -> Stored:
+def reload(data_dir: Path, node: str = NODE) -> PersistentState:
     """Return what a new process would find, with all pieces of the snapshot read."""
     database = Database(data_dir, node)
     try:

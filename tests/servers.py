@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hraftd.interfaces import Stored
+    from hraftd.interfaces import PersistentState
     from hraftd.kv.store import KeyValueStore
     from hraftd.raft.messages import Entry, HardState, Snapshot
     from hraftd.server.leases import LeasePolicy
@@ -181,7 +181,7 @@ class HeldDisk(Disk):
     def open(self, world: World, process: Process) -> SimulatedStorage:
         return _HeldStorage(self.world, process, self)
 
-    def load(self) -> Stored:
+    def load(self) -> PersistentState:
         return self.platter.load()
 
     def hold(self, *kinds: str) -> None:
@@ -354,7 +354,7 @@ class Group:
         self._requests: dict[tuple[Connection, int], object] = {}
 
     def _happened(self, process: Process) -> None:
-        self.monitor.look(process.name)
+        self.monitor.poll(process.name)
         if self.monitor.violation is not None:
             raise self.monitor.violation
 

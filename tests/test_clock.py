@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.clock import use_monotonic_time
-from hraftd.common.timeouts import Deadline, within
+from hraftd.common.timeouts import TimeoutQueue, with_timeout
 
 if TYPE_CHECKING:
     import pytest
@@ -45,7 +45,7 @@ class WithinTests(SynchronousTestCase):
         self.clock = Clock()
         self.cancelled: list[Deferred] = []
         self.pending: Deferred = Deferred(self.cancelled.append)
-        self.outcome = within(self.clock, 10, self.pending, lambda: "too late")
+        self.outcome = with_timeout(self.clock, 10, self.pending, lambda: "too late")
 
     def tearDown(self) -> None:
         """No timer is left behind, however the waiting has ended."""
@@ -57,7 +57,7 @@ class WithinTests(SynchronousTestCase):
         self.assertNoResult(self.outcome)
         self.pending.callback("result")
         assert self.successResultOf(self.outcome) == "result"
-        outcome = within(self.clock, 10, succeed("result"), lambda: "too late")
+        outcome = with_timeout(self.clock, 10, succeed("result"), lambda: "too late")
         assert self.successResultOf(outcome) == "result"
 
     def test_an_error_in_time(self) -> None:
@@ -75,14 +75,14 @@ class WithinTests(SynchronousTestCase):
         """The other result may be a failure."""
         self.pending.callback(None)
         late = Failure(ZeroDivisionError())
-        outcome = within(self.clock, 0, Deferred(), lambda: late)
+        outcome = with_timeout(self.clock, 0, Deferred(), lambda: late)
         self.clock.advance(0)
         assert self.failureResultOf(outcome) is late
 
     def test_cancelling(self) -> None:
         """It is a ``CancelledError``, whatever the work makes of being cancelled."""
         for end in (lambda it: it.errback(ZeroDivisionError()), lambda it: None):
-            outcome = within(self.clock, None, Deferred(end), lambda: "too late")
+            outcome = with_timeout(self.clock, None, Deferred(end), lambda: "too late")
             outcome.cancel()
             self.failureResultOf(outcome, CancelledError)
         self.outcome.cancel()
@@ -99,7 +99,7 @@ class DeadlineTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = Clock()
-        self.deadline = Deadline(self.clock, 10)
+        self.deadline = TimeoutQueue(self.clock, 10)
         self.cancelled: list[Deferred] = []
         self.pending: Deferred = Deferred(self.cancelled.append)
 

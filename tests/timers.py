@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.common.timeouts import Deadline
+from hraftd.common.timeouts import TimeoutQueue
 
 if TYPE_CHECKING:
     from twisted.internet.task import Clock
@@ -14,10 +14,10 @@ def assert_quiet(clock: Clock) -> None:
     """
     Check that no timer is left on a clock.
 
-    The timer of a :class:`~hraftd.common.timeouts.Deadline` without waiting requests
-    may be: it is kept for the next request, and ends by itself.
+    The timer of a :class:`~hraftd.common.timeouts.TimeoutQueue` without waiting
+    requests may be: it is kept for the next request, and ends by itself.
     """
     for call in clock.getDelayedCalls():
         deadline = getattr(call.func, "__self__", None)
-        assert isinstance(deadline, Deadline), call
+        assert isinstance(deadline, TimeoutQueue), call
         assert not deadline._waiting, call

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from hraftd.cli.exit_codes import DONE, FAILED, USAGE, Stop
+from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import in_words, writing
 from hraftd.common.paths import exists, is_dir, is_file
 from hraftd.security.private_files import replacing
@@ -40,11 +40,15 @@ def check_backup(options: Namespace, screen: Screen) -> None:
     """Check the destination of a backup before the cluster is asked for it."""
     if options.file == "-":
         if sys.stdout is None:
-            raise Stop(USAGE, "the standard output is closed; name a file")
+            raise CommandError(USAGE, "the standard output is closed; name a file")
         if screen.is_terminal:
-            raise Stop(USAGE, "a backup is not text for a terminal; name a file")
+            raise CommandError(
+                USAGE, "a backup is not text for a terminal; name a file"
+            )
         if options.json:
-            raise Stop(USAGE, "with --json name a file; - would mix JSON and backup")
+            raise CommandError(
+                USAGE, "with --json name a file; - would mix JSON and backup"
+            )
         return
     path = Path(options.file)
     try:
@@ -52,22 +56,24 @@ def check_backup(options: Namespace, screen: Screen) -> None:
         # Renaming the temporary file would replace a device or a pipe by a file.
         is_possible = is_file(path) if is_taken else is_dir(path.absolute().parent)
     except OSError as error:
-        raise Stop(FAILED, f"{path} cannot be written: {error.strerror}") from error
+        raise CommandError(
+            FAILED, f"{path} cannot be written: {error.strerror}"
+        ) from error
     if not is_possible:
-        raise Stop(FAILED, f"{path} cannot be a file; name another one")
+        raise CommandError(FAILED, f"{path} cannot be a file; name another one")
     if is_taken and not options.force:
-        raise Stop(FAILED, f"{path} exists; name another file, or use --force")
+        raise CommandError(FAILED, f"{path} exists; name another file, or use --force")
 
 
 def check_restore(options: Namespace, screen: Screen) -> None:
     """Check that there is a backup, and ask the user to confirm."""
     if options.file == "-":
         if sys.stdin is None:
-            raise Stop(USAGE, "there is no standard input to read; name a file")
+            raise CommandError(USAGE, "there is no standard input to read; name a file")
         if sys.stdin.isatty():
-            raise Stop(USAGE, "a terminal cannot be a backup; name a file")
+            raise CommandError(USAGE, "a terminal cannot be a backup; name a file")
         if not options.yes:
-            raise Stop(USAGE, "with a backup on the standard input, use --yes")
+            raise CommandError(USAGE, "with a backup on the standard input, use --yes")
         given = cast("BufferedReader", sys.stdin.buffer)
         _check_begin("the standard input", given.peek()[:_BEGIN_BYTES])
         return
@@ -75,14 +81,14 @@ def check_restore(options: Namespace, screen: Screen) -> None:
         with Path(options.file).open("rb") as file:
             _check_begin(options.file, file.read(_BEGIN_BYTES))
     except OSError as error:
-        raise Stop(
+        raise CommandError(
             FAILED, f"{options.file}: {error.strerror}; name a backup"
         ) from error
     if not options.yes and not screen.is_agreed(
         f"This replaces all keys at {', '.join(options.endpoint)} with those of "
         f"{options.file}. "
     ):
-        raise Stop(FAILED, "nothing was changed; --yes does it without asking")
+        raise CommandError(FAILED, "nothing was changed; --yes does it without asking")
 
 
 def _check_begin(name: str, begin: bytes) -> None:
@@ -106,7 +112,7 @@ def _check_begin(name: str, begin: bytes) -> None:
             reason = "is not a backup of hraftd"
         case _:
             return
-    raise Stop(FAILED, f"{name} {reason}")
+    raise CommandError(FAILED, f"{name} {reason}")
 
 
 @contextmanager
@@ -161,7 +167,9 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
             await _download(client, options, screen, file)
             count = file.tell()
     except OSError as error:
-        raise Stop(FAILED, f"{path}: {error.strerror}; there is no backup") from error
+        raise CommandError(
+            FAILED, f"{path}: {error.strerror}; there is no backup"
+        ) from error
     if options.json:
         screen.json({"file": options.file, "bytes": count})
     else:

@@ -20,17 +20,17 @@ from hraftd.cli.exit_codes import (
     UNAVAILABLE,
     UNKNOWN,
     USAGE,
-    Stop,
+    CommandError,
 )
 from hraftd.cli.parsing import runs_program
 from hraftd.client import (
     Client,
-    Found,
     HraftdError,
-    NotMet,
+    OutcomeUnknown,
+    PreconditionFailed,
     Refused,
     Unavailable,
-    Unknown,
+    VersionedValue,
 )
 
 if TYPE_CHECKING:
@@ -100,7 +100,7 @@ def new_client(
             secure=options.secure,
         )
     except ValueError as error:
-        raise Stop(USAGE, str(error)) from error
+        raise CommandError(USAGE, str(error)) from error
 
 
 async def perform(
@@ -110,7 +110,7 @@ async def perform(
     reactor: IReactorTime,
     agent: IAgent | None = None,
 ) -> int:
-    """Run the command with a client of its own; :exc:`Stop` if it does not succeed."""
+    """Run the command with its own client, or raise :exc:`CommandError`."""
     client = new_client(options, reactor, agent)
     try:
         return await ask(client, name, options, screen, reactor)
@@ -139,10 +139,12 @@ async def ask(
     except HraftdError as error:
         status, line = _ending(error, options)
         # The usual statuses could be mistaken for those of the program.
-        raise Stop(NOT_RUN if name in ("lock", "run") else status, line) from error
+        raise CommandError(
+            NOT_RUN if name in ("lock", "run") else status, line
+        ) from error
     except ValueError as error:
         # The client checks its arguments before it sends anything.
-        raise Stop(USAGE, f"{error} (see hraftd {name} --help)") from error
+        raise CommandError(USAGE, f"{error} (see hraftd {name} --help)") from error
     finally:
         if waiting is not None and waiting.active():
             waiting.cancel()
@@ -161,18 +163,20 @@ def _ending(error: HraftdError, options: Namespace) -> tuple[int, str]:
     # Without the advice of nodes to whoever has not asked several of them.
     text = re.sub("[;,] try again", "", str(error))
     match error:
-        case NotMet(found=Found(index=index)) if getattr(options, "if_absent", False):
+        case PreconditionFailed(found=VersionedValue(index=index)) if getattr(
+            options, "if_absent", False
+        ):
             return NOT_MET, (
                 f"nothing was done: {options.key!r} exists already, with index {index}"
             )
-        case NotMet(found=Found(index=index)):
+        case PreconditionFailed(found=VersionedValue(index=index)):
             return NOT_MET, (
                 f"nothing was done: {options.key!r} has the index {index}; read it "
                 f"again, and retry with --if-index {index}"
             )
-        case NotMet():
+        case PreconditionFailed():
             return NOT_MET, f"nothing was done: there is no key {options.key!r}"
-        case Unknown():
+        case OutcomeUnknown():
             return UNKNOWN, f"{text}; check the current state before you repeat it"
         case Unavailable() if "does not speak TLS" in str(error):
             return FAILED, (

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.cli.exit_codes import USAGE, Stop
+from hraftd.cli.exit_codes import USAGE, CommandError
 from hraftd.common.environment import CA, SECURE, USER, endpoints_variable
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
     try:
         return list(parse_addresses(environment[variable], https=True))
     except ValueError as error:
-        raise Stop(USAGE, f"{variable} in the environment: {error}") from error
+        raise CommandError(USAGE, f"{variable} in the environment: {error}") from error
 
 
 def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
@@ -42,11 +42,11 @@ def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
     )
     if options.secure is not None and (options.ca or options.user) is not None:
         other = USER if options.user else CA
-        raise Stop(
+        raise CommandError(
             USAGE,
             f"{SECURE} in the environment means the administrator, and {other} "
             "another user; unset one of them",
         )
     if options.user is not None and ":" not in options.user:
         # The text does not repeat it: it may be a password without its name.
-        raise Stop(USAGE, f"{USER} in the environment is not NAME:PASSWORD")
+        raise CommandError(USAGE, f"{USER} in the environment is not NAME:PASSWORD")

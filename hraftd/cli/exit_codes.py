@@ -2,8 +2,8 @@
 The exit statuses of a command.
 
 Scripts rely on them to learn what has become of a request, so these numbers never
-change. A command that succeeds returns :data:`DONE`; any other end is a :class:`Stop`.
-One more status is :data:`hraftd.cli.closed_pipe.BROKEN_PIPE`.
+change. A command that succeeds returns :data:`DONE`; any other end is a
+:class:`CommandError`. One more status is :data:`hraftd.cli.closed_pipe.BROKEN_PIPE`.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ NOT_FOUND = 127
 INTERRUPTED = 130
 
 
-class Stop(Exception):
+class CommandError(Exception):
     """The end of a command that has not succeeded, with a line for the user."""
 
     def __init__(self, status: int, line: str) -> None:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from attrs import asdict
 from twisted.internet.task import deferLater
 
-from hraftd.cli.exit_codes import DONE, FAILED, NOT_MET, USAGE, Stop
-from hraftd.cli.output import in_words, shown
+from hraftd.cli.exit_codes import DONE, FAILED, NOT_MET, USAGE, CommandError
+from hraftd.cli.output import in_words, printable
 from hraftd.client import Unavailable
 from hraftd.gateway.limits import Limits
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from typing import BinaryIO
 
     from hraftd.cli.output import Screen
-    from hraftd.client import Client, Found, Item
+    from hraftd.client import Client, Item, VersionedValue
 
 #: Keys to read in one request.
 _PAGE = 1000
@@ -38,21 +38,23 @@ def read_value(text: str, stdin: BinaryIO | None = None) -> str:
     if text != "-":
         return text
     if stdin is None and sys.stdin is None:
-        raise Stop(USAGE, "there is no standard input to read a value from")
+        raise CommandError(USAGE, "there is no standard input to read a value from")
     limit = Limits().max_body_bytes
     data = (stdin or sys.stdin.buffer).read(limit + 1)
     if len(data) > limit:
-        raise Stop(FAILED, f"the value has more than {limit} bytes; no node takes that")
+        raise CommandError(
+            FAILED, f"the value has more than {limit} bytes; no node takes that"
+        )
     try:
         return data.decode()
     except UnicodeDecodeError:
         if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-            raise Stop(
+            raise CommandError(
                 FAILED, "the value is UTF-16, as Windows writes it; save it as UTF-8"
             ) from None
         # What cmd.exe sends through a pipe has the code page of its window.
         how = "type chcp 65001 first, or " if sys.platform == "win32" else ""
-        raise Stop(
+        raise CommandError(
             FAILED, f"the value is not UTF-8; {how}encode it, for example with base64"
         ) from None
 
@@ -64,19 +66,19 @@ async def get(client: Client, options: Namespace, screen: Screen) -> int:
         found = await client.get(options.key, level=options.level)
     if found is None:
         after = f" after {options.wait:g} s" if options.wait else ""
-        raise Stop(NOT_MET, f"there is no key {options.key!r}{after}")
+        raise CommandError(NOT_MET, f"there is no key {options.key!r}{after}")
     if options.json:
         screen.json({"key": options.key, **asdict(found)})
     elif options.raw:
         screen.exact(found.value)
     elif screen.is_terminal:
-        screen.exact(shown(found.value, keep="\n\t") + "\n")
+        screen.exact(printable(found.value, keep="\n\t") + "\n")
     else:
         screen.exact(found.value + "\n")
     return DONE
 
 
-async def _wait_for_key(client: Client, options: Namespace) -> Found | None:
+async def _wait_for_key(client: Client, options: Namespace) -> VersionedValue | None:
     """
     Read a key until it exists or the time is up.
 
@@ -110,7 +112,7 @@ async def set_key(client: Client, options: Namespace, screen: Screen) -> int:
         if_index=options.if_index,
         if_absent=options.if_absent,
     )
-    _tell_index(index, options, screen)
+    _print_index(index, options, screen)
     return DONE
 
 
@@ -121,9 +123,9 @@ async def delete(client: Client, options: Namespace, screen: Screen) -> int:
     if options.json:
         screen.json({"index": done.index, "deleted": done.deleted})
     elif done.deleted:
-        _tell_index(done.index, options, screen)
+        _print_index(done.index, options, screen)
     if not done.deleted:
-        raise Stop(NOT_MET, f"there was no key {options.key!r}")
+        raise CommandError(NOT_MET, f"there was no key {options.key!r}")
     return DONE
 
 
@@ -145,7 +147,7 @@ async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
         seconds = None if options.time == inf else options.time
         exists = await client.expire(options.key, seconds)
     if not exists:
-        raise Stop(NOT_MET, f"there is no key {options.key!r}")
+        raise CommandError(NOT_MET, f"there is no key {options.key!r}")
     if options.json:
         screen.json({"key": options.key, "ttl": seconds})
     else:
@@ -165,7 +167,7 @@ def format_ttl(seconds: float | None) -> str:
     return text or "0s"
 
 
-def _tell_index(index: int, options: Namespace, screen: Screen) -> None:
+def _print_index(index: int, options: Namespace, screen: Screen) -> None:
     if options.json:
         screen.json({"index": index})
     else:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, gatherResults
 
-from hraftd.cli.exit_codes import DONE, UNAVAILABLE, Stop
+from hraftd.cli.exit_codes import DONE, UNAVAILABLE, CommandError
 from hraftd.cli.output import in_words
 from hraftd.client import HraftdError
 
@@ -26,7 +26,7 @@ _SILENT = 500
 
 
 async def status(client: Client, options: Namespace, screen: Screen) -> int:
-    """Show the status of every member; :exc:`Stop` after that if there is no leader."""
+    """Show each member's status; without a leader, raise :exc:`CommandError`."""
     timeout = min(options.timeout, _GLANCE)
     seen = await client.status(timeout=options.timeout)
     members = await _ask_all(client, seen["members"], timeout, seen)
@@ -63,7 +63,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     else:
         _show(screen, seen, leader, term, named, rows)
     if named is None:
-        raise Stop(UNAVAILABLE, seen.get("leaderless") or _what_to_do(members))
+        raise CommandError(UNAVAILABLE, seen.get("leaderless") or _what_to_do(members))
     return DONE
 
 

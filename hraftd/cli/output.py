@@ -39,7 +39,7 @@ _LEAST = 12
 _GAP = "  "
 
 
-def shown(text: str, keep: str = "") -> str:
+def printable(text: str, keep: str = "") -> str:
     """
     Return a text with escapes for all characters that cannot be printed.
 
@@ -132,11 +132,11 @@ class Screen:
     def line(self, text: str) -> None:
         """Write a line for people."""
         with writing():
-            self.out.write(f"{shown(text)}\n")
+            self.out.write(f"{printable(text)}\n")
             self.out.flush()
 
     def error(self, text: str) -> None:
-        self.err.write(f"{shown(text)}\n")
+        self.err.write(f"{printable(text)}\n")
         self.err.flush()
 
     def is_agreed(self, question: str) -> bool:
@@ -151,7 +151,7 @@ class Screen:
     def lines(self, texts: Iterable[str]) -> None:
         """Write keys or other texts, each on a line; in a pipe exactly as they are."""
         if self.is_terminal:
-            texts = map(shown, texts)
+            texts = map(printable, texts)
         self.exact("".join(f"{text}\n" for text in texts))
 
     def exact(self, data: str) -> None:
@@ -218,14 +218,14 @@ class Screen:
     def readable(self, text: str) -> str:
         """Return a text for one line: escaped for a terminal, else almost exact."""
         if self.is_terminal:
-            return shown(text)
+            return printable(text)
         return text.replace("\n", "\\n").replace("\r", "\\r")
 
     def prefixed(self, prefix: str, style: str, text: str) -> None:
         """Write a line of another program, after a coloured prefix."""
         from rich.text import Text
 
-        line = Text.assemble((prefix, style), shown(text, keep="\t"))
+        line = Text.assemble((prefix, style), printable(text, keep="\t"))
         with writing():
             self.console.print(line, soft_wrap=True)
             self.out.flush()

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from hraftd.cli.command_names import COMMANDS, meant_option, version_line
 from hraftd.cli.config_files.options import add_export_options, add_import_options
 from hraftd.cli.environment import add_access, given_endpoints
-from hraftd.cli.exit_codes import USAGE, Stop
+from hraftd.cli.exit_codes import USAGE, CommandError
 from hraftd.cli.option_values import (
     count,
     endpoints,
@@ -91,7 +91,7 @@ class _Parser(ArgumentParser):
     """A parser that reports a wrong command line in one line."""
 
     def error(self, message: str) -> NoReturn:
-        raise Stop(USAGE, f"{message} (see {self.prog} --help)")
+        raise CommandError(USAGE, f"{message} (see {self.prog} --help)")
 
 
 # The options of each command.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 from hraftd.cli.closed_pipe import leave_unwritten
 from hraftd.cli.command_names import CHANGES
-from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, UNKNOWN, Stop
+from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, UNKNOWN, CommandError
 from hraftd.cli.output import NotWritten, Screen
 from hraftd.cli.parsing import read_options, runs_program
 
@@ -53,7 +53,7 @@ def run_command(
                 return security.ACTIONS[name](options, screen)
             case _:
                 return _on_the_reactor(name, options, screen)
-    except Stop as stop:
+    except CommandError as stop:
         if stop.line:
             screen.error(f"hraftd {name}: {stop.line}")
         return stop.status
@@ -112,9 +112,9 @@ def _on_the_reactor(name: str, options: Namespace, screen: Screen) -> int:
 
 
 def _interrupted(name: str) -> int:
-    """Return the exit status after Ctrl-C; :exc:`Stop` if a change may be done."""
+    """Return the status after Ctrl-C; raise if a change may have happened."""
     if name == "watch":
         return DONE
     if name in CHANGES:
-        raise Stop(INTERRUPTED, "interrupted; it may or may not be done")
+        raise CommandError(INTERRUPTED, "interrupted; it may or may not be done")
     return INTERRUPTED

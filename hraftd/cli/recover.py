@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING
 
-from hraftd.cli.exit_codes import DONE, FAILED, Stop
+from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.common.addresses import parse_address
 from hraftd.interfaces import StorageError
 from hraftd.kv.staged_backup import MAY_BE_LOST
@@ -70,7 +70,7 @@ def recover(options: Namespace, screen: Screen) -> int:
                 raise CannotRecover("nothing was changed")
             node.replace_members(members, time.time())
     except (CannotRecover, StorageError) as error:
-        raise Stop(FAILED, str(error)) from error
+        raise CommandError(FAILED, str(error)) from error
     others = [server.id for server in members.servers if server.id != node.id]
     screen.line(
         f"{node.id} is recovered"

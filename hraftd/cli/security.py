@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from attrs import asdict
 
 from hraftd.cli.command_names import quoted
-from hraftd.cli.exit_codes import DONE, FAILED, USAGE, Stop
+from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.security.directory import (
     add_user,
     change_rights,
@@ -42,7 +42,7 @@ def _secure(options: Namespace, screen: Screen) -> int:
     try:
         files = make_directory(directory)
     except SecurityError as error:
-        raise Stop(FAILED, str(error)) from error
+        raise CommandError(FAILED, str(error)) from error
     if options.json:
         screen.json({"directory": str(directory), "files": files})
         return DONE
@@ -60,9 +60,9 @@ def _user(options: Namespace, screen: Screen) -> int:
     directory, name = options.dir, options.name
     see = "see hraftd user --help"
     if options.deed != "list" and not name:
-        raise Stop(USAGE, f"the NAME of a user is missing ({see})")
+        raise CommandError(USAGE, f"the NAME of a user is missing ({see})")
     if options.deed in ("list", "remove", "remove-old") and options.right:
-        raise Stop(USAGE, f"--{options.deed} takes no rights ({see})")
+        raise CommandError(USAGE, f"--{options.deed} takes no rights ({see})")
     try:
         match options.deed:
             case "list":
@@ -80,7 +80,7 @@ def _user(options: Namespace, screen: Screen) -> int:
             case _:
                 _add(directory, options, screen)
     except SecurityError as error:
-        raise Stop(FAILED, str(error)) from error
+        raise CommandError(FAILED, str(error)) from error
     if screen.err.isatty():
         screen.error(f"Copy {directory / 'users'} to every node")
     return DONE

@@ -15,7 +15,7 @@ from attrs import define
 
 from hraftd.cli.command_names import CHANGES, COMMANDS, meant_by
 from hraftd.cli.dispatch import ACTIONS, ask, new_client, prepare
-from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, USAGE, Stop
+from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, USAGE, CommandError
 from hraftd.cli.parsing import new_parser, read_options, runs_program
 from hraftd.cli.tokenizer import Lines
 from hraftd.client.background import background
@@ -54,7 +54,7 @@ class _Shell:
     _asked: object = None
 
     def run(self, words: list[str]) -> int:
-        """Run one command, and return its exit status; :exc:`Stop` if it fails."""
+        """Run one command and return its status, or raise :exc:`CommandError`."""
         match words:
             case ["hraftd", *others]:
                 # Lines are often copied from elsewhere.
@@ -70,15 +70,15 @@ class _Shell:
             case [name, *arguments] if name in ACTIONS:
                 try:
                     return self._ask(name, arguments)
-                except Stop as stop:
+                except CommandError as stop:
                     line = f"hraftd {name}: {stop.line}" if stop.line else ""
-                    raise Stop(stop.status, line) from None
+                    raise CommandError(stop.status, line) from None
             case [name, *_] if name in COMMANDS:
-                raise Stop(USAGE, f"{name} works only outside of this shell")
+                raise CommandError(USAGE, f"{name} works only outside of this shell")
             case [name, *_]:
                 meant = meant_by(name)
                 hint = "help lists all" if meant is None else f"did you mean {meant}?"
-                raise Stop(USAGE, f"{name!r} is no command; {hint}")
+                raise CommandError(USAGE, f"{name!r} is no command; {hint}")
         return DONE
 
     def _ask(self, name: str, arguments: list[str]) -> int:
@@ -89,7 +89,9 @@ class _Shell:
             return DONE
         if runs_program(options):
             # The program would compete with this shell for its input and its signals.
-            raise Stop(USAGE, "running a command works only outside of this shell")
+            raise CommandError(
+                USAGE, "running a command works only outside of this shell"
+            )
         prepare(name, options, self.screen)
         client = self._client_for(options)
         reactor = background().reactor
@@ -104,7 +106,7 @@ class _Shell:
             if name == "watch":
                 return DONE
             unknown = "; it may or may not be done" if name in CHANGES else ""
-            raise Stop(INTERRUPTED, f"interrupted{unknown}") from None
+            raise CommandError(INTERRUPTED, f"interrupted{unknown}") from None
 
     def _client_for(self, options: Namespace) -> Client:
         """Return the client of the last command, or one for another cluster."""
@@ -136,22 +138,22 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
         try:
             text = line.decode("utf-8-sig" if number == 1 else "utf-8")
         except UnicodeDecodeError:
-            raise Stop(FAILED, f"line {number} is not UTF-8") from None
+            raise CommandError(FAILED, f"line {number} is not UTF-8") from None
         words = lines.add(text)
         if words is not None:
             yield number, words
     if lines:
-        raise Stop(USAGE, f"the quotation in line {began} has no end quote")
+        raise CommandError(USAGE, f"the quotation in line {began} has no end quote")
 
 
 def run_shell(options: Namespace, screen: Screen) -> int:
-    """Run all commands; :exc:`Stop` after one that fails, unless they are typed."""
+    """Run all commands; in a script, raise at the first one that fails."""
     given = ["--endpoint", ",".join(options.endpoint), "--timeout", options.timeout]
     if options.secure is not None:
         given += ["--secure", options.secure]
     shell = _Shell(screen, [str(one) for one in given] + ["--json"] * options.json)
     if sys.stdin is None:
-        raise Stop(USAGE, "the standard input is closed")
+        raise CommandError(USAGE, "the standard input is closed")
     try:
         if sys.stdin.isatty():
             return _prompt(shell)
@@ -169,10 +171,10 @@ def _read(shell: _Shell, *, keep_going: bool) -> int:
             break
         try:
             shell.run(words)
-        except Stop as stop:
+        except CommandError as stop:
             line = f"line {number}: {stop.line}"
             if not keep_going or stop.status == INTERRUPTED:
-                raise Stop(stop.status, line) from None
+                raise CommandError(stop.status, line) from None
             shell.screen.error(line)
             first_failure = first_failure or stop.status
     return first_failure
@@ -190,7 +192,7 @@ def _prompt(shell: _Shell) -> int:
             if words in _EXIT:
                 return DONE
             shell.run(words)
-        except Stop as stop:
+        except CommandError as stop:
             if stop.line:
                 shell.screen.error(stop.line)
         except KeyboardInterrupt:

@@ -22,8 +22,8 @@ from twisted.python.components import Componentized
 
 from hraftd.cli.node_options import Exit, Options
 from hraftd.clock import use_monotonic_time
-from hraftd.common.reactor_patches import read_quickly
-from hraftd.common.timeouts import within
+from hraftd.common.reactor_patches import install_epoll_loop
+from hraftd.common.timeouts import with_timeout
 from hraftd.node.log_lines import LogLines, output_for
 from hraftd.node.log_writer import LogWriter
 from hraftd.node.node import CannotStart, Node
@@ -133,7 +133,7 @@ class _NodeService(Node):
                 seconds=STOP_TIMEOUT,
             )
 
-        return within(self._reactor, STOP_TIMEOUT, super().stopService(), give_up)
+        return with_timeout(self._reactor, STOP_TIMEOUT, super().stopService(), give_up)
 
 
 def makeService(options: Options) -> IService:
@@ -149,7 +149,7 @@ def makeService(options: Options) -> IService:
             reactor.stop()
 
     use_monotonic_time(cast("ReactorBase", reactor))
-    read_quickly(reactor)
+    install_epoll_loop(reactor)
     assert options.settings is not None, "parseOptions has been called"
     return _NodeService(options.settings, reactor, end, _log_lines(options))
 

@@ -16,11 +16,11 @@ from twisted.python.failure import Failure
 from twisted.web.iweb import UNKNOWN_LENGTH, IBodyProducer
 from zope.interface import implementer
 
-from hraftd.client.bodies import AnswerBody
-from hraftd.client.connections import AnswerLost, NotSent
-from hraftd.client.errors import Unavailable, Unknown, refusal
-from hraftd.client.request import Ask, RequestKind
-from hraftd.client.responses import NotUnderstood, Reply, retry_after
+from hraftd.client.bodies import ResponseBody
+from hraftd.client.connections import NotSent, ResponseLost
+from hraftd.client.errors import OutcomeUnknown, Unavailable, refusal
+from hraftd.client.request import Request, RequestKind
+from hraftd.client.responses import InvalidResponse, Reply, retry_after
 from hraftd.client.responses import read as read_as
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IConsumer, IReactorTime
     from twisted.web.iweb import IResponse
 
-    from hraftd.client.retry import Requests
+    from hraftd.client.retry import Session
 
 #: Takes a piece of a backup. If it returns something to await, the next piece is read
 #: after that.
@@ -53,7 +53,7 @@ class Restored:
 
 
 async def back_up(
-    requests: Requests,
+    requests: Session,
     address: str,
     query: Mapping[str, str],
     write: Write,
@@ -69,12 +69,12 @@ async def back_up(
     :raises Refused: if the node does not give one.
     """
     connections = requests.connections
-    ask = Ask(RequestKind.LOCAL, "GET", "/backup", query)
+    ask = Request(RequestKind.LOCAL, "GET", "/backup", query)
     try:
         response = await connections.open(address, ask, seconds)
         if response.code != 200:
             _decline(address, await connections.read(response, seconds))
-        body = AnswerBody()
+        body = ResponseBody()
         response.deliverBody(body)
         size = 0
         try:
@@ -83,14 +83,14 @@ async def back_up(
                 size += len(piece)
         finally:
             body.close()
-    except (NotSent, AnswerLost, NotUnderstood) as error:
+    except (NotSent, ResponseLost, InvalidResponse) as error:
         requests.has_failed(address, error)
         raise Unavailable(f"{address}: {error}") from error
     return size
 
 
 async def restore(
-    requests: Requests, address: str, read: Read, seconds: float
+    requests: Session, address: str, read: Read, seconds: float
 ) -> Restored:
     """
     Replace all keys and values with those of a backup.
@@ -104,7 +104,10 @@ async def restore(
     """
     upload = BackupUpload(requests.reactor, read, seconds)
     opened = requests.connections.open(
-        address, Ask(RequestKind.CHANGE, "POST", "/restore").forwarded(), None, upload
+        address,
+        Request(RequestKind.CHANGE, "POST", "/restore").forwarded(),
+        None,
+        upload,
     )
     upload.request = opened
     try:
@@ -112,7 +115,7 @@ async def restore(
         reply = await requests.connections.read(response, seconds)
         if reply.status == 200:
             return read_as(reply.content, Restored)
-    except (NotSent, AnswerLost, NotUnderstood, CancelledError) as error:
+    except (NotSent, ResponseLost, InvalidResponse, CancelledError) as error:
         requests.has_failed(address, error)
         if upload.failure is not None:
             upload.failure.raiseException()
@@ -120,12 +123,12 @@ async def restore(
             raise
         reason = "no progress for too long" if upload.is_stuck else str(error)
         if upload.is_complete:
-            raise Unknown(f"it may or may not be restored: {reason}") from error
+            raise OutcomeUnknown(f"it may or may not be restored: {reason}") from error
         raise Unavailable(f"not restored: {reason}") from error
     finally:
         upload.over()
     if reply.status in (500, 504):
-        raise Unknown(f"it may or may not be restored: {reply.sentence}")
+        raise OutcomeUnknown(f"it may or may not be restored: {reply.sentence}")
     _decline(address, reply)
 
 

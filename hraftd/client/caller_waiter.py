@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.client.background import Background
-    from hraftd.client.retry import Call, Requests
+    from hraftd.client.retry import Call, Session
 
 _T = TypeVar("_T")
 
@@ -34,7 +34,7 @@ _T = TypeVar("_T")
 class CallerWaiter(ABC):
     """The :class:`~hraftd.client.waiters.Waiter` of one client in one process."""
 
-    def __init__(self, background: Background, requests: Requests) -> None:
+    def __init__(self, background: Background, requests: Session) -> None:
         self._background = background
         self._requests = requests
         self._is_interrupted = False

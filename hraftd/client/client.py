@@ -19,7 +19,7 @@ from hraftd.client.keys import KeyIterators
 from hraftd.client.locks import Lock
 from hraftd.client.methods import RequestMethod, described, result_type
 from hraftd.client.presence import Presence
-from hraftd.client.retry import Requests
+from hraftd.client.retry import Session
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -101,7 +101,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             reactor = cast("IReactorTime", installed)
         known = Endpoints(endpoints)
         access = choose_access(https=known.https, ca=ca, user=user, secure=secure)
-        self._requests = Requests(
+        self._requests = Session(
             reactor,
             Connections(reactor, agent, access=access),
             known,

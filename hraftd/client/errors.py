@@ -2,9 +2,9 @@
 The errors of the client.
 
 What a program can do next depends on the base class: after :exc:`Failed`, nothing has
-happened and nothing will. After :exc:`Unknown`, a write may have happened, may still
-happen, or may never happen. A read changes nothing, so it never ends with
-:exc:`Unknown`.
+happened and nothing will. After :exc:`OutcomeUnknown`, a write may have happened, may
+still happen, or may never happen. A read changes nothing, so it never ends with
+:exc:`OutcomeUnknown`.
 
 A Deferred that is cancelled fails with Twisted's
 :exc:`~twisted.internet.defer.CancelledError`. The outcome of a write that was cancelled
@@ -16,7 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from hraftd.client.responses import Found
+    from hraftd.client.responses import VersionedValue
 
 __all__ = [
     "Closed",
@@ -28,6 +28,8 @@ __all__ = [
     "NotAllowed",
     "NotAuthenticated",
     "NotMet",
+    "OutcomeUnknown",
+    "PreconditionFailed",
     "Refused",
     "Unavailable",
     "Unknown",
@@ -54,14 +56,14 @@ class Failed(HraftdError):
     """The request was certainly not done, and will not be."""
 
 
-class NotMet(Failed):
+class PreconditionFailed(Failed):
     """
     A condition does not hold: another client has changed the key, or created it first.
 
     :ivar found: the present value of the key; ``None`` if there is no such key.
     """
 
-    def __init__(self, text: str, found: Found | None) -> None:
+    def __init__(self, text: str, found: VersionedValue | None) -> None:
         super().__init__(text)
         self.found = found
 
@@ -135,5 +137,10 @@ class LockLost(HraftdError):
     """A lock, or a leadership, has been lost, or may have been."""
 
 
-class Unknown(HraftdError):
+class OutcomeUnknown(HraftdError):
     """A write, or a change of the cluster, may or may not have happened."""
+
+
+# Names from earlier releases; docs/reference.rst lists them.
+NotMet = PreconditionFailed
+Unknown = OutcomeUnknown

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from attrs import frozen
 
-from hraftd.client.responses import NotUnderstood
+from hraftd.client.responses import InvalidResponse
 from hraftd.client.transport_errors import NoResponse, NotHttp, TruncatedResponse
 
 if TYPE_CHECKING:
-    from hraftd.client.request import Ask
+    from hraftd.client.request import Request
 
 _T = TypeVar("_T")
 
@@ -40,7 +40,7 @@ _TARGET = re.compile(r"[!-~]+")
 _TOO_LONG = "the answer is too long"
 
 
-def encode_request(ask: Ask, host: str, authorization: bytes | None) -> bytes:
+def encode_request(ask: Request, host: str, authorization: bytes | None) -> bytes:
     """
     Return the bytes of a request.
 
@@ -100,7 +100,7 @@ class ResponseParser:
         :raises NoResponse: if the connection was closed before the first byte.
         :raises TruncatedResponse: if it was closed later, but too early.
         :raises NotHttp: if the server speaks another protocol.
-        :raises NotUnderstood: if the response is malformed or too long.
+        :raises InvalidResponse: if the response is malformed or too long.
         """
         if data:
             self._has_data = True
@@ -150,7 +150,7 @@ class ResponseParser:
             return bytearray()
         if "transfer-encoding" in headers:
             if headers["transfer-encoding"].lower() != "chunked":
-                raise NotUnderstood("the answer has an unknown transfer encoding")
+                raise InvalidResponse("the answer has an unknown transfer encoding")
             return (yield from self._chunked_body())
         if "content-length" in headers:
             size = _parse_content_length(headers["content-length"])
@@ -164,7 +164,7 @@ class ResponseParser:
         while size := _parse_chunk_size((yield from self._read_line())):
             body += yield from self._read(size, self._max_body_bytes - len(body))
             if (yield from self._read_line()):
-                raise NotUnderstood("the answer has a chunk of the wrong size")
+                raise InvalidResponse("the answer has a chunk of the wrong size")
         # Skip the trailers.
         while (yield from self._read_line()):
             pass
@@ -172,7 +172,7 @@ class ResponseParser:
 
     def _read(self, size: int, limit: int) -> _Parsing[bytearray]:
         if size > limit:
-            raise NotUnderstood(_TOO_LONG)
+            raise InvalidResponse(_TOO_LONG)
         while len(self._buffer) < size:
             yield
         data = self._buffer[:size]
@@ -187,7 +187,7 @@ class ResponseParser:
         """Return the text before a delimiter, and consume both."""
         while (end := delimiter.search(self._buffer, 0, MAX_HEAD_BYTES)) is None:
             if len(self._buffer) >= MAX_HEAD_BYTES:
-                raise NotUnderstood(_TOO_LONG)
+                raise InvalidResponse(_TOO_LONG)
             yield
         text = self._buffer[: end.start()].decode("latin-1")
         del self._buffer[: end.end()]
@@ -198,7 +198,7 @@ def _parse_status_line(line: str) -> tuple[int, int]:
     """Return the minor version of HTTP, and the status code."""
     parsed = _STATUS_LINE.match(line)
     if parsed is None:
-        raise NotUnderstood("the answer has an invalid status line")
+        raise InvalidResponse("the answer has an invalid status line")
     return int(parsed[1]), int(parsed[2])
 
 
@@ -212,7 +212,7 @@ def _parse_headers(lines: list[str]) -> dict[str, str]:
             continue
         name, colon, value = line.partition(":")
         if not colon:
-            raise NotUnderstood("the answer has an invalid header")
+            raise InvalidResponse("the answer has an invalid header")
         name, value = name.strip().lower(), value.strip()
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     return headers
@@ -222,14 +222,14 @@ def _parse_content_length(header: str) -> int:
     """Return the length. A proxy may repeat it, but all copies must agree."""
     length, *copies = header.split(", ")
     if not _CONTENT_LENGTH.fullmatch(length) or copies.count(length) < len(copies):
-        raise NotUnderstood("the answer has an invalid length")
+        raise InvalidResponse("the answer has an invalid length")
     return int(length)
 
 
 def _parse_chunk_size(line: str) -> int:
     parsed = _CHUNK_SIZE.match(line)
     if parsed is None:
-        raise NotUnderstood("the answer has an invalid chunk size")
+        raise InvalidResponse("the answer has an invalid chunk size")
     return int(parsed[1], 16)
 
 
@@ -249,9 +249,9 @@ def _decompress(body: bytearray, encoding: str, limit: int) -> bytearray:
     try:
         plain = decompressor.decompress(body, limit + 1)
     except zlib.error:
-        raise NotUnderstood("the answer is not valid gzip") from None
+        raise InvalidResponse("the answer is not valid gzip") from None
     if len(plain) > limit:
-        raise NotUnderstood(_TOO_LONG)
+        raise InvalidResponse(_TOO_LONG)
     if not decompressor.eof:
         raise TruncatedResponse
     return bytearray(plain)

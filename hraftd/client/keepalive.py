@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore
 
-from hraftd.client.errors import HraftdError, NotMet
+from hraftd.client.errors import HraftdError, PreconditionFailed
 from hraftd.client.retry import Call
 from hraftd.client.transactions import as_body
-from hraftd.common.timeouts import within
+from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -45,7 +45,7 @@ async def renew(
 
     :param value: one that no other program sets.
     :param index: that of the last time; ``None`` if there should be no such key.
-    :raises NotMet: if another program has changed the key, or it is gone.
+    :raises PreconditionFailed: if another program has changed the key, or it is gone.
     """
     while True:
         try:
@@ -57,21 +57,21 @@ async def renew(
                 if_absent=index is None,
                 timeout=timeout,
             )
-        except NotMet as other:
+        except PreconditionFailed as other:
             if other.found is None or other.found.value != value:
                 raise
             # An earlier renewal was done, though its answer was lost.
             index = other.found.index
 
 
-def uncancelled(pending: Deferred[_T]) -> Deferred[_T]:
+def shield(pending: Deferred[_T]) -> Deferred[_T]:
     """Return a Deferred that fires as another one, which goes on if it is cancelled."""
     waiting: Deferred[_T] = Deferred()
     pending.addBoth(waiting.callback)
     return waiting
 
 
-def before_end(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
+def await_at_shutdown(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
     """Return a Deferred for which the reactor waits a little when it stops."""
     stopping: Any = reactor
     if pending.called or not IReactorCore(stopping, None):
@@ -81,7 +81,7 @@ def before_end(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
     def wait() -> Deferred[None]:
         nonlocal trigger
         trigger = None
-        return within(stopping, _END_SECONDS, uncancelled(pending), lambda: None)
+        return with_timeout(stopping, _END_SECONDS, shield(pending), lambda: None)
 
     def ended(result: Any) -> Any:
         if trigger is not None:
@@ -92,7 +92,7 @@ def before_end(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
     return pending.addBoth(ended)
 
 
-async def take_back(
+async def release_keys(
     client: KeyIterators,
     conditions: Iterable[Condition],
     then: Iterable[Operation],

@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 
 from hraftd.client.errors import Closed, HraftdError
 from hraftd.client.transactions import Delete, Set
-from hraftd.common.timeouts import within
+from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from hraftd.client.keys import KeyIterators
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 LONGEST_PAUSE = 5.0
 
 
-class Place:
+class QueueEntry:
     """
     A place in the line for a lock.
 
@@ -88,7 +88,7 @@ class Place:
             self._watching = Deferred.fromCoroutine(self._until_next(index))
             self._watching.addBoth(self._call)
         seconds = min(seconds, self._pause)
-        await within(self._reactor, seconds, self._called, lambda: None)
+        await with_timeout(self._reactor, seconds, self._called, lambda: None)
 
     async def _until_next(self, index: int) -> None:
         """Wait until whoever is next in line has gone, or the holder of the lock."""

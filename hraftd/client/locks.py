@@ -42,12 +42,12 @@ from hraftd.client.errors import (
     HraftdError,
     LockLost,
     NotAcquired,
-    NotMet,
+    OutcomeUnknown,
+    PreconditionFailed,
     Unavailable,
-    Unknown,
 )
-from hraftd.client.keepalive import before_end, renew, take_back, uncancelled
-from hraftd.client.lock_queue import Place
+from hraftd.client.keepalive import await_at_shutdown, release_keys, renew, shield
+from hraftd.client.lock_queue import QueueEntry
 from hraftd.client.transactions import Absent, Delete, Get, HasValue, Set
 from hraftd.client.validation import (
     checked_timeout,
@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.client.keys import KeyIterators
-    from hraftd.client.responses import Found
+    from hraftd.client.responses import VersionedValue
     from hraftd.client.transactions import Condition
     from hraftd.client.validation import Duration
 
@@ -135,7 +135,7 @@ class Lock:
         self._was_lost = False
         self._keeping: Deferred[None] | None = None
         self._looking: IDelayedCall | None = None
-        self._place = Place(client, name, holder, self._ttl)
+        self._place = QueueEntry(client, name, holder, self._ttl)
         self._removing: Deferred[Any] = succeed(None)
         self._told: list[Deferred[LockLost | None]] = []
         self._is_in_use = False
@@ -148,8 +148,8 @@ class Lock:
 
         :raises NotAcquired: if others have held it for too long.
         :raises HraftdError: if the cluster does not answer. After
-            :exc:`~hraftd.client.errors.Unknown`, or if this is cancelled, it may be
-            that nobody can acquire the lock before its time to live is over.
+            :exc:`~hraftd.client.errors.OutcomeUnknown`, or if this is cancelled, it may
+            be that nobody can acquire the lock before its time to live is over.
         """
         if self._is_in_use:
             raise RuntimeError(
@@ -166,7 +166,7 @@ class Lock:
             _log.info("the lock %r is held again", self.name)
         self._keeping = Deferred.fromCoroutine(self._keep())
         self._keeping.addErrback(self._not_kept)
-        self._look()
+        self._poll()
         return self
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
@@ -197,10 +197,10 @@ class Lock:
             if self._loss() is None:
                 self._end("released", None)
                 removing = Deferred.fromCoroutine(self._removal()())
-                self._removing = before_end(self._reactor, removing)
+                self._removing = await_at_shutdown(self._reactor, removing)
             else:
                 self._lose(_TOO_LATE)
-        return uncancelled(self._removing)
+        return shield(self._removing)
 
     # Whether it is held.
 
@@ -306,7 +306,7 @@ class Lock:
         place = self._place
         condition: Condition = Absent(self.name)
         #: What another program had set when the lock was last tried, and when that was.
-        other: Found | None = None
+        other: VersionedValue | None = None
         index = 0
         taking: Deferred[Any] = succeed(None)
         try:
@@ -329,8 +329,8 @@ class Lock:
                 try:
                     # Not cancelled with this coroutine: only after its end is it
                     # certain that the key is not set any more.
-                    ran = await uncancelled(taking)
-                except (Unavailable, Unknown):
+                    ran = await shield(taking)
+                except (Unavailable, OutcomeUnknown):
                     if not place.key:
                         raise
                     # Whoever stands in line stays there while there is no majority.
@@ -343,7 +343,7 @@ class Lock:
                     # The answer took so long that the key may have expired.
                     condition = self.condition
                     continue
-                [found, *_] = cast("tuple[Found | None]", ran.results)
+                [found, *_] = cast("tuple[VersionedValue | None]", ran.results)
                 if found is None:
                     condition = Absent(self.name)
                 elif found.value == self._value:
@@ -362,7 +362,7 @@ class Lock:
                 later: Deferred[Any] = deferLater(self._reactor, 0)
                 later.addCallback(lambda _: taking)
                 later.addBoth(lambda _: Deferred.fromCoroutine(remove()))
-                self._removing = before_end(self._reactor, later)
+                self._removing = await_at_shutdown(self._reactor, later)
             raise
         place.leave()
         self.token = ran.index
@@ -388,7 +388,7 @@ class Lock:
         place = self._place.removed()
         self._place.leave()
         return partial(
-            take_back,
+            release_keys,
             self._client,
             [self.condition],
             [Delete(self.name), *place],
@@ -396,12 +396,12 @@ class Lock:
             timeout=min(self._timeout, self._ttl),
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Tell when the lock may have expired, even while a renewal is under way."""
         left = self._valid_until - self._seconds()
         if left > 0:
             # A timer stands still while the machine is suspended.
-            self._looking = self._reactor.callLater(min(left, 1.0), self._look)
+            self._looking = self._reactor.callLater(min(left, 1.0), self._poll)
         else:
             self._lose(_TOO_LATE)
 
@@ -423,9 +423,9 @@ class Lock:
                     self._index,
                     timeout=max(self._valid_until - began, PAUSE),
                 )
-            except NotMet:
+            except PreconditionFailed:
                 raise LockLost("it has expired, or its key was removed") from None
-            except (Unavailable, Unknown):
+            except (Unavailable, OutcomeUnknown):
                 renewal = self._seconds() + PAUSE
             else:
                 if self.is_held:

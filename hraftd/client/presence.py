@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from hraftd.client.errors import Closed, HraftdError, NotMet
-from hraftd.client.keepalive import before_end, renew, take_back, uncancelled
+from hraftd.client.errors import Closed, HraftdError, PreconditionFailed
+from hraftd.client.keepalive import await_at_shutdown, release_keys, renew, shield
 from hraftd.client.transactions import Delete, HasValue
 from hraftd.client.validation import in_path, renewable, utf8
 from hraftd.clock import sleep_until
@@ -58,13 +58,13 @@ class Presence:
 
     def _release(self) -> Deferred[None]:
         self._renewing.cancel()
-        removal = take_back(
+        removal = release_keys(
             self._client,
             [HasValue(self._key, self._value)],
             [Delete(self._key)],
             timeout=min(self._client._requests.timeout, self._ttl),
         )
-        return uncancelled(before_end(self._reactor, Deferred.fromCoroutine(removal)))
+        return shield(await_at_shutdown(self._reactor, Deferred.fromCoroutine(removal)))
 
     async def _renew(self) -> None:
         """Set the key again and again, unless another program has changed it."""
@@ -79,7 +79,7 @@ class Presence:
                     self._client, self._key, self._value, self._ttl, self._index
                 )
                 is_told = False
-            except NotMet as other:
+            except PreconditionFailed as other:
                 self._index = None
                 if other.found is None:
                     # It has expired, after an outage for example.

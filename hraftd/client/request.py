@@ -33,7 +33,7 @@ class RequestKind(Enum):
 
 
 @frozen
-class Ask:
+class Request:
     """A request that any node may be asked, or asked to forward."""
 
     kind: RequestKind
@@ -62,6 +62,6 @@ class Ask:
             return self.path
         return f"{self.path}?{urlencode(self.query, quote_via=quote)}"
 
-    def forwarded(self) -> Ask:
+    def forwarded(self) -> Request:
         """Return the same request for a node that is to forward it to the leader."""
         return evolve(self, query={**self.query, "forward": "true"})

@@ -1,8 +1,8 @@
 """
 The answers of nodes: as Python objects, and how they are read from JSON.
 
-Reading is strict. It raises :exc:`NotUnderstood` for an answer that does not come from
-hraftd, or that comes from a much later version.
+Reading is strict. It raises :exc:`InvalidResponse` for an answer that does not come
+from hraftd, or that comes from a much later version.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ _SECONDS = re.compile(r"[0-9]{1,9}")
 _TTL = re.compile(r"[0-9]{1,17}(\.[0-9]{1,9})?")
 
 
-class NotUnderstood(Exception):
+class InvalidResponse(Exception):
     """An answer that hraftd does not give."""
 
 
 @frozen
-class Found:
+class VersionedValue:
     """The value of a key, and the index of its last change."""
 
     value: str
@@ -47,7 +47,7 @@ class Item:
     key: str
     value: str
     index: int
-    #: As in :class:`Found`.
+    #: As in :class:`VersionedValue`.
     ttl: float | None = field(default=None, eq=False, repr=False, kw_only=True)
 
 
@@ -108,7 +108,7 @@ class Leader:
 
 
 @frozen
-class Taken:
+class SnapshotInfo:
     """A snapshot that a node has written to its disk."""
 
     index: int
@@ -155,12 +155,12 @@ def read(part: object, kind: type[_T]) -> _T:
     """
     Return a part of an answer as an object of a class.
 
-    :raises NotUnderstood: if it is anything else.
+    :raises InvalidResponse: if it is anything else.
     """
     try:
         return msgspec.convert(part, kind)
     except msgspec.ValidationError as error:
-        raise NotUnderstood(f"the answer is not from hraftd: {error}") from None
+        raise InvalidResponse(f"the answer is not from hraftd: {error}") from None
 
 
 def index_in(content: Mapping[str, Any], name: str = "index") -> int:
@@ -168,23 +168,25 @@ def index_in(content: Mapping[str, Any], name: str = "index") -> int:
     return read(content.get(name), int)
 
 
-def value_of(key: str, reply: Reply) -> Found | None:
+def value_of(key: str, reply: Reply) -> VersionedValue | None:
     """Read the answer to ``GET /key/KEY``; ``None`` if there is no such key."""
     if reply.status == 404:
         return None
     parsed = _ETAG.fullmatch(reply.headers.get("etag", ""))
     if parsed is None:
-        raise NotUnderstood("the answer has no ETag, or not one of hraftd")
+        raise InvalidResponse("the answer has no ETag, or not one of hraftd")
     ttl = reply.headers.get("hraftd-ttl")
     if ttl is not None and not _TTL.fullmatch(ttl):
-        raise NotUnderstood("the TTL in the answer is not a number")
+        raise InvalidResponse("the TTL in the answer is not a number")
     value = read(reply.content.get(key), str)
-    return Found(value, int(parsed[1]), ttl=None if ttl is None else float(ttl))
+    return VersionedValue(
+        value, int(parsed[1]), ttl=None if ttl is None else float(ttl)
+    )
 
 
-def found_or_none(content: Mapping[str, Any]) -> Found | None:
+def found_or_none(content: Mapping[str, Any]) -> VersionedValue | None:
     """Read a value and its index; ``None`` if they are null: there is no such key."""
-    return None if content.get("value", "") is None else read(content, Found)
+    return None if content.get("value", "") is None else read(content, VersionedValue)
 
 
 def page(reply: Reply) -> Page:

@@ -5,7 +5,7 @@ A node that is down, cut off, or not the leader is no reason to fail while anoth
 can answer. So the client asks the nodes one after another, the leader first if it is
 known, then pauses and starts again, until the timeout of the request.
 
-:class:`Attempts` decides what is retried:
+:class:`RetryingRequest` decides what is retried:
 
 - An attempt that certainly did nothing (connection refused, request not sent, status
   421 or 503) can always be retried.
@@ -13,8 +13,8 @@ known, then pauses and starts again, until the timeout of the request.
   write, which carries an ``Idempotency-Key`` and so is applied only once. It stops
   after :data:`REPEATED_FOR` seconds, because a cluster forgets old keys. From the first
   lost answer on, the request ends either with a definite answer of the cluster or with
-  :exc:`~hraftd.client.errors.Unknown`, and never with an error that says that nothing
-  was done.
+  :exc:`~hraftd.client.errors.OutcomeUnknown`, and never with an error that says that
+  nothing was done.
 - A change of the cluster has no such key, so after a lost answer it is not retried.
 
 All three clients use this code. It runs in the caller's thread or event loop, so it
@@ -34,13 +34,19 @@ from attrs import define, frozen
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
-from hraftd.client.connections import AnswerLost, NotSent
+from hraftd.client.connections import NotSent, ResponseLost
 from hraftd.client.endpoints import read_address
-from hraftd.client.errors import Closed, NotMet, Unavailable, Unknown, refusal
+from hraftd.client.errors import (
+    Closed,
+    OutcomeUnknown,
+    PreconditionFailed,
+    Unavailable,
+    refusal,
+)
 from hraftd.client.reactor_check import is_running, warn_if_never_sent
 from hraftd.client.request import RequestKind
 from hraftd.client.responses import (
-    NotUnderstood,
+    InvalidResponse,
     found_or_none,
     named_leader,
     retry_after,
@@ -56,7 +62,7 @@ if TYPE_CHECKING:
 
     from hraftd.client.connections import Connections
     from hraftd.client.endpoints import Endpoints
-    from hraftd.client.request import Ask
+    from hraftd.client.request import Request
     from hraftd.client.responses import Reply
     from hraftd.client.validation import Duration
     from hraftd.client.waiters import Waiter
@@ -102,7 +108,7 @@ _REASONS = 8
 class Call(Generic[_T]):
     """A call of a client's method that makes a single request."""
 
-    ask: Ask
+    ask: Request
     #: Turns a reply with an expected status into the result.
     read_reply: Callable[[Reply], _T]
     #: For all attempts together; ``None`` for the client's timeout.
@@ -112,7 +118,7 @@ class Call(Generic[_T]):
 
 
 @define
-class _AskTheLeader(Exception):
+class _RedirectToLeader(Exception):
     """The node is not the leader."""
 
     #: The address of the leader, if the node knows it.
@@ -120,23 +126,23 @@ class _AskTheLeader(Exception):
 
 
 @define
-class _NotNow(Exception):
+class _RetryLater(Exception):
     """The attempt has failed, or its outcome is unknown. Ask the next node."""
 
     #: The pause that the node asks for.
     seconds: float | None = None
 
 
-def pause_after(rounds: int) -> float:
+def backoff(rounds: int) -> float:
     """Return the seconds to pause after that many rounds without success."""
     longest = min(LONGEST_PAUSE, SHORTEST_PAUSE * 2.0 ** min(rounds, 16))
     return uniform(longest / 2, longest)
 
 
-class Attempts(Generic[_T]):
+class RetryingRequest(Generic[_T]):
     """One request, and what its attempts have shown so far."""
 
-    def __init__(self, requests: Requests, call: Call[_T], waiter: Waiter) -> None:
+    def __init__(self, requests: Session, call: Call[_T], waiter: Waiter) -> None:
         """
         Prepare to make a request; its timeout starts now.
 
@@ -155,7 +161,7 @@ class Attempts(Generic[_T]):
         self._retry_after: float | None = None
         self._patience = _PATIENCE
         #: Nodes that did not answer the last time.
-        self._unreached: dict[str, NotSent | AnswerLost] = {}
+        self._unreached: dict[str, NotSent | ResponseLost] = {}
 
     async def make(self) -> _T:
         """
@@ -179,12 +185,12 @@ class Attempts(Generic[_T]):
                 asked.add(target)
                 try:
                     return await self._attempt(*target, others_left=bool(targets))
-                except _AskTheLeader as answer:
+                except _RedirectToLeader as answer:
                     if answer.leader in self._unreached:
                         targets.appendleft((target[0], True))
                     elif answer.leader is not None:
                         targets.appendleft((answer.leader, False))
-                except _NotNow as answer:
+                except _RetryLater as answer:
                     if answer.seconds is not None:
                         self._retry_after = wanted_pause = answer.seconds
             rounds += 1
@@ -196,9 +202,9 @@ class Attempts(Generic[_T]):
             left = self._deadline - self._requests.seconds()
             if left / 2 < _SHORTEST_ATTEMPT:
                 self._end("no success in time")
-            pause = min(max(pause_after(rounds), wanted_pause), left / 2)
-            backoff = partial(deferLater, self._requests.reactor, pause)
-            await self._waiter.run_in_reactor(backoff)
+            pause = min(max(backoff(rounds), wanted_pause), left / 2)
+            sleep = partial(deferLater, self._requests.reactor, pause)
+            await self._waiter.run_in_reactor(sleep)
 
     def _is_useless(self, address: str) -> bool:
         """Return whether to ask a node again will never help."""
@@ -217,9 +223,9 @@ class Attempts(Generic[_T]):
         self._patience = inf
         try:
             return await self._attempt(address)
-        except _AskTheLeader as answer:
-            self._note(address, f"not the leader, which is {answer.leader}")
-        except _NotNow as answer:
+        except _RedirectToLeader as answer:
+            self._record(address, f"not the leader, which is {answer.leader}")
+        except _RetryLater as answer:
             self._retry_after = answer.seconds
         self._end()
 
@@ -233,8 +239,8 @@ class Attempts(Generic[_T]):
         :param others_left: whether there are other nodes to ask in this round. Then
             this one gets only half of the time that is left, and has to begin its
             answer soon.
-        :raises _AskTheLeader: if it is not the leader.
-        :raises _NotNow: if it could not be reached, or cannot do it now.
+        :raises _RedirectToLeader: if it is not the leader.
+        :raises _RetryLater: if it could not be reached, or cannot do it now.
         :raises HraftdError: if there is nothing left to try.
         """
         ask, requests = self._ask, self._requests
@@ -257,7 +263,7 @@ class Attempts(Generic[_T]):
             reply = await requests.connections.exchange(
                 address, sent, share, patience, self._waiter
             )
-        except (NotSent, AnswerLost) as error:
+        except (NotSent, ResponseLost) as error:
             requests.has_failed(address, error)
             self._unreached[address] = error
             reason = str(error)
@@ -265,16 +271,16 @@ class Attempts(Generic[_T]):
                 self._patience *= 2
                 if patience < _FAIR_ATTEMPT:
                     reason = self._reasons.get(address, reason)
-            if isinstance(error, AnswerLost):
+            if isinstance(error, ResponseLost):
                 self._outcome_unknown(address, reason, began)
-            self._note(address, reason)
-            raise _NotNow from None
+            self._record(address, reason)
+            raise _RetryLater from None
         self._unreached.pop(address, None)
         if reply.status == 503 and reply.is_error and not others_left:
             requests.connections.move_on(address)
         try:
             result = self._result(address, reply)
-        except NotUnderstood as error:
+        except InvalidResponse as error:
             self._outcome_unknown(address, str(error), began)
         if ask.kind is RequestKind.WRITE and not forward:
             requests.endpoints.leads(address)
@@ -284,7 +290,7 @@ class Attempts(Generic[_T]):
         """
         Return the result that a node has answered, or raise what else it means.
 
-        :raises NotUnderstood: if it does not say whether the request was done.
+        :raises InvalidResponse: if it does not say whether the request was done.
         """
         endpoints = self._requests.endpoints
         if reply.status in self._ask.expected and (
@@ -294,34 +300,34 @@ class Attempts(Generic[_T]):
             endpoints.has_answered(address)
             return result
         if not reply.is_error:
-            raise NotUnderstood(reply.sentence)
+            raise InvalidResponse(reply.sentence)
         match reply.status:
             case 421 | 307:
                 leader = named_leader(reply)
                 endpoints.has_answered(address)
                 endpoints.does_not_lead(address)
-                self._note(address, f"not the leader, which is {leader or 'unknown'}")
+                self._record(address, f"not the leader, which is {leader or 'unknown'}")
                 if leader is not None and leader not in self._unreached:
                     endpoints.leads(leader)
-                raise _AskTheLeader(leader)
+                raise _RedirectToLeader(leader)
             case 503:
                 endpoints.does_not_lead(address)
-                self._note(address, reply.sentence)
-                raise _NotNow(retry_after(reply))
+                self._record(address, reply.sentence)
+                raise _RetryLater(retry_after(reply))
             case 412:
                 # This is definite even if an earlier answer was lost: the cluster
                 # answers all attempts with the same idempotency key alike.
                 endpoints.has_answered(address)
-                raise NotMet(reply.sentence, found_or_none(reply.content))
+                raise PreconditionFailed(reply.sentence, found_or_none(reply.content))
             case status if 400 <= status < 500:
                 # Only this node has refused. If an earlier answer was lost, another
                 # node may have done it.
-                self._note(address, reply.sentence)
+                self._record(address, reply.sentence)
                 if self._unknown_since is not None:
                     self._end()
                 raise refusal(reply.sentence, status)
             case _:
-                raise NotUnderstood(reply.sentence)
+                raise InvalidResponse(reply.sentence)
 
     def _outcome_unknown(self, address: str, reason: str, since: float) -> NoReturn:
         """
@@ -329,15 +335,15 @@ class Attempts(Generic[_T]):
 
         :param since: the time at which it began.
         """
-        self._note(address, reason)
+        self._record(address, reason)
         if self._ask.changes_something:
             if self._unknown_since is None:
                 self._unknown_since = since
             if not self._ask.can_be_repeated:
                 self._end()
-        raise _NotNow
+        raise _RetryLater
 
-    def _note(self, address: str, reason: str) -> None:
+    def _record(self, address: str, reason: str) -> None:
         """Remember why a node did not answer the request."""
         self._reasons.pop(address, None)
         self._reasons[address] = reason
@@ -354,11 +360,11 @@ class Attempts(Generic[_T]):
         reasons = "; ".join(f"{node}: {why}" for node, why in self._reasons.items())
         text = ": ".join(filter(None, (reason, reasons)))
         if self._unknown_since is not None:
-            raise Unknown(f"it may or may not have happened: {text}")
+            raise OutcomeUnknown(f"it may or may not have happened: {text}")
         raise Unavailable(text or "there was no time to ask a node", self._retry_after)
 
 
-class Requests:
+class Session:
     """
     What all requests of one client share. None of them outlives it.
 
@@ -443,7 +449,7 @@ class Requests:
 
         :raises ValueError: if the call's timeout or endpoint is invalid.
         """
-        attempts = Attempts(self, call, waiter)
+        attempts = RetryingRequest(self, call, waiter)
         if call.endpoint is None:
             return attempts.make()
         return attempts.make_at(read_address(call.endpoint))

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from hraftd.client.http1 import ResponseParser, encode_request
 from hraftd.client.pool import ConnectionPool
-from hraftd.client.responses import NotUnderstood, Reply
+from hraftd.client.responses import InvalidResponse, Reply
 from hraftd.client.transport_errors import (
     DeadlinePassed,
     NoResponse,
@@ -27,7 +27,7 @@ from hraftd.client.transport_errors import (
     timed_out,
 )
 from hraftd.clock import steady_seconds
-from hraftd.common.timeouts import within
+from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -36,14 +36,14 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.client.http1 import Response
-    from hraftd.client.request import Ask
+    from hraftd.client.request import Request
     from hraftd.client.sockets import Connection
     from hraftd.client.waiters import Waiter
     from hraftd.security.access import Latest
 
 #: What can go wrong once a request is under way. Any other error belongs to the caller:
 #: its cancellation, or an exception from one of its signal handlers.
-_FAILURES = (NoResponse, TruncatedResponse, NotUnderstood, SSLError, ConnectionClosed)
+_FAILURES = (NoResponse, TruncatedResponse, InvalidResponse, SSLError, ConnectionClosed)
 
 
 class SocketTransport:
@@ -74,7 +74,12 @@ class SocketTransport:
         self.pool = ConnectionPool(reactor)
 
     async def exchange(
-        self, address: str, ask: Ask, seconds: float, patience: float, waiter: Waiter
+        self,
+        address: str,
+        ask: Request,
+        seconds: float,
+        patience: float,
+        waiter: Waiter,
     ) -> Reply:
         """See :meth:`hraftd.client.connections.Connections.exchange`."""
         began = self._seconds()
@@ -95,7 +100,7 @@ class SocketTransport:
             connection.close()
         return Reply.read(response.status, response.headers, response.body)
 
-    def _open(self, address: str, ask: Ask, seconds: float) -> Deferred[Connection]:
+    def _open(self, address: str, ask: Request, seconds: float) -> Deferred[Connection]:
         """Open a connection for a request; fails as the request then does."""
         is_unsent = ask.changes_something
 
@@ -103,16 +108,16 @@ class SocketTransport:
             assert failure.value is not None
             return Failure(classify(failure.value, is_unsent=is_unsent))
 
-        def too_late() -> Failure:
+        def on_timeout() -> Failure:
             return Failure(timed_out(seconds, is_unsent=is_unsent))
 
         opening = Deferred.fromCoroutine(self._connect(address)).addErrback(failed)
-        return within(self._reactor, seconds, opening, too_late)
+        return with_timeout(self._reactor, seconds, opening, on_timeout)
 
     async def _request(
         self,
         connection: Connection,
-        ask: Ask,
+        ask: Request,
         began: float,
         seconds: float,
         patience: float,
@@ -146,7 +151,7 @@ class SocketTransport:
         except _FAILURES as error:
             raise classify(error, is_unsent=False) from None
 
-    def _write(self, connection: Connection, ask: Ask) -> None:
+    def _write(self, connection: Connection, ask: Request) -> None:
         """Queue a request; apart, so that no waiting frame holds the password."""
         authorization = None if self._access is None else self._access().authorization
         connection.write(encode_request(ask, connection.host, authorization))

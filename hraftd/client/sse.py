@@ -15,7 +15,7 @@ from attrs import frozen
 
 from hraftd.client.connections import MAX_ANSWER_BYTES
 from hraftd.client.errors import Compacted
-from hraftd.client.responses import NotUnderstood, index_in, read
+from hraftd.client.responses import InvalidResponse, index_in, read
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,7 +38,7 @@ class Event:
     index: int
 
 
-class Changes:
+class EventStreamParser:
     """Parses a stream that arrives in pieces of any size."""
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Changes:
 
         :return: the changes of one entry or none, and an index: all changes up to it
             have arrived.
-        :raises NotUnderstood: if it is no such stream, or an event is too long.
+        :raises InvalidResponse: if it is no such stream, or an event is too long.
         :raises Compacted: if the node does not have the next changes any more.
         """
         self._rest += piece
@@ -77,14 +77,14 @@ class Changes:
         del self._rest[:begin]
         self._searched = len(self._rest)
         if self._size + len(self._rest) > MAX_ANSWER_BYTES:
-            raise NotUnderstood("an event is too long")
+            raise InvalidResponse("an event is too long")
 
     def _add(self, line: bytes) -> None:
         """Take a line of a message. Comments and unknown fields are ignored."""
         try:
             name, _, value = line.decode("utf-8").partition(":")
         except UnicodeDecodeError:
-            raise NotUnderstood("an event is not UTF-8") from None
+            raise InvalidResponse("an event is not UTF-8") from None
         value = value.removeprefix(" ")
         if name == "data" and name in self._fields:
             value = f"{self._fields[name]}\n{value}"
@@ -100,7 +100,7 @@ class Changes:
             except (ValueError, RecursionError):
                 content = None
             if not isinstance(content, dict):
-                raise NotUnderstood("an event is not a JSON object")
+                raise InvalidResponse("an event is not a JSON object")
         if kind == "compacted":
             raise Compacted(read(content.get("error"), str), index_in(content, "first"))
         if "data" in message and kind in _KINDS:
@@ -110,5 +110,5 @@ class Changes:
         if position is None:
             return None
         if not (position.isascii() and position.isdigit()):
-            raise NotUnderstood("the id of an event is not an index")
+            raise InvalidResponse("the id of an event is not an index")
         return int(position)

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, assert_never
 from attrs import field, frozen
 
 from hraftd.client.responses import (
-    Found,
-    NotUnderstood,
+    InvalidResponse,
+    VersionedValue,
     found_or_none,
     index_in,
     read,
@@ -93,7 +93,7 @@ Operation: TypeAlias = Set | Expire | Delete | Get
 
 
 @frozen
-class Ran:
+class TransactionResult:
     """A transaction that was run."""
 
     index: int
@@ -102,7 +102,7 @@ class Ran:
     #: The result of each operation, in order: the index for a Set, whether the key
     #: existed for a Delete or an Expire, and for a Get the value, or ``None`` if there
     #: is no such key.
-    results: tuple[int | bool | Found | None, ...]
+    results: tuple[int | bool | VersionedValue | None, ...]
 
 
 def as_body(
@@ -160,18 +160,20 @@ def _operation(operation: Operation) -> dict[str, object]:
     return written
 
 
-def ran(reply: Reply, then: Sequence[Operation], otherwise: Sequence[Operation]) -> Ran:
+def ran(
+    reply: Reply, then: Sequence[Operation], otherwise: Sequence[Operation]
+) -> TransactionResult:
     """Read the answer to a transaction."""
     branch: str = read(reply.content.get("ran"), Literal["then", "else"])  # type: ignore
     operations = then if branch == "then" else otherwise
     answers = read(reply.content.get("results"), list[dict[str, Any]])
     if len(answers) != len(operations):
-        raise NotUnderstood("the answer has another number of results")
+        raise InvalidResponse("the answer has another number of results")
     results = tuple(map(_result, operations, answers))
-    return Ran(index_in(reply.content), branch == "then", results)
+    return TransactionResult(index_in(reply.content), branch == "then", results)
 
 
-def _result(operation: Operation, answer: Any) -> int | bool | Found | None:
+def _result(operation: Operation, answer: Any) -> int | bool | VersionedValue | None:
     match operation:
         case Set():
             return index_in(answer)

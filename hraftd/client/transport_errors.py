@@ -2,7 +2,7 @@
 How a request to one node can fail, whichever transport carries it.
 
 For a write, the difference between the two outcomes matters: after :exc:`NotSent` the
-node has certainly not received the request, and after :exc:`AnswerLost` it may have.
+node has certainly not received the request, and after :exc:`ResponseLost` it may have.
 The other exceptions here are causes, which :func:`classify` turns into an outcome.
 """
 
@@ -14,7 +14,7 @@ from twisted.internet import defer
 from twisted.internet import error as twisted_errors
 
 from hraftd.client.auth import advice, has_hung_up
-from hraftd.client.responses import NotUnderstood
+from hraftd.client.responses import InvalidResponse
 
 
 class _NoReply(Exception):
@@ -36,7 +36,7 @@ class NotSent(_NoReply):
     """The node has not received the request."""
 
 
-class AnswerLost(_NoReply):
+class ResponseLost(_NoReply):
     """The node may have received the request; its answer is missing or unreadable."""
 
 
@@ -64,25 +64,25 @@ class DeadlinePassed(Exception):
     """The time for a response is over."""
 
 
-def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | AnswerLost:
+def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
     Return the outcome of a request that was not answered within that many seconds.
 
     :param is_unsent: whether the node has certainly not received it.
     """
-    kind = NotSent if is_unsent else AnswerLost
+    kind = NotSent if is_unsent else ResponseLost
     outcome = kind(f"no answer within {seconds:.3g} seconds")
     outcome.is_late = True
     return outcome
 
 
-def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | AnswerLost:
+def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
     Return the outcome of a request that has failed.
 
     :param is_unsent: whether the node has certainly not received it.
     """
-    kind = NotSent if is_unsent else AnswerLost
+    kind = NotSent if is_unsent else ResponseLost
     outcome = kind(_describe(cause))
     match cause:
         case SSLError():
@@ -109,7 +109,7 @@ def _describe(cause: BaseException) -> str:
             return "no connection in time"
         case SSLError():
             return advice(cause)
-        case NotUnderstood():
+        case InvalidResponse():
             return str(cause)
         case NotHttp():
             said = cause.greeting[:40].decode("ascii", "backslashreplace")

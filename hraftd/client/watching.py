@@ -19,20 +19,20 @@ from attrs import frozen
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
 
-from hraftd.client.bodies import AnswerBody
-from hraftd.client.connections import AnswerLost, NotSent
+from hraftd.client.bodies import ResponseBody
+from hraftd.client.connections import NotSent, ResponseLost
 from hraftd.client.errors import Compacted, Unavailable, refusal
-from hraftd.client.request import Ask, RequestKind
-from hraftd.client.responses import NotUnderstood, index_in, pages
-from hraftd.client.retry import pause_after
-from hraftd.client.sse import Changes, Event
+from hraftd.client.request import Request, RequestKind
+from hraftd.client.responses import InvalidResponse, index_in, pages
+from hraftd.client.retry import backoff
+from hraftd.client.sse import Event, EventStreamParser
 from hraftd.client.validation import checked_timeout, query, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
     from hraftd.client.responses import Page, Reply
-    from hraftd.client.retry import Requests
+    from hraftd.client.retry import Session
     from hraftd.client.validation import Duration
 
 #: Timeout in seconds for the beginning of an answer.
@@ -51,7 +51,7 @@ _CLUSTER = "Hraftd-Cluster"
 
 
 @frozen
-class _Place:
+class _Cursor:
     """Where a watch continues: after an index, if known, of a cluster, if known."""
 
     index: int | None
@@ -90,14 +90,14 @@ class Watch:
 
     def __init__(
         self,
-        requests: Requests,
+        requests: Session,
         list_keys: Callable[..., Deferred[Page]],
         prefix: str,
         after: int | None,
         cluster: str | None,
         *,
         resync: bool,
-        patience: Duration | None,
+        reconnect_timeout: Duration | None,
     ) -> None:
         """
         Prepare to watch; the other arguments are those of ``Client.watch``.
@@ -113,20 +113,22 @@ class Watch:
         self._list_keys = list_keys
         self._prefix = prefix
         self._resync = resync
-        self._patience: float | None = requests.timeout
-        self._later_patience = None if patience is None else checked_timeout(patience)
+        self._reconnect_timeout: float | None = requests.timeout
+        self._later_reconnect_timeout = (
+            None if reconnect_timeout is None else checked_timeout(reconnect_timeout)
+        )
         #: What has arrived, each with the place that is reached when it is taken, if it
         #: is the last change of an entry.
-        self._events: deque[tuple[Event, _Place | None]] = deque()
+        self._events: deque[tuple[Event, _Cursor | None]] = deque()
         #: All changes up to this place have been taken.
-        self._taken = _Place(after, cluster)
+        self._taken = _Cursor(after, cluster)
         #: All changes up to this place have been taken or are in ``_events``.
         self._reached = self._taken
         #: What the node sends, while there is a connection.
-        self._changes: Changes | None = None
+        self._changes: EventStreamParser | None = None
         #: The cluster of the latest connection, if known.
         self._cluster = cluster
-        self._body = AnswerBody()
+        self._body = ResponseBody()
         self._address = ""
         #: The node whose stream has most recently been lost.
         self._failed_at: str | None = None
@@ -161,7 +163,7 @@ class Watch:
         return self._is_closed
 
     @property
-    def _place(self) -> _Place:
+    def _place(self) -> _Cursor:
         # Read first, since another thread may be adding changes.
         reached = self._reached
         return self._taken if self._events else reached
@@ -264,21 +266,21 @@ class Watch:
                 raise
             self.lists_first = True
 
-    async def _read(self, changes: Changes) -> None:
+    async def _read(self, changes: EventStreamParser) -> None:
         """Read more of the stream, or disconnect if it has ended."""
         connections = self._requests.connections
         arrived: list[tuple[tuple[Event, ...], int]] = []
         try:
             piece = await connections.next_piece(self._body, SILENT_SECONDS)
             if not piece:
-                raise NotUnderstood("the stream has ended")
+                raise InvalidResponse("the stream has ended")
             arrived.extend(changes.receive(piece))
         except Compacted:
             if not arrived:
                 raise
             # Otherwise the next connection says so again, after these changes.
             self._disconnect()
-        except (NotUnderstood, AnswerLost) as error:
+        except (InvalidResponse, ResponseLost) as error:
             self._disconnect()
             self._failed_at = self._address
             self._requests.has_failed(self._address, error)
@@ -296,7 +298,7 @@ class Watch:
 
     def _hand_over(self, events: Sequence[Event], index: int) -> None:
         """Let the program take changes, which are all there are up to an index."""
-        reached = _Place(index, self._cluster)
+        reached = _Cursor(index, self._cluster)
         if events:
             self._events.extend((event, None) for event in events[:-1])
             self._events.append((events[-1], reached))
@@ -314,7 +316,7 @@ class Watch:
         could have forgotten changes by the time at which it is asked for them, or the
         keys could be of another cluster.
         """
-        await self._begin(_Place(None, None))
+        await self._begin(_Cursor(None, None))
         listed = [page async for page in pages(self._page)]
         self._listing = _Listing(
             boundaries=[page.items[-1].key for page in listed[:-1]],
@@ -343,7 +345,7 @@ class Watch:
                 self._no_trouble()
                 return page
 
-    async def _begin(self, after: _Place) -> None:
+    async def _begin(self, after: _Cursor) -> None:
         """
         Connect to a node that has the changes after a place.
 
@@ -359,14 +361,14 @@ class Watch:
             for address in self._route():
                 try:
                     self._changes = await self._connect(address, after)
-                except (NotSent, AnswerLost, NotUnderstood, Unavailable) as error:
+                except (NotSent, ResponseLost, InvalidResponse, Unavailable) as error:
                     self._requests.has_failed(address, error)
                     reasons[address] = str(error)
                 else:
                     self._address = address
                     # This counts as a success only when the node has sent something.
                     self._rounds += 1
-                    self._patience = self._later_patience
+                    self._reconnect_timeout = self._later_reconnect_timeout
                     return
 
     def _route(self) -> list[str]:
@@ -381,7 +383,7 @@ class Watch:
         return sorted(dict.fromkeys(known), key=lambda one: one == self._failed_at)
 
     def _no_trouble(self) -> None:
-        """Reset the pauses and the patience after a success."""
+        """Reset the pauses and the timeout after a success."""
         self._rounds, self._trouble_since = 0, None
 
     async def _wait(self, reason: str) -> None:
@@ -394,18 +396,18 @@ class Watch:
         if self._trouble_since is None:
             self._trouble_since = now
         self._rounds += 1
-        pause = pause_after(self._rounds)
-        if self._patience is not None:
-            left = self._trouble_since + self._patience - now
+        pause = backoff(self._rounds)
+        if self._reconnect_timeout is not None:
+            left = self._trouble_since + self._reconnect_timeout - now
             if left <= 0:
                 self._no_trouble()
                 raise Unavailable(f"cannot watch: {reason}")
             pause = min(pause, left)
         await deferLater(self._requests.reactor, pause)
 
-    async def _connect(self, address: str, after: _Place) -> Changes:
+    async def _connect(self, address: str, after: _Cursor) -> EventStreamParser:
         named = {} if after.cluster is None else {_CLUSTER: after.cluster}
-        ask = Ask(
+        ask = Request(
             RequestKind.LOCAL,
             "GET",
             "/watch",
@@ -418,10 +420,10 @@ class Watch:
         response = await self._requests.connections.open(address, ask, OPEN_SECONDS)
         [kind] = response.headers.getRawHeaders("Content-Type") or [""]
         if response.code == 200 and kind.startswith("text/event-stream"):
-            self._body = AnswerBody()
+            self._body = ResponseBody()
             response.deliverBody(self._body)
             [self._cluster] = response.headers.getRawHeaders(_CLUSTER, [after.cluster])
-            return Changes()
+            return EventStreamParser()
         _decline(await self._requests.connections.read(response, OPEN_SECONDS))
 
 

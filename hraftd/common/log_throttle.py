@@ -41,7 +41,7 @@ class _Topic:
 
 
 @define(eq=False)
-class LogLimits:
+class LogThrottle:
     """Logs a bounded number of lines a minute, and counts the others."""
 
     _clock: IReactorTime

@@ -75,7 +75,7 @@ def parse_duration(text: str) -> Decimal:
         return sum((int(count) * _UNITS[unit] for count, unit in counts), Decimal(0))
     if parsed is None:
         raise ValueError(
-            f"{shown(text)} is not a time; write for example 500ms, 30s or 10m"
+            f"{quote_briefly(text)} is not a time; write for example 500ms, 30s or 10m"
         )
     return Decimal(parsed[1]) * _UNITS[parsed[2]]
 
@@ -90,7 +90,7 @@ def parse_truth(text: str) -> bool:
     """
     word = text.strip().lower()
     if word not in _YES | _NO:
-        raise ValueError(f"{shown(text)} is neither true nor false")
+        raise ValueError(f"{quote_briefly(text)} is neither true nor false")
     return word in _YES
 
 
@@ -103,9 +103,9 @@ def parse_whole(text: str) -> int:
     written = text.strip()
     if _WHOLE.fullmatch(written) and (number := Decimal(written)) == int(number):
         return int(number)
-    raise ValueError(f"{shown(text)} is not a whole number")
+    raise ValueError(f"{quote_briefly(text)} is not a whole number")
 
 
-def shown(text: str) -> str:
+def quote_briefly(text: str) -> str:
     """Quote a text, which may be very long, for an error."""
     return repr(text if len(text) <= 60 else text[:60] + "...")

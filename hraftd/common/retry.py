@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 
-#: Seconds between two attempts of :class:`Patience`.
-PAUSE = 0.05
+#: Seconds between two attempts of :class:`Retrier`.
+RETRY_SECONDS = 0.05
 
 
-class Patience:
+class Retrier:
     """
     Retries what fails while there is no leader, for some seconds.
 
@@ -37,20 +37,26 @@ class Patience:
         """Retry nothing from now on."""
         self._ended = True
 
-    def insist(
+    def call(
         self,
-        attempt: Callable[[], Deferred[_T]],
-        *worth_another: type[Exception],
+        function: Callable[[], Deferred[_T]],
+        *retry_on: type[Exception],
     ) -> Deferred[_T]:
         """
         Make attempts until one succeeds, or fails for good.
 
-        :param worth_another: the errors after which there is another attempt.
+        :param retry_on: the errors after which there is another attempt.
         :return: fires or fails as the last attempt. Cancelling it cancels the attempt
             in progress.
         """
-        last = self._clock.seconds() + self._seconds - PAUSE
-        return self._attempt(attempt, worth_another, last)
+        last = self._clock.seconds() + self._seconds - RETRY_SECONDS
+        return self._attempt(function, retry_on, last)
+
+    def insist(
+        self, attempt: Callable[[], Deferred[_T]], *worth_another: type[Exception]
+    ) -> Deferred[_T]:
+        """Do the same as :meth:`call`; this is its name in earlier releases."""
+        return self.call(attempt, *worth_another)
 
     # These are methods because two closures that call each other would leave a
     # reference cycle behind for every request.
@@ -74,6 +80,6 @@ class Patience:
         failure.trap(*retry_on)
         if self._ended or self._clock.seconds() > last:
             failure.raiseException()
-        return deferLater(self._clock, PAUSE).addCallback(
+        return deferLater(self._clock, RETRY_SECONDS).addCallback(
             lambda _: self._attempt(attempt, retry_on, last)
         )

@@ -18,11 +18,11 @@ _log = Logger()
 _T = TypeVar("_T")
 
 
-def within(
+def with_timeout(
     clock: IReactorTime,
     seconds: float | None,
     pending: Deferred[_T],
-    too_late: Callable[[], _T | Failure],
+    on_timeout: Callable[[], _T | Failure],
 ) -> Deferred[_T]:
     """
     Wait for a Deferred, but not longer than a timeout.
@@ -32,7 +32,7 @@ def within(
     example, report a cancelled request by many different errors.
 
     :param seconds: the timeout; ``None`` for no limit.
-    :param too_late: called when the timeout expires. Returns the result to fire with
+    :param on_timeout: called when the timeout expires. Returns the result to fire with
         instead, or a :class:`~twisted.python.failure.Failure`.
     """
     expiry = None
@@ -50,7 +50,7 @@ def within(
 
     def expire() -> None:
         stop_waiting()
-        outcome.callback(too_late())
+        outcome.callback(on_timeout())
         pending.cancel()
 
     def settled(result: Any) -> None:
@@ -66,13 +66,13 @@ def within(
 
 
 class Waiting(Protocol):
-    """What waits until a :class:`Deadline`."""
+    """What waits until a :class:`TimeoutQueue`."""
 
-    def too_late(self) -> object:
+    def on_timeout(self) -> object:
         """Take note that the timeout has expired."""
 
 
-class Deadline:
+class TimeoutQueue:
     """
     One timeout for each of many requests, and one timer for all of them.
 
@@ -111,10 +111,10 @@ class Deadline:
         for waiting in late:
             # One that is told may have stopped the timeout of another.
             if self.end(waiting):
-                waiting.too_late()
+                waiting.on_timeout()
 
     def wait(
-        self, pending: Deferred[_T], too_late: Callable[[], Exception]
+        self, pending: Deferred[_T], on_timeout: Callable[[], Exception]
     ) -> Deferred[_T]:
         """
         Wait for an outcome until the timeout expires.
@@ -122,25 +122,25 @@ class Deadline:
         The pending outcome is cancelled then, or when the returned Deferred is. If it
         fails after that for another reason, the failure is logged.
 
-        :param too_late: returns the error to fail with if the timeout expires.
+        :param on_timeout: returns the error to fail with if the timeout expires.
         """
-        return _Pending(self, pending, too_late).outcome
+        return _Pending(self, pending, on_timeout).outcome
 
 
 class _Pending:
     """A Deferred that is waited for until a deadline."""
 
-    __slots__ = ("_deadline", "_pending", "_too_late", "outcome")
+    __slots__ = ("_deadline", "_on_timeout", "_pending", "outcome")
 
     def __init__(
         self,
-        deadline: Deadline,
+        deadline: TimeoutQueue,
         pending: Deferred[Any],
-        too_late: Callable[[], Exception],
+        on_timeout: Callable[[], Exception],
     ) -> None:
         self._deadline = deadline
         self._pending = pending
-        self._too_late = too_late
+        self._on_timeout = on_timeout
         self.outcome: Deferred[Any] = Deferred(self._abandon)
         deadline.begin(self)
         pending.addCallbacks(self._settled, self._failed)
@@ -161,6 +161,6 @@ class _Pending:
         if self._deadline.end(self):
             self._pending.cancel()
 
-    def too_late(self) -> None:
-        self.outcome.errback(self._too_late())
+    def on_timeout(self) -> None:
+        self.outcome.errback(self._on_timeout())
         self._pending.cancel()

@@ -29,7 +29,7 @@ from hraftd.gateway.backup_file import BackupHeader, frame
 from hraftd.gateway.client_requests import no_snapshot
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import ETCD_VERSION, BackupPiece, RequireVersion
-from hraftd.kv.results import Unusable
+from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot_header import version_of_snapshot
 from hraftd.kv.staged_backup import MAY_BE_LOST, name_with
 from hraftd.server.refusals import Refusal, unavailable, unknown
@@ -37,7 +37,7 @@ from hraftd.server.refusals import Refusal, unavailable, unknown
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.gateway.client_requests import ClientRequests
+    from hraftd.gateway.client_requests import Gateway
     from hraftd.gateway.reads import Consistency
     from hraftd.interfaces import Applied
     from hraftd.kv.commands import Command
@@ -56,11 +56,11 @@ PAUSE_SECONDS = 0.25
 class Backup:
     """A backup that is being read. The caller has to close it, also after an error."""
 
-    def __init__(self, cluster: str, reading: SnapshotReading, ahead: int) -> None:
+    def __init__(self, cluster: str, reading: SnapshotReading, index: int) -> None:
         snapshot = reading.snapshot
         self.header = BackupHeader(
             cluster=cluster,
-            index=snapshot.last_index + ahead,
+            index=index,
             term=snapshot.last_term,
             size=snapshot.size,
             digest=snapshot.digest,
@@ -81,7 +81,7 @@ class Backup:
 class Backups:
     """Makes backups of one node's state, and restores them into its cluster."""
 
-    requests: ClientRequests
+    requests: Gateway
     server: RaftServer
     clock: IReactorTime
 
@@ -94,14 +94,15 @@ class Backups:
         await self.requests.until_fresh(consistency)
         cluster_id = self.server.cluster_id
         reading = await self.server.read_snapshot().addErrback(no_snapshot)
-        return Backup(cluster_id or "", reading, self.requests.store.ahead)
+        index = self.requests.store.client_index(reading.snapshot.last_index)
+        return Backup(cluster_id or "", reading, index)
 
-    def begin_restore(self, on_follower: OnFollower | None) -> Restoring:
+    def begin_restore(self, on_follower: OnFollower | None) -> RestoreUpload:
         """Prepare to replace the state of the cluster with a backup."""
-        return Restoring(self, on_follower)
+        return RestoreUpload(self, on_follower)
 
 
-class Restoring:
+class RestoreUpload:
     """Sends one backup to the cluster, piece by piece."""
 
     def __init__(self, backups: Backups, on_follower: OnFollower | None) -> None:
@@ -121,16 +122,16 @@ class Restoring:
         :param index: the last one in the backup. There may have been more after it.
         """
         requests = self._backups.requests
-        ahead = requests.store.ahead
-        if index > self._backups.server.last_applied + ahead:
-            if requests.all_current():
-                ahead = index + MAY_BE_LOST
+        index_offset = requests.store.index_offset
+        if index > requests.applied_index:
+            if requests.all_peers_support_user_tokens():
+                index_offset = index + MAY_BE_LOST
             else:
                 _log.warn(
                     "clients may know larger indexes than this cluster has after the "
                     "restore, since a member is of an earlier version"
                 )
-        self._name = name_with(self._name, ahead)
+        self._name = name_with(self._name, index_offset)
 
     async def put(self, piece: bytes) -> Applied:
         """
@@ -172,7 +173,7 @@ class Restoring:
                     raise
                 may_have_happened |= refusal.is_unknown
             else:
-                if isinstance(applied.result, Unusable):
+                if isinstance(applied.result, BackupRejected):
                     raise Refusal(409, applied.result.reason)
                 return applied
             if clock.seconds() >= until:

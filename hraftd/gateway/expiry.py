@@ -35,7 +35,7 @@ from twisted.logger import Logger
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
 from hraftd.etcd import leases
 from hraftd.kv.codec import encode_command, needs_stamp, stamped
-from hraftd.kv.commands import Stamped
+from hraftd.kv.commands import Timestamped
 from hraftd.raft.errors import NotLeader, TransferInProgress
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ TELL_SECONDS = 1.0
 
 #: Seconds after which a node checks again whether such an entry is due. A key may exist
 #: for so long after it has expired.
-LOOK_SECONDS = 0.1
+POLL_SECONDS = 0.1
 
 
 class Expiry(Service):
@@ -67,10 +67,10 @@ class Expiry(Service):
         self._store = store
         self._clock = clock
         self._set_to(store.clock)
-        self._look_due: IDelayedCall | None = None
+        self._poll_timer: IDelayedCall | None = None
         #: Whether an entry with the time is in flight.
         self._proposes = False
-        store.when_told = self._told
+        store.on_clock_advance = self._clock_advanced
         store.estimate_clock = self._now
         server.stamp_with(self.stamp)
 
@@ -91,59 +91,59 @@ class Expiry(Service):
         """
         if not needs_stamp(command):
             return command
-        if self._server.leads and not self._server.leads_on:
+        if self._server.leads and not self._server.is_established_leader:
             return None
         return stamped(command, self._now())
 
-    def _told(self) -> None:
+    def _clock_advanced(self) -> None:
         told = self._store.clock
-        if not self._server.leads_on:
+        if not self._server.is_established_leader:
             self._set_to(told, self._server.age_of_applied())
         elif told > self._now():
             self._set_to(told)
-        self._look_soon()
+        self._poll_soon()
 
     def startService(self) -> None:
         Service.startService(self)
-        self._look_soon()
+        self._poll_soon()
 
     def stopService(self) -> None:
         """Propose nothing any more. Nothing waits for an entry in flight."""
         Service.stopService(self)
-        if self._look_due is not None:
-            self._look_due.cancel()
-            self._look_due = None
+        if self._poll_timer is not None:
+            self._poll_timer.cancel()
+            self._poll_timer = None
 
-    def _look_soon(self, seconds: float = 0.0) -> None:
+    def _poll_soon(self, seconds: float = 0.0) -> None:
         """Check in so many seconds, unless one is due or nothing can expire."""
         if (
             self.running
             and self._store.deadlines
-            and self._look_due is None
+            and self._poll_timer is None
             and not self._proposes
         ):
-            self._look_due = self._clock.callLater(seconds, self._look)
+            self._poll_timer = self._clock.callLater(seconds, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Propose an entry with the time if one is due, or else check again later."""
-        self._look_due = None
+        self._poll_timer = None
         due = self._store.next_due
-        if due is None or not self._server.leads_on:
-            self._look_soon(LOOK_SECONDS)
+        if due is None or not self._server.is_established_leader:
+            self._poll_soon(POLL_SECONDS)
             return
         now = self._now()
         seconds = leases.TELL_SECONDS if self._store.has_leases else TELL_SECONDS
         tell_at = min(due, self._store.clock + int(seconds * 1000))
         if now < tell_at:
-            self._look_soon(min((tell_at - now) / 1000, LOOK_SECONDS))
+            self._poll_soon(min((tell_at - now) / 1000, POLL_SECONDS))
             return
         self._proposes = True
-        proposed = self._server.propose(encode_command(Stamped(now)))
+        proposed = self._server.propose(encode_command(Timestamped(now)))
         proposed.addCallbacks(self._written, self._not_written)
 
     def _written(self, _: object) -> None:
         self._proposes = False
-        self._look_soon()
+        self._poll_soon()
 
     def _not_written(self, failure: Failure) -> None:
         self._proposes = False
@@ -153,4 +153,4 @@ class Expiry(Service):
             self._log.failure(
                 "{id} cannot expire keys", failure, id=self._server.server_id
             )
-        self._look_soon(LOOK_SECONDS)
+        self._poll_soon(POLL_SECONDS)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hraftd.encoding.entries import CodecError
 from hraftd.interfaces import Applied
-from hraftd.kv.results import Done, TokenReused, TooLarge, result_of
+from hraftd.kv.results import RecordedResult, TokenReused, TooLarge, result_of
 from hraftd.server.refusals import Refusal, unknown
 
 
@@ -20,7 +20,7 @@ def outcome_of(index: int, plain: object) -> Applied:
         result = result_of(plain)
     except CodecError:
         raise not_understood() from None
-    if isinstance(result, Done):
+    if isinstance(result, RecordedResult):
         # Of a retry: the index of the first entry, not of this one.
         index, result = result.index, result.result
     if isinstance(result, TokenReused):

@@ -90,7 +90,7 @@ class Timeline:
         self.moments: list[Moment] = []
         self.silences: Mapping[str, float] = {}
         self.listeners: list[Callable[[Moment], object]] = []
-        server.on_change(self.look)
+        server.on_change(self.poll)
 
     def now(self) -> float:
         """Return the time in milliseconds, by a clock that only goes forward."""
@@ -100,7 +100,7 @@ class Timeline:
         """Return whether a member is ``up`` or ``lost``; ``None`` if unknown."""
         return self._seen.get(node, _Seen()).state
 
-    def look(self) -> None:
+    def poll(self) -> None:
         if not self._server.is_member:
             # Nobody tells a server that was removed what becomes of the others.
             return

@@ -24,7 +24,7 @@ from attrs import define, field
 from hraftd.errors import Overloaded
 from hraftd.kv.codec import version_of
 from hraftd.kv.commands import FIRST_VERSION
-from hraftd.kv.staged_backup import AHEAD_VERSION
+from hraftd.kv.staged_backup import INDEX_OFFSET_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,7 +49,9 @@ class VersionGate:
     def required(self) -> int:
         """The oldest wire version that a peer may speak."""
         # Earlier servers would judge conditions by other indexes.
-        for_indexes = AHEAD_VERSION if self._store.ahead else FIRST_VERSION
+        for_indexes = (
+            INDEX_OFFSET_VERSION if self._store.index_offset else FIRST_VERSION
+        )
         return max(self._store.version, self._accepted, for_indexes)
 
     def allows(self, version: int) -> bool:

@@ -15,15 +15,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BatchedWrite, Delete, Once, Set
+from hraftd.kv.commands import BatchedWrite, Delete, Idempotent, Set
 from hraftd.kv.idempotency import digest_of
-from hraftd.kv.records import INDEX_BYTES, Versioned, written_index
+from hraftd.kv.records import INDEX_BYTES, Versioned, encode_index
 from hraftd.kv.results import (
     MAX_RESULT_BYTES,
-    Done,
-    Ran,
+    RecordedResult,
     Skipped,
     TooLarge,
+    TransactionResult,
     encode_result,
 )
 from hraftd.kv.state import run
@@ -31,7 +31,7 @@ from hraftd.kv.state import run
 if TYPE_CHECKING:
     from hraftd.kv.commands import Batch, Write
     from hraftd.kv.results import Result, WriteResult
-    from hraftd.kv.state import Changes, Contents
+    from hraftd.kv.state import Changes, StoreState
 
 
 def batched(write: Write, token: str | None) -> BatchedWrite:
@@ -44,17 +44,20 @@ def batched(write: Write, token: str | None) -> BatchedWrite:
     if token is None:
         encode_command(write)
         return BatchedWrite(write)
-    return BatchedWrite(write, token, digest_of(encode_command(Once(token, write))))
+    return BatchedWrite(
+        write, token, digest_of(encode_command(Idempotent(token, write)))
+    )
 
 
-def apply_batch(contents: Contents, index: int, batch: Batch) -> list[Result]:
+def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
     """
     Apply a batch, and return the result of each write.
 
-    Only the result of a retry is a ``Done``. Any other write has the entry's index.
+    Only the result of a retry is a ``RecordedResult``. Any other write has the entry's
+    index.
     """
     tokens, look_up = contents.tokens, contents.records.get
-    record_prefix = written_index(index)
+    record_prefix = encode_index(index)
     room = min(batch.result_bytes, MAX_RESULT_BYTES)
     skipped = Skipped(room)
     changes: Changes = {}
@@ -63,7 +66,11 @@ def apply_batch(contents: Contents, index: int, batch: Batch) -> list[Result]:
         write, token = each.write, each.token
         replayed = None if token is None else tokens.replay(token, each.digest)
         if replayed is not None:
-            size = _value_bytes(replayed.result) if isinstance(replayed, Done) else 0
+            size = (
+                _value_bytes(replayed.result)
+                if isinstance(replayed, RecordedResult)
+                else 0
+            )
             if size > room:
                 results.append(skipped)
             else:
@@ -95,7 +102,7 @@ def apply_batch(contents: Contents, index: int, batch: Batch) -> list[Result]:
 def _value_bytes(result: WriteResult) -> int:
     """Return the size of the values in a result, as :func:`.run` counts it."""
     size = 0
-    if isinstance(result, Ran):
+    if isinstance(result, TransactionResult):
         for found in result.results:
             if isinstance(found, Versioned):
                 size += INDEX_BYTES + len(found.value.encode())

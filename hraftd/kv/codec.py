@@ -31,9 +31,9 @@ P    the same, and the form of most entries: keys and values each have a line in
 E    a :class:`~hraftd.kv.commands.Set` of keys that expire
 D    :class:`~hraftd.kv.commands.Delete`
 T    :class:`~hraftd.kv.commands.Transaction`
-O    :class:`~hraftd.kv.commands.Once`
-C    :class:`~hraftd.kv.commands.Stamped`: an envelope with the time, around a command
-X    :class:`~hraftd.kv.commands.Stamped` without a command
+O    :class:`~hraftd.kv.commands.Idempotent`
+C    :class:`~hraftd.kv.commands.Timestamped`: the time, followed by a command
+X    :class:`~hraftd.kv.commands.Timestamped` without a command
 R    :class:`~hraftd.kv.commands.BackupPiece`
 B    :class:`~hraftd.kv.commands.Batch`, since wire version 4. Every node decodes
      every write, and msgspec does that much faster than the functions here
@@ -90,12 +90,12 @@ from hraftd.kv.commands import (
     DeletePrefix,
     Expire,
     Get,
+    Idempotent,
     JournalEntry,
-    Once,
     RequireVersion,
     Set,
     SetKeepingTTL,
-    Stamped,
+    Timestamped,
     Transaction,
     is_token,
 )
@@ -171,7 +171,7 @@ _READ_AHEAD_BYTES = 1 << 16
 #: How many pairs or operations :func:`encode_in_steps` writes at a time.
 _WRITTEN_AT_ONCE = 2000
 
-#: Bytes of a :class:`Stamped` before the command in it.
+#: Bytes of a :class:`Timestamped` before the command in it.
 STAMP_BYTES = len(_STAMP) + _MILLISECONDS.size
 
 #: Keys, and the value of each in UTF-8.
@@ -234,7 +234,7 @@ def may_have_parts(command: bytes, count: int) -> bool:
     return bool(_COUNT.unpack_from(command, position)[0] >= count)
 
 
-def sets_nothing(command: bytes) -> bool:
+def is_delete_only(command: bytes) -> bool:
     """
     Whether an encoded command only deletes keys, reads them, or tells the time.
 
@@ -262,7 +262,7 @@ def deleted_prefix(command: bytes) -> str | None:
     if _kind_of(command) != _DELETE_PREFIX:
         return None
     decoded: Command | None = decode_command(command)
-    while isinstance(decoded, Stamped | Once):
+    while isinstance(decoded, Timestamped | Idempotent):
         decoded = decoded.command
     assert isinstance(decoded, DeletePrefix)
     return decoded.prefix
@@ -390,9 +390,9 @@ def _bytes_of(command: Command | Operation) -> bytes:
             for operations in (command.then, command.otherwise):
                 parts += (_COUNT.pack(len(operations)), *map(_bytes_of, operations))
             return b"".join(parts)
-        case Once():
+        case Idempotent():
             return _once_header(command.token) + _bytes_of(command.command)
-        case Stamped():
+        case Timestamped():
             time = _written_milliseconds(command.now)
             if command.command is None:
                 return _EXPIRE + time
@@ -433,10 +433,10 @@ def _parts_of(command: Command) -> Iterator[bytes]:
                 yield _COUNT.pack(len(operations))
                 for some in _slices(operations):
                     yield b"".join(map(_bytes_of, some))
-        case Once():
+        case Idempotent():
             yield _once_header(command.token)
             yield from _parts_of(command.command)
-        case Stamped() if command.command is not None:
+        case Timestamped() if command.command is not None:
             yield _STAMP + _written_milliseconds(command.now)
             yield from _parts_of(command.command)
         case _:
@@ -543,7 +543,7 @@ def _read_command(data: bytes) -> tuple[Command, int]:
         return _set_of(columns), end
     if data[:1] == _EXPIRE:
         now, end = _read_milliseconds(data, 1)
-        return Stamped(now), end
+        return Timestamped(now), end
     if data[:1] == _REQUIRE_VERSION:
         return _read_requirement(data)
     if data[:1] == _JOURNAL_ENTRY:
@@ -567,8 +567,8 @@ def _read_command(data: bytes) -> tuple[Command, int]:
     else:
         command, end = _read_operation(data, position)
     if token is not None:
-        command = Once(token, command)
-    return command if time is None else Stamped(time, command), end
+        command = Idempotent(token, command)
+    return command if time is None else Timestamped(time, command), end
 
 
 def decode_long(

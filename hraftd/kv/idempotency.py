@@ -37,7 +37,7 @@ from hraftd.encoding.entries import CodecError
 from hraftd.encoding.values import decode_value
 from hraftd.kv.commands import DIGEST_BYTES, is_token
 from hraftd.kv.records import OrderedRecords
-from hraftd.kv.results import Done, TokenReused, write_result_of
+from hraftd.kv.results import RecordedResult, TokenReused, write_result_of
 
 if TYPE_CHECKING:
     from hraftd.encoding.values import PlainValue
@@ -60,7 +60,7 @@ _INDEX = 8
 _RESULT = _INDEX + DIGEST_BYTES
 
 
-class Remembered(msgspec.Struct, frozen=True):
+class IdempotencyRecord(msgspec.Struct, frozen=True):
     """A known token's entry, and its command's digest and result."""
 
     #: Of the entry that was applied.
@@ -88,7 +88,7 @@ def _index_in(record: bytes) -> int:
     return int.from_bytes(record[:_INDEX], "big")
 
 
-class Tokens:
+class IdempotencyTable:
     """The known tokens. They are added in the order of their indexes."""
 
     def __init__(self) -> None:
@@ -108,21 +108,21 @@ class Tokens:
     def __len__(self) -> int:
         return self._count
 
-    def find(self, token: str) -> Remembered | None:
+    def find(self, token: str) -> IdempotencyRecord | None:
         """Return the entry of a token; ``None`` if it is not known, or not any more."""
         record = self._records.get(token)
         if record is None or (index := _index_in(record)) < self._oldest:
             return None
-        return Remembered(index, record[_INDEX:_RESULT], record)
+        return IdempotencyRecord(index, record[_INDEX:_RESULT], record)
 
-    def replay(self, token: str, digest: bytes) -> Done | TokenReused | None:
+    def replay(self, token: str, digest: bytes) -> RecordedResult | TokenReused | None:
         """Return the result for a command's token and digest; ``None`` if it is new."""
         known = self.find(token)
         if known is None:
             return None
         if known.digest != digest:
             return TokenReused(known.index)
-        return Done(known.index, write_result_of(known.result))
+        return RecordedResult(known.index, write_result_of(known.result))
 
     def remember(self, token: str, index: int, digest: bytes, result: bytes) -> None:
         """

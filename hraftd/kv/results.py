@@ -14,7 +14,7 @@ reads::
     Done         {"first": 42, "result": ...}
     TokenReused  {"reused": 42}
     Skipped      {"skipped": 1048576}
-    PieceTaken   {"keys": 1000}
+    PieceStaged   {"keys": 1000}
     Unusable     {"unusable": "a sentence"}
     Evaluated    {"status": 200, "grpc": 0, "text": "{}", "ran_else": false}
 """
@@ -44,7 +44,7 @@ MAX_RESULT_BYTES = 8 << 20
 OperationResult: TypeAlias = bool | Versioned | None
 
 
-class Ran(msgspec.Struct, frozen=True):
+class TransactionResult(msgspec.Struct, frozen=True):
     """A transaction was applied."""
 
     #: Whether all conditions held. If not, ``otherwise`` was applied.
@@ -67,7 +67,7 @@ class TooLarge(msgspec.Struct, frozen=True, rename={"limit": "too_large"}):
     limit: int
 
 
-class Done(msgspec.Struct, frozen=True, rename={"index": "first"}):
+class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
     """A command with a token was applied, now or when it came for the first time."""
 
     #: Of the entry that was applied. The entry of a retry has another index.
@@ -90,37 +90,43 @@ class Skipped(msgspec.Struct, frozen=True, rename={"limit": "skipped"}):
     limit: int
 
 
-class PieceTaken(msgspec.Struct, frozen=True):
+class PieceStaged(msgspec.Struct, frozen=True):
     """A piece of a backup was staged, or the complete backup was restored."""
 
     #: Keys in the store now. Those of the backup count only once it was restored.
     keys: int
 
 
-class Unusable(msgspec.Struct, frozen=True, rename={"reason": "unusable"}):
+class BackupRejected(msgspec.Struct, frozen=True, rename={"reason": "unusable"}):
     """A piece of a backup was refused, and the backup dropped. No key has changed."""
 
     #: One sentence.
     reason: str
 
 
-WriteResult: TypeAlias = bool | Ran | Removed | TooLarge | None
+WriteResult: TypeAlias = bool | TransactionResult | Removed | TooLarge | None
 Result: TypeAlias = (
-    WriteResult | Done | TokenReused | Skipped | PieceTaken | Unusable | Evaluated
+    WriteResult
+    | RecordedResult
+    | TokenReused
+    | Skipped
+    | PieceStaged
+    | BackupRejected
+    | Evaluated
 )
 
 #: By the names in its object: each class.
 _FORMS = {
     frozenset(form.__struct_encode_fields__): form
     for form in (
-        Ran,
+        TransactionResult,
         Removed,
         TooLarge,
-        Done,
+        RecordedResult,
         TokenReused,
         Skipped,
-        PieceTaken,
-        Unusable,
+        PieceStaged,
+        BackupRejected,
         Evaluated,
     )
 }
@@ -134,7 +140,13 @@ def plain(result: Result | list[Result]) -> PlainValue:
 #: The byte forms of the results that most writes have.
 _ENCODED: dict[WriteResult, bytes] = {
     result: encode_value(plain(result))
-    for result in (None, True, False, Ran(True, (None,)), Ran(True, (True,)))
+    for result in (
+        None,
+        True,
+        False,
+        TransactionResult(True, (None,)),
+        TransactionResult(True, (True,)),
+    )
 }
 
 
@@ -158,8 +170,8 @@ def result_of(value: object) -> Result:
         result: Any = msgspec.convert(value, form)
     except msgspec.ValidationError as error:
         raise CodecError(f"this is the result of no command: {error}") from error
-    if isinstance(result, Done):
-        return Done(result.index, write_result_of(result.result))
+    if isinstance(result, RecordedResult):
+        return RecordedResult(result.index, write_result_of(result.result))
     found: Result = result
     return found
 
@@ -167,6 +179,9 @@ def result_of(value: object) -> Result:
 def write_result_of(value: object) -> WriteResult:
     """Return the result of a :data:`.Write`, as :func:`result_of` does."""
     result = result_of(value)
-    if not (result is None or isinstance(result, bool | Ran | Removed | TooLarge)):
+    if not (
+        result is None
+        or isinstance(result, bool | TransactionResult | Removed | TooLarge)
+    ):
         raise CodecError("this is the result of no write")
     return result

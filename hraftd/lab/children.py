@@ -31,7 +31,7 @@ from hraftd.cli.command_names import quoted
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from hraftd.lab.plan import Place
+    from hraftd.lab.plan import NodePlan
 
 #: The first argument of a node that deletes its data when it stops.
 TEMPORARY = "--temporary"
@@ -237,7 +237,7 @@ class Child:
 class Nodes:
     """The nodes of one cluster, and the latest process of each."""
 
-    places: tuple[Place, ...]
+    places: tuple[NodePlan, ...]
     directory: Path
     #: The directory that makes the cluster secure.
     security: Path | None
@@ -259,11 +259,11 @@ class Nodes:
     def running(self) -> list[Child]:
         return [child for child in self.children.values() if child.is_running]
 
-    def arguments(self, place: Place) -> list[str]:
+    def arguments(self, place: NodePlan) -> list[str]:
         """Return the command line of ``hraftd`` that runs a node."""
         return place.arguments(self.directory, self.places[0], self.security)
 
-    def start(self, place: Place) -> None:
+    def start(self, place: NodePlan) -> None:
         """
         Start a node, with the data that it had before.
 

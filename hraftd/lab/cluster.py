@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, field
 
 from hraftd.cli.command_names import quoted
-from hraftd.cli.exit_codes import DONE, FAILED, Stop
+from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.common.paths import exists
 from hraftd.lab.browser import can_be_seen, open_browser, play
 from hraftd.lab.children import Nodes, as_typed
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from hraftd.cli.output import Screen
-    from hraftd.lab.plan import DevOptions, Place
+    from hraftd.lab.plan import DevOptions, NodePlan
 
 #: Seconds to wait for events before checking everything else.
 _MOMENT = 0.2
@@ -137,7 +137,7 @@ def _security(directory: Path, wanted: DevOptions) -> Path | None:
     try:
         make_directory(security)
     except SecurityError as error:
-        raise Stop(FAILED, str(error)) from error
+        raise CommandError(FAILED, str(error)) from error
     return security
 
 
@@ -173,7 +173,9 @@ class DevCluster:
             try:
                 self.nodes.start(place)
             except OSError as error:
-                raise Stop(FAILED, f"cannot start a process: {error}") from error
+                raise CommandError(
+                    FAILED, f"cannot start a process: {error}"
+                ) from error
         self._page.start()
         ready_by = time.monotonic() + _READY
         is_ready = False
@@ -181,17 +183,19 @@ class DevCluster:
             ended = self._show_lines()
             if is_ready:
                 if not self.nodes.running and not self.nodes.killed:
-                    raise Stop(FAILED, "all nodes have ended; start hraftd dev again")
+                    raise CommandError(
+                        FAILED, "all nodes have ended; start hraftd dev again"
+                    )
             elif ended:
                 why = f"{ended[0]} has ended; its last lines above say why"
-                raise Stop(FAILED, why)
+                raise CommandError(FAILED, why)
             elif (leader := self._leader()) is not None:
                 is_ready = True
                 self._page.is_ready = True
                 self._introduce(leader)
             elif time.monotonic() > ready_by:
                 why = f"no cluster after {_READY:g} seconds; see the lines above"
-                raise Stop(FAILED, why)
+                raise CommandError(FAILED, why)
         return DONE
 
     def stop(self) -> None:
@@ -220,7 +224,7 @@ class DevCluster:
         else:
             self._line("all have stopped, and their data is removed")
 
-    def _leader(self) -> Place | None:
+    def _leader(self) -> NodePlan | None:
         """Return the leader, if all nodes agree on it and know each other."""
         names = frozenset(place.id for place in self.nodes.places)
         states = [child.state for child in self.nodes.children.values()]
@@ -255,7 +259,7 @@ class DevCluster:
                 ended.append(line.name)
         return ended
 
-    def _introduce(self, leader: Place) -> None:
+    def _introduce(self, leader: NodePlan) -> None:
         """Print the nodes, and what to try with them."""
         if self.wanted.json:
             self.screen.json(self._document(leader))
@@ -292,7 +296,7 @@ class DevCluster:
         for line in text.splitlines():
             self._line(line)
 
-    def _document(self, leader: Place) -> dict[str, Any]:
+    def _document(self, leader: NodePlan) -> dict[str, Any]:
         pids = {name: child.pid for name, child in self.nodes.children.items()}
         return {
             "leader": leader.id,

@@ -33,7 +33,7 @@ Moment: TypeAlias = dict[str, Any]
 
 
 @define
-class Moments:
+class EventMerger:
     """The latest moments of a cluster."""
 
     _held: list[Moment] = field(factory=list)

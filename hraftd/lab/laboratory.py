@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, field
 
 from hraftd.cli.dev_options import SLOWEST
-from hraftd.lab.event_merger import Moments
+from hraftd.lab.event_merger import EventMerger
 
 if TYPE_CHECKING:
     from hraftd.lab.children import Nodes
     from hraftd.lab.event_merger import Moment
-    from hraftd.lab.plan import Place
+    from hraftd.lab.plan import NodePlan
 
 #: A node reports its state ten times a second. One that has not for so many
 #: milliseconds stands still, whoever has paused it.
@@ -40,7 +40,7 @@ _NOTHING: dict[str, Any] = {
 }
 
 
-class NotPossible(Exception):
+class LabError(Exception):
     """What was asked for cannot be done. The text is a sentence that says why."""
 
 
@@ -54,14 +54,14 @@ class Laboratory:
     """
     What one sees of a cluster, and can do to it.
 
-    Methods that cannot do what they are asked raise :exc:`NotPossible`.
+    Methods that cannot do what they are asked raise :exc:`LabError`.
     """
 
     nodes: Nodes
     #: Slow motion: how many times slower than usual everything is.
     times: int
     #: What has happened.
-    moments: Moments = field(factory=Moments)
+    moments: EventMerger = field(factory=EventMerger)
     #: The state of each wire that was ever changed, by both orders of its ends.
     _wires: dict[tuple[str, str], str] = field(factory=dict)
     #: The state of each disk that was ever changed. It outlasts the node's process.
@@ -71,7 +71,7 @@ class Laboratory:
     #: What each node has reported last of itself.
     _latest: dict[str, dict[str, Any]] = field(factory=dict)
 
-    def look(self) -> list[Moment]:
+    def poll(self) -> list[Moment]:
         """Return what has happened since the last look; to be called often."""
         while self.nodes.reports:
             self.moments.add(self.nodes.reports.popleft())
@@ -115,7 +115,7 @@ class Laboratory:
             "members": [self._member(place, at) for place in self.nodes.places],
         }
 
-    def _member(self, place: Place, at: float) -> dict[str, Any]:
+    def _member(self, place: NodePlan, at: float) -> dict[str, Any]:
         told = self._report(place.id)
         timer = told.get("timer")
         return {
@@ -134,23 +134,23 @@ class Laboratory:
     def change_speed(self, times: object) -> None:
         """Have all nodes do everything so many times slower than usual."""
         if type(times) is not int or not 1 <= times <= SLOWEST:
-            raise NotPossible(f"everything can be 1 to {SLOWEST} times slower")
+            raise LabError(f"everything can be 1 to {SLOWEST} times slower")
         self.times = times
         for place in self.nodes.places:
             self._order(place.id, times=times)
 
-    def place(self, name: object) -> Place:
+    def place(self, name: object) -> NodePlan:
         """Return a node by its name."""
         for place in self.nodes.places:
             if place.id == name:
                 return place
-        raise NotPossible(f"no node is called {name!r}")
+        raise LabError(f"no node is called {name!r}")
 
-    def anybody(self) -> Place:
+    def anybody(self) -> NodePlan:
         """Return the latest leader, or without one any node that runs."""
         up = [one for one in self.nodes.places if self._state_of(one.id) == "up"]
         if not up:
-            raise NotPossible("no node runs")
+            raise LabError("no node runs")
         reports = {one: self._report(one.id) for one in up}
         is_leader = {one: told["role"] == "leader" for one, told in reports.items()}
         return max(up, key=lambda one: (is_leader[one], reports[one]["term"]))
@@ -166,7 +166,7 @@ class Laboratory:
                 case "still" if child.is_running:
                     child.pause()
                 case "still":
-                    raise NotPossible(f"{place.id} does not run")
+                    raise LabError(f"{place.id} does not run")
                 case "up" if child.is_running:
                     child.go_on()
                 case "up":
@@ -177,20 +177,20 @@ class Laboratory:
                         if one == place.id:
                             self._order(one, other=other, state=wire)
                 case _:
-                    raise NotPossible('a process is "up", "still" or "down"')
+                    raise LabError('a process is "up", "still" or "down"')
         except (NotImplementedError, OSError) as error:
-            raise NotPossible(f"{place.id}: {error}") from error
+            raise LabError(f"{place.id}: {error}") from error
 
     def change_wires(self, node: object, others: object, state: object) -> None:
         """Cut the wires between a node and others, slow them down or mend them."""
         place = self.place(node)
         if state not in _WIRES:
-            raise NotPossible('a wire is "whole", "slow" or "cut"')
+            raise LabError('a wire is "whole", "slow" or "cut"')
         if not isinstance(others, list):
-            raise NotPossible('"others" is a list of nodes')
+            raise LabError('"others" is a list of nodes')
         ends = [self.place(other).id for other in others]
         if place.id in ends:
-            raise NotPossible(f"there is no wire from {place.id} to itself")
+            raise LabError(f"there is no wire from {place.id} to itself")
         changed = [
             other
             for other in ends
@@ -207,7 +207,7 @@ class Laboratory:
         """Make a node's disk ``slow``, ``hung`` or ``healthy``."""
         place = self.place(node)
         if state not in _DISKS:
-            raise NotPossible('a disk is "healthy", "slow" or "hung"')
+            raise LabError('a disk is "healthy", "slow" or "hung"')
         if state != self._disk_of(place.id):
             self._order(place.id, disk=state)
             self._disks[place.id] = str(state)
@@ -217,4 +217,4 @@ class Laboratory:
         try:
             self.nodes.children[name].order(**wanted)
         except BlockingIOError:
-            raise NotPossible(f"{name} has to go on before you change more") from None
+            raise LabError(f"{name} has to go on before you change more") from None

@@ -75,15 +75,15 @@ class PageServer:
         site.noisy = False
         reactor.adoptStreamPort(self._socket.fileno(), socket.AF_INET, site)
 
-        def look() -> None:
+        def poll() -> None:
             if self._is_over:
                 reactor.stop()
             elif self.is_ready and not routes.is_ready:
                 self._laboratory.change_speed(self._laboratory.times)
                 routes.begin()
-            routes.look()
+            routes.poll()
 
-        looking = LoopingCall(look)
+        looking = LoopingCall(poll)
         looking.clock = reactor
         looking.start(_EVERY)
         reactor.run(installSignalHandlers=False)

@@ -17,7 +17,7 @@ from attrs import asdict, field, frozen
 from attrs.validators import and_, ge, instance_of, le
 
 from hraftd.cli.dev_options import MAX_NODES
-from hraftd.cli.exit_codes import FAILED, USAGE, Stop
+from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 from hraftd.common.paths import is_dir
 
 if TYPE_CHECKING:
@@ -50,15 +50,15 @@ class Plan:
         validator=and_(instance_of(int), ge(1), le(65_535 - _TO_RAFT - MAX_NODES)),
     )
 
-    def places(self) -> tuple[Place, ...]:
+    def places(self) -> tuple[NodePlan, ...]:
         return tuple(
-            Place(f"node{number}", self.port + number, self.port + _TO_RAFT + number)
+            NodePlan(f"node{number}", self.port + number, self.port + _TO_RAFT + number)
             for number in range(self.nodes)
         )
 
 
 @frozen
-class Place:
+class NodePlan:
     """A node and its ports."""
 
     id: str
@@ -74,7 +74,7 @@ class Place:
         return f"localhost:{self.raft_port}"
 
     def arguments(
-        self, directory: Path, first: Place, security: Path | None = None
+        self, directory: Path, first: NodePlan, security: Path | None = None
     ) -> list[str]:
         """
         Return the command line of ``hraftd`` that runs it.
@@ -123,7 +123,7 @@ def is_free(port: int) -> bool:
             if sys.platform == "win32":
                 # Windows reports a port that another program uses like this.
                 return False
-            raise Stop(
+            raise CommandError(
                 FAILED, f"port {port}: {error.strerror}; take another --port"
             ) from error
         except OSError:
@@ -149,7 +149,7 @@ def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan
         _check_agrees(wanted, noted)
     for port in _ports(plan):
         if not is_free(port):
-            raise Stop(
+            raise CommandError(
                 FAILED,
                 f"port {port} is taken; stop what listens there, or take --free-ports "
                 "or another --port"
@@ -173,7 +173,9 @@ def _first_free(plan: Plan, is_free: Callable[[int], bool]) -> Plan:
         plan = Plan(plan.nodes, port)
         if all(is_free(each) for each in _ports(plan)):
             return plan
-    raise Stop(FAILED, f"there are no free ports from {_PORT} on; take another --port")
+    raise CommandError(
+        FAILED, f"there are no free ports from {_PORT} on; take another --port"
+    )
 
 
 def _check_agrees(wanted: DevOptions, noted: Plan) -> None:
@@ -182,7 +184,7 @@ def _check_agrees(wanted: DevOptions, noted: Plan) -> None:
         ("--port", wanted.port, noted.port),
     ):
         if said not in (None, is_so):
-            raise Stop(
+            raise CommandError(
                 USAGE,
                 f"{wanted.data_dir} is of a cluster with {option} {is_so}; leave the "
                 "option out, or take another --data-dir",
@@ -195,7 +197,7 @@ def _read_note(directory: Path) -> Plan | None:
         text = (directory / NOTE).read_text("utf-8")
     except FileNotFoundError:
         if is_dir(directory) and any(directory.iterdir()):
-            raise Stop(
+            raise CommandError(
                 FAILED,
                 f"{directory} is not empty, and not of an earlier hraftd dev; take an "
                 "empty or a new --data-dir",
@@ -206,7 +208,7 @@ def _read_note(directory: Path) -> Plan | None:
     try:
         return Plan(**json.loads(text))
     except (RecursionError, TypeError, ValueError) as error:
-        raise Stop(
+        raise CommandError(
             FAILED,
             f"{directory / NOTE} is damaged; write into it the nodes and the first "
             f'port that this cluster had, as in {{"nodes": 3, "port": {_PORT}}}',
@@ -221,5 +223,7 @@ def _write_note(directory: Path, plan: Plan) -> None:
         raise _unusable(directory, error) from error
 
 
-def _unusable(directory: Path, error: OSError) -> Stop:
-    return Stop(FAILED, f"--data-dir {directory}: {error.strerror}; take another one")
+def _unusable(directory: Path, error: OSError) -> CommandError:
+    return CommandError(
+        FAILED, f"--data-dir {directory}: {error.strerror}; take another one"
+    )

@@ -30,9 +30,10 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.web.resource import Resource
 from zope.interface import implementer
 
-from hraftd.client.connections import AnswerLost, Connections, NotSent
-from hraftd.client.request import Ask, RequestKind
-from hraftd.lab.laboratory import NotPossible
+from hraftd.client.connections import Connections, NotSent, ResponseLost
+from hraftd.client.request import Request as NodeRequest
+from hraftd.client.request import RequestKind
+from hraftd.lab.laboratory import LabError
 from hraftd.lab.stage_files import FILES, as_one_file
 from hraftd.web.app import new_app
 from hraftd.web.page_files import KINDS
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Reply
     from hraftd.lab.event_merger import Moment
     from hraftd.lab.laboratory import Laboratory
-    from hraftd.lab.plan import Place
+    from hraftd.lab.plan import NodePlan
     from hraftd.security.access import Latest
 
 #: How long a node may take for a request that is passed on to it, in seconds.
@@ -204,9 +205,9 @@ class Routes:
         for stream in list(self._streams):
             stream.send(events)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Tell the pages what is new; to be called often."""
-        found, now = self._laboratory.look(), self._reactor.seconds()
+        found, now = self._laboratory.poll(), self._reactor.seconds()
         self._untold += found
         is_news = any(one.get("words") != "" for one in found)
         self._has_news |= is_news
@@ -241,7 +242,7 @@ class Routes:
             raise Refusal(400, f"the body has to be an object with {', '.join(names)}")
         try:
             change(**wanted)
-        except NotPossible as error:
+        except LabError as error:
             raise Refusal(409, str(error)) from error
         return answer(request, 200, {})
 
@@ -257,7 +258,7 @@ class Routes:
         """
         try:
             place = self._laboratory.place(name)
-        except NotPossible as error:
+        except LabError as error:
             raise Refusal(404, str(error)) from error
         reply = await self._ask(request, place)
         return answer(request, 200, {"status": reply.status, "answer": reply.content})
@@ -266,18 +267,20 @@ class Routes:
     async def write(self, request: Request) -> bytes:
         try:
             place = self._laboratory.anybody()
-        except NotPossible as error:
+        except LabError as error:
             raise Refusal(503, str(error)) from error
         reply = await self._ask(request, place)
         return answer(request, reply.status, reply.content)
 
-    async def _ask(self, request: Request, place: Place) -> Reply:
+    async def _ask(self, request: Request, place: NodePlan) -> Reply:
         """Pass a write on to a node, and return its answer."""
         query = {"forward": "true"} if request.uri.endswith(b"?forward") else {}
-        ask = Ask(RequestKind.CHANGE, "POST", "/txn", query, body=_body(request))
+        ask = NodeRequest(
+            RequestKind.CHANGE, "POST", "/txn", query, body=_body(request)
+        )
         try:
             return await self._connections.ask(place.http, ask, _TIMEOUT)
-        except (NotSent, AnswerLost) as error:
+        except (NotSent, ResponseLost) as error:
             raise Refusal(502, f"{place.id}: {error}") from error
 
 

@@ -8,7 +8,7 @@ from twisted.logger import Logger
 
 from hraftd.common.periodic import Periodic
 from hraftd.interfaces import StorageError
-from hraftd.kv.codec import sets_nothing
+from hraftd.kv.codec import is_delete_only
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 #: Seconds between two looks.
-_LOOK_SECONDS = 1.0
+_POLL_SECONDS = 1.0
 
 #: Seconds before a node without a reserve makes one. A node that is only tried out
 #: needs none.
@@ -43,7 +43,7 @@ _NO_RESERVE = (
 )
 
 
-def disk_room(
+def disk_space_monitor(
     server: RaftServer, storage: SqliteStorage, clock: IReactorTime
 ) -> Periodic:
     """Return what has a server be careful while the disk has no room."""
@@ -53,12 +53,12 @@ def disk_room(
     if storage.reserve == 0:
         # It was full when the node ended. Until the first look is over, nothing may
         # fill it again.
-        server.room, was_full = 0, None
-    server.frees = sets_nothing
+        server.free_disk_bytes, was_full = 0, None
+    server.allowed_when_full = is_delete_only
 
     def looked(room: int | None) -> None:
         nonlocal was_full, next_hand_over, problem
-        server.room = room
+        server.free_disk_bytes = room
         if storage.reserve_problem not in (None, problem):
             _log.warn(_NO_RESERVE, reason=storage.reserve_problem)
         problem = storage.reserve_problem
@@ -76,9 +76,9 @@ def disk_room(
         # A storage that is closed, or has failed, says so elsewhere.
         failure.trap(StorageError, OSError)
 
-    def look() -> Deferred[None] | None:
+    def poll() -> Deferred[None] | None:
         if storage.reserve is None and clock.seconds() < begun + _NEW_SECONDS:
             return None
-        return storage.look_for_room().addCallbacks(looked, failed)
+        return storage.check_free_space().addCallbacks(looked, failed)
 
-    return Periodic(clock, _LOOK_SECONDS, look)
+    return Periodic(clock, _POLL_SECONDS, poll)

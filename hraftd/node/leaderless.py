@@ -42,7 +42,7 @@ PATIENCE = 5.0
 LONG = 60.0
 
 
-class Inquiry(Service):
+class LeaderlessDiagnosis(Service):
     """Finds out why one node has no leader."""
 
     _log = Logger()
@@ -64,7 +64,7 @@ class Inquiry(Service):
         self._logged = ""
         #: Called when the others say that this node was removed.
         self.on_removed: Callable[[], object] = lambda: None
-        server.on_change(self._look)
+        server.on_change(self._poll)
 
     def startService(self) -> None:
         Service.startService(self)
@@ -76,7 +76,7 @@ class Inquiry(Service):
         self._asking.cancel()
         return self._asking
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if not self.running:
             return
         now = self._clock.seconds()

@@ -18,7 +18,7 @@ from hraftd.common.addresses import (
     is_wildcard,
     parse_address,
 )
-from hraftd.common.log_throttle import LogLimits
+from hraftd.common.log_throttle import LogThrottle
 from hraftd.common.paths import exists
 from hraftd.common.periodic import Periodic
 from hraftd.node.listening import CannotStart
@@ -122,11 +122,13 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
     ]
 
 
-def reminders(clock: IReactorTime, look: Callable[[], list[str]]) -> Periodic:
+def reminders(
+    clock: IReactorTime, find_weaknesses: Callable[[], list[str]]
+) -> Periodic:
     """Return what logs these weaknesses when a node starts, and then daily."""
 
     def remind() -> None:
-        for what in look():
+        for what in find_weaknesses():
             _log.warn("{what}", what=what)
 
     return Periodic(clock, _DAY, remind)
@@ -140,10 +142,10 @@ def _is_reachable(endpoint: str) -> bool:
 
 
 def behind_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory:
-    from hraftd.security.fairness import SlowWork
+    from hraftd.security.fairness import TimeSlicer
     from hraftd.security.tls import TlsFactory
 
-    limits = LogLimits(clock)
+    limits = LogThrottle(clock)
 
     def failed(host: str, reason: str) -> None:
         limits.log(
@@ -164,5 +166,5 @@ def behind_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory
         answer_to_plain=site.answer_to_plain,
         failed=failed,
         # Not the site's, as its clients would wait for those who are not clients yet.
-        slow_work=SlowWork(clock),
+        time_slicer=TimeSlicer(clock),
     )

@@ -23,7 +23,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from hraftd.cli.node_options import Exit, Options
 from hraftd.client.background import Background
-from hraftd.common.reactor_patches import read_quickly
+from hraftd.common.reactor_patches import install_epoll_loop
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -49,7 +49,7 @@ def member_thread() -> Background:
 def _thread_of(process: int) -> Background:
     _import_klein()
     background = Background()
-    read_quickly(background.reactor)
+    install_epoll_loop(background.reactor)
     return background
 
 

@@ -79,14 +79,14 @@ def _following(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
     So programs that run for years follow a change of the authority.
     """
 
-    def look() -> list[tuple[int, ...] | None]:
+    def file_stamps() -> list[tuple[int, ...] | None]:
         return [_version(path) for path in files]
 
-    seen, access = look(), read()
+    seen, access = file_stamps(), read()
 
     def latest() -> Access:
         nonlocal seen, access
-        if (now := look()) != seen:
+        if (now := file_stamps()) != seen:
             # Somebody may still be copying, or the program may no longer read them.
             with suppress(SecurityError):
                 access, seen = read(), now

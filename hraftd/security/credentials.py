@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 #: Seconds between two looks at the directory. What has changed is taken when it has
 #: stayed the same for that time, so that no file is read while it is being copied.
-LOOK_SECONDS = 5.0
+POLL_SECONDS = 5.0
 
 #: In seconds.
 _DAY = 86_400
@@ -212,7 +212,7 @@ class NodeSecurity(Service):
         self.current = Credentials.of(self._seen, self._names)
         self.outdated = self.current.certificates.trouble
         self._listeners: list[Callable[[], object]] = []
-        self._looking = Periodic(reactor, LOOK_SECONDS, self._look)
+        self._looking = Periodic(reactor, POLL_SECONDS, self._poll)
 
     def access(self) -> Access:
         """Return how the node asks the HTTP ports of others now."""
@@ -254,7 +254,7 @@ class NodeSecurity(Service):
         Service.stopService(self)
         self._looking.stopService()
 
-    def _look(self) -> Deferred[None]:
+    def _poll(self) -> Deferred[None]:
         # In a thread, as a disk may hang, and making a certificate takes a while.
         looked: Deferred[tuple[Credentials, str]] = deferToThreadPool(
             self._reactor, self._reactor.getThreadPool(), self._read

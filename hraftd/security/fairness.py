@@ -1,11 +1,12 @@
 """
 What keeps a crowd of clients from harming a node.
 
-*Slow work takes turns with all other work*, however much there is (:class:`SlowWork`).
-A handshake of TLS, or a request that twisted.web reads, takes a node ten times as long
-as a read of a key, or longer. Anybody can ask for them, and a thousand clients do so at
-the same moment when they connect anew after a failure. A leader that served one after
-the other would miss its heartbeats, and with them its leadership.
+*Slow work takes turns with all other work*, however much there is
+(:class:`TimeSlicer`). A handshake of TLS, or a request that twisted.web reads, takes a
+node ten times as long as a read of a key, or longer. Anybody can ask for them, and a
+thousand clients do so at the same moment when they connect anew after a failure. A
+leader that served one after the other would miss its heartbeats, and with them its
+leadership.
 
 *The descriptor of a closed connection is free at once* (:func:`close_at_once`). Twisted
 closes an aborted one in the next step of the reactor. But one step may accept a hundred
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 _SECONDS = 0.002
 
 
-class SlowWork:
+class TimeSlicer:
     """The slow work of one kind that connections have."""
 
     _log = Logger()

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
         IReactorTime,
     )
 
-    from hraftd.security.fairness import SlowWork
+    from hraftd.security.fairness import TimeSlicer
 
 #: The first byte of a TLS connection. HTTP begins with a letter, and AMP with a zero.
 _HANDSHAKE = 0x16
@@ -118,7 +118,7 @@ class TlsLayer(protocol.Protocol):
         accepts_plain: bool = False,
         answer_to_plain: bytes = b"",
         failed: Callable[[str, str], object] | None = None,
-        slow_work: SlowWork | None = None,
+        time_slicer: TimeSlicer | None = None,
     ) -> None:
         """
         Put TLS below a protocol.
@@ -131,7 +131,7 @@ class TlsLayer(protocol.Protocol):
         :param answer_to_plain: what the server answers to one that must not.
         :param failed: called with the client's host and a reason if a client does not
             get through the handshake.
-        :param slow_work: says when to go on with the handshake; ``None`` for at once.
+        :param time_slicer: says when to go on with the handshake; ``None`` for at once.
         """
         self.connected = 0
         #: Whether the protocol has closed the connection.
@@ -150,7 +150,7 @@ class TlsLayer(protocol.Protocol):
         self._accepts_plain = accepts_plain
         self._answer_to_plain = answer_to_plain
         self._failed = failed
-        self._slow_work = slow_work
+        self._time_slicer = time_slicer
         self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
         #: ``None`` after the end of the connection.
         self._tls: Any = context.wrap_bio(
@@ -190,16 +190,16 @@ class TlsLayer(protocol.Protocol):
         has_begun = self._has_begun
         if not (has_begun or self._begin(data)):
             return
-        if self._slow_work is None:
+        if self._time_slicer is None:
             self._go_on()
-        elif self._slow_work.has_time():
+        elif self._time_slicer.has_time():
             self._go_on()
-            self._slow_work.done()
+            self._time_slicer.done()
         else:
             # What arrives meanwhile stays with the system, as it has no limit here.
             self.transport.pauseProducing()
             # For one that has begun, little is left to do.
-            self._slow_work.add(self._take_turn, self.transport, first=has_begun)
+            self._time_slicer.add(self._take_turn, self.transport, first=has_begun)
 
     def _read_on(self) -> None:
         """Decrypt all records that are complete, and pass them on."""

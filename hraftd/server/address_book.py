@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 #: So many looks in a row may find no connection to a member where that was.
-MISSED_LOOKS = 8
+MISSED_POLLS = 8
 
 
 @define
@@ -39,7 +39,7 @@ class _Found:
 
 
 @implementer(IPeers)
-class FoundPeers:
+class PeerAddressBook:
     """Connections to the other servers, to each at the address where it was found."""
 
     def __init__(self, peers: IPeers) -> None:
@@ -83,7 +83,7 @@ class FoundPeers:
         if self._latest is not None:
             self.configure(*self._latest)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """
         Dial a member at its old address again if it has left the one where it was.
 
@@ -91,6 +91,6 @@ class FoundPeers:
         """
         for server_id, found in list(self.elsewhere.items()):
             found.missed = 0 if self.is_linked(server_id) else found.missed + 1
-            if found.missed > MISSED_LOOKS:
+            if found.missed > MISSED_POLLS:
                 del self.elsewhere[server_id]
                 self._configure_again()

@@ -86,7 +86,7 @@ def advice(founder: str) -> str:
     )
 
 
-class Founding:
+class Bootstrap:
     """One node's part in the agreement."""
 
     def __init__(

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.leader import Leader
-    from hraftd.server.status import Counts
+    from hraftd.server.status import ServerStats
     from hraftd.server.transfers import Transfers
 
 
@@ -42,7 +42,7 @@ class Failover:
 
     _core: ConsensusModule
     _transfers: Transfers
-    _counts: Counts
+    _counts: ServerStats
     #: The term in which a hand-over has failed.
     _failed_in: int | None = field(default=None, init=False)
 

@@ -28,7 +28,7 @@ class ClusterIdentity:
 
     :ivar cluster_id: the cluster it belongs to; ``None`` before it has joined one.
     :ivar unsaved: what the next save has to store, and sets to ``None``.
-    :ivar is_to_join: whether it was told to join a cluster and has not done so yet.
+    :ivar is_joining: whether it was told to join a cluster and has not done so yet.
     :ivar expected: the cluster that it may join.
     :ivar promised: whom this server has promised on its disk to follow into a new
         cluster, see :mod:`hraftd.server.bootstrap`; empty if nobody.
@@ -41,14 +41,14 @@ class ClusterIdentity:
             self.promised = cluster_id.removeprefix(_FOUNDED_BY)
             cluster_id = TO_JOIN
         self.cluster_id = cluster_id or None
-        self.is_to_join = cluster_id == TO_JOIN
+        self.is_joining = cluster_id == TO_JOIN
         self.unsaved: str | None = None
         self.expected: str | None = None
 
-    def be_to_join(self) -> None:
+    def mark_joining(self) -> None:
         """Remember that this server is to join a cluster, unless it belongs to one."""
-        if self.cluster_id is None and not self.is_to_join:
-            self.is_to_join = True
+        if self.cluster_id is None and not self.is_joining:
+            self.is_joining = True
             self.unsaved = TO_JOIN
 
     def promise(self, founder: str) -> None:
@@ -61,7 +61,7 @@ class ClusterIdentity:
 
     def belong_to(self, cluster_id: str) -> None:
         """Join a cluster. The next save has to store that."""
-        self.is_to_join = False
+        self.is_joining = False
         self.cluster_id = self.unsaved = cluster_id
 
     def is_known(self, cluster_id: str) -> bool:

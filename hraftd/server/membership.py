@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
-    from hraftd.server.address_book import FoundPeers
+    from hraftd.server.address_book import PeerAddressBook
 
 
 @frozen(eq=False)
@@ -85,7 +85,7 @@ class MembershipChanges:
     """The membership changes that clients of one server wait for."""
 
     _core: ConsensusModule
-    _peers: FoundPeers
+    _peers: PeerAddressBook
     #: Returns the index of the last entry that is applied.
     _applied: Callable[[], int]
     #: Has the server take a turn.
@@ -97,7 +97,7 @@ class MembershipChanges:
         core = self._core
         known = core.configuration.get(server.id)
         if core.leader_id is None and known is not None:
-            await self._look_for(known, server)
+            await self._probe_moved(known, server)
         leader = core.check_leader()
         after = core.configuration.with_server(server)
         if after is not core.configuration:
@@ -119,7 +119,7 @@ class MembershipChanges:
             self._wake()
         return await self._until_committed(server.id, server)
 
-    async def _look_for(self, known: Server, server: Server) -> None:
+    async def _probe_moved(self, known: Server, server: Server) -> None:
         """
         Connect to a member that asks to be moved while nobody leads.
 

@@ -4,8 +4,8 @@ How a request is refused: one kind of error, and one table.
 A server refuses with the errors of :mod:`hraftd.errors` and :mod:`hraftd.raft.errors`.
 They travel in two steps. The leader sends one to the follower that asked on behalf of a
 client, as a code on the wire (:mod:`hraftd.peers.client_commands`). That node, or the
-leader itself, raises a :exc:`Refusal` for its client. :data:`MEANINGS` says both for
-each error, so a new error is a class and a line there.
+leader itself, raises a :exc:`Refusal` for its client. :data:`ERROR_MAPPINGS` says both
+for each error, so a new error is a class and a line there.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ import msgspec
 from hraftd.errors import (
     DiskStalled,
     LeadershipLost,
+    LeaderUnreachable,
+    NoResponse,
     NoSuchServer,
-    NotReached,
     Overloaded,
     SnapshotImpossible,
     Stopped,
     TransferFailed,
-    Unanswered,
     UnreachableServer,
 )
 from hraftd.raft.configuration import MembershipConflict
@@ -85,7 +85,7 @@ def unknown(sentence: str) -> Refusal:
     return Refusal(504, sentence, outcome="unknown")
 
 
-class Meaning(msgspec.Struct, frozen=True):
+class ErrorMapping(msgspec.Struct, frozen=True):
     """What an error is on the wire, and what it is for a client."""
 
     #: Between servers. ``None`` for an error that no leader sends.
@@ -98,45 +98,47 @@ class Meaning(msgspec.Struct, frozen=True):
 
 #: By the class of an error. The codes are part of the protocol between servers, and so
 #: are never changed.
-MEANINGS: dict[type[Exception], Meaning] = {
+ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
     # For a client only where no leader is known: otherwise it is sent there.
-    NotLeader: Meaning(
+    NotLeader: ErrorMapping(
         b"NOT_LEADER", 503, "there is no leader at the moment; try again"
     ),
-    DiskStalled: Meaning(None, 503),
-    LeadershipLost: Meaning(
+    DiskStalled: ErrorMapping(None, 503),
+    LeadershipLost: ErrorMapping(
         b"LEADERSHIP_LOST",
         504,
         "the leader lost its leadership before this was committed; "
         "it may or may not happen",
     ),
-    Overloaded: Meaning(b"OVERLOADED", 503),
-    Stopped: Meaning(b"STOPPED", 503, "this node or the leader is stopping; try again"),
-    MembershipConflict: Meaning(b"MEMBERSHIP_CONFLICT", 409),
-    ChangeInProgress: Meaning(b"CHANGE_IN_PROGRESS", 503),
-    UnreachableServer: Meaning(b"UNREACHABLE_SERVER", 503),
-    NoSuchServer: Meaning(b"NO_SUCH_SERVER", 404),
-    CannotTransfer: Meaning(b"CANNOT_TRANSFER", 409),
-    TransferFailed: Meaning(b"TRANSFER_FAILED", 503),
-    TransferInProgress: Meaning(
+    Overloaded: ErrorMapping(b"OVERLOADED", 503),
+    Stopped: ErrorMapping(
+        b"STOPPED", 503, "this node or the leader is stopping; try again"
+    ),
+    MembershipConflict: ErrorMapping(b"MEMBERSHIP_CONFLICT", 409),
+    ChangeInProgress: ErrorMapping(b"CHANGE_IN_PROGRESS", 503),
+    UnreachableServer: ErrorMapping(b"UNREACHABLE_SERVER", 503),
+    NoSuchServer: ErrorMapping(b"NO_SUCH_SERVER", 404),
+    CannotTransfer: ErrorMapping(b"CANNOT_TRANSFER", 409),
+    TransferFailed: ErrorMapping(b"TRANSFER_FAILED", 503),
+    TransferInProgress: ErrorMapping(
         b"TRANSFER_IN_PROGRESS",
         503,
         "the leader is handing its leadership over; try again",
     ),
-    NotReached: Meaning(
+    LeaderUnreachable: ErrorMapping(
         None, 503, "this node can reach no leader at the moment; try again"
     ),
-    Unanswered: Meaning(
+    NoResponse: ErrorMapping(
         None, 504, "the leader did not answer; it may or may not happen"
     ),
-    SnapshotImpossible: Meaning(None, 503),
+    SnapshotImpossible: ErrorMapping(None, 503),
 }
 
 
 def refusal_of(error: BaseException | None) -> Refusal | None:
     """Return what an error means for a client; ``None`` if no server raises it."""
     for kind in type(error).__mro__:
-        meaning = MEANINGS.get(kind)
+        meaning = ERROR_MAPPINGS.get(kind)
         if meaning is not None:
             sentence = meaning.sentence or str(error)
             match meaning.status:

@@ -6,10 +6,10 @@ What a server is and has done, for operators and for the log.
 role, the term, the leader and the membership, and how many more members may fail
 before the cluster stops.
 
-:class:`Counts` has counters and timings, plain numbers that only grow. Counting costs
-an addition, timing a few hundred nanoseconds. Only the reactor's thread changes them,
-so there are no locks. :mod:`hraftd.web.metrics` puts all of this into the format of a
-monitoring system.
+:class:`ServerStats` has counters and timings, plain numbers that only grow. Counting
+costs an addition, timing a few hundred nanoseconds. Only the reactor's thread changes
+them, so there are no locks. :mod:`hraftd.web.metrics` puts all of this into the format
+of a monitoring system.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ class StatusLog:
 
     _log = Logger()
 
-    def __init__(self, core: ConsensusModule, counts: Counts) -> None:
+    def __init__(self, core: ConsensusModule, counts: ServerStats) -> None:
         self._core = core
         self._counts = counts
         #: The term that the server led at the last :meth:`update`, if it did.
@@ -187,7 +187,7 @@ class StatusLog:
         #: The voters, and those that were silent or behind, when that was logged last.
         #: What a cluster of one tolerates need not be said.
         self._voters: tuple[list[str], ...] = ([core.server_id], [], [])
-        #: Called by :meth:`tell`.
+        #: Called by :meth:`notify`.
         self.listeners: list[Callable[[], object]] = []
 
     def update(self) -> bool:
@@ -214,7 +214,7 @@ class StatusLog:
             self._log.info(
                 "{server_id} {what}", server_id=core.server_id, what=describe(core)
             )
-            self.tell()
+            self.notify()
         if core.led_term == self.led_term:
             return False
         self.led_term = core.led_term
@@ -227,12 +227,12 @@ class StatusLog:
         """Whether the leader of the last update has ended for lack of answers."""
         return self._leader is not None and not self._leader.has_majority()
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Call the listeners: role, term, leader or another member may differ."""
         for listener in self.listeners:
             listener()
 
-    def look(self, hung: Collection[str]) -> None:
+    def poll(self, hung: Collection[str]) -> None:
         """
         Log how many more failures the cluster tolerates, if that has changed.
 
@@ -361,11 +361,11 @@ class Durations:
     #: the bound before. The last bucket has no upper bound.
     counts: list[int] = field(factory=lambda: [0] * (len(BOUNDS) + 1))
 
-    def note(self, seconds: float) -> None:
+    def record(self, seconds: float) -> None:
         self.counts[bisect_left(BOUNDS, seconds)] += 1
         self.total += seconds
 
-    def note_shortest(self, count: int) -> None:
+    def record_instant(self, count: int) -> None:
         """Add this many durations of about zero."""
         self.counts[0] += count
 
@@ -380,7 +380,7 @@ class Durations:
 
 
 @define
-class Counts:
+class ServerStats:
     """What one server has done since it started."""
 
     #: Terms in which it was a candidate, and terms that it has led.

@@ -68,7 +68,7 @@ class Transfers:
         self.current = _Transfer(server_id, due, answer)
         return answer
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Answer the client if the transfer has ended."""
         transfer, core = self.current, self._core
         if transfer is None or core.transferring_to is not None:

@@ -3,7 +3,7 @@ Who has a vote: those members that answer.
 
 The vote of a member that has ended for good still counts for the size of a majority. So
 each newcomer beside it would make the cluster depend on more servers than before.
-:class:`Votes` has the leader follow three rules:
+:class:`VoterManager` has the leader follow three rules:
 
 1. *A newcomer gets an additional vote* if the voters that answer are a majority without
    it: then it may fail at once, and the cluster continues. (If all voters answer, it
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.leader import Leader
-    from hraftd.server.status import Counts
+    from hraftd.server.status import ServerStats
 
 #: No member may be taken for dead sooner, in seconds: it may have been restarted.
 SHORTEST_SILENCE = 1.0
@@ -67,13 +67,13 @@ class VotePolicy:
     forget_after: float = field(default=0.0, validator=_check_seconds)
 
 
-class Votes:
+class VoterManager:
     """Moves votes from members that do not answer to members that do, at the leader."""
 
     _log = Logger()
 
     def __init__(
-        self, core: ConsensusModule, policy: VotePolicy, counts: Counts
+        self, core: ConsensusModule, policy: VotePolicy, counts: ServerStats
     ) -> None:
         self._core = core
         self._policy = policy
@@ -95,7 +95,7 @@ class Votes:
         silence = core.ticks_since_contact(member.id)
         return silence is not None and silence < core.timing.election_timeout
 
-    def look(self) -> bool:
+    def poll(self) -> bool:
         """
         Begin a change of the members if one is due.
 

@@ -3,7 +3,7 @@ Runs whole clusters in one thread, in a world that a seed determines.
 
 ``python -m hraftd.simulator`` runs *schedules*: histories of some seconds of virtual
 time. In each, real :class:`~hraftd.server.raft_server.RaftServer` objects with the real
-algorithm, store and :class:`~hraftd.gateway.client_requests.ClientRequests` run on a
+algorithm, store and :class:`~hraftd.gateway.client_requests.Gateway` run on a
 simulated clock, network and disks, which do everything that real ones may do, and
 nothing else. The invariants are checked after each event, and the answers to clients at
 the end. The same seed is the same history, in any process, and a schedule that fails

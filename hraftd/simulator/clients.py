@@ -2,7 +2,7 @@
 Clients that write, compare and set, delete and read, and record the answers.
 
 Each client has one request at a time, at any server, through
-:class:`~hraftd.gateway.client_requests.ClientRequests` as the HTTP API does. No value
+:class:`~hraftd.gateway.client_requests.Gateway` as the HTTP API does. No value
 is written twice. If a request times out or its server ends, the client sends it again
 to another server if it is a write with a token. Otherwise the client goes on under a
 new name, since the old request may still be carried out.
@@ -24,7 +24,7 @@ from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.commands import Delete, Get, Set, Transaction
 from hraftd.kv.conditions import Absent, HasValue
-from hraftd.kv.results import Ran
+from hraftd.kv.results import TransactionResult
 from hraftd.raft.invariants import require
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.checks.histories import Operation, Read
@@ -253,7 +253,7 @@ class Clients:
         client.running = None
         operation.is_unsure = operation.is_unsure or _is_unknown(told)
         if told is not None:
-            self._note(client, operation, running, told)
+            self._record(client, operation, running, told)
         return told
 
     def _carry_out(self, operation: Operation, running: Running) -> Deferred[Any]:
@@ -270,7 +270,7 @@ class Clients:
             operation.request, operation.token, self.value_length, on_follower
         ).as_deferred()
 
-    def _note(
+    def _record(
         self, client: _Client, operation: Operation, running: Running, told: object
     ) -> None:
         transcript, kind = self.cluster.transcript, type(told).__name__
@@ -295,11 +295,13 @@ class Clients:
                 client.seen[key] = pairs[0][1]
             case Applied(), Delete():
                 client.seen[key] = None
-            case Applied(result=Ran(succeeded=True)), Transaction(
+            case Applied(result=TransactionResult(succeeded=True)), Transaction(
                 then=(Set(pairs), *_)
             ):
                 client.seen[key] = pairs[0][1]
-            case Applied(result=Ran(succeeded=False, results=(found,))), Transaction():
+            case Applied(
+                result=TransactionResult(succeeded=False, results=(found,))
+            ), Transaction():
                 assert not isinstance(found, bool)
                 client.seen[key] = None if found is None else found.value
 

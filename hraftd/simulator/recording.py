@@ -114,7 +114,7 @@ class Recording:
         network.on_send = self._sent
         hear(
             schedule.monitor,
-            look=self._looked,
+            poll=self._polled,
             enter=self._entered,
             leave=self._left,
             object_to=self._objected,
@@ -144,9 +144,9 @@ class Recording:
 
     def _entered(self, core: ConsensusModule, _: object) -> None:
         self.cores[core.server_id] = core
-        self._looked(core.server_id)
+        self._polled(core.server_id)
 
-    def _looked(self, server_id: str) -> None:
+    def _polled(self, server_id: str) -> None:
         core = self.cores.get(server_id)
         if core is None:
             return

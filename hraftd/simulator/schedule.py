@@ -318,7 +318,7 @@ class Schedule:
             self.transcript.say("log", formatEvent(event))
 
     def _happened(self, process: Process) -> None:
-        self.monitor.look(process.name)
+        self.monitor.poll(process.name)
         if self.monitor.violation is not None:
             raise self.monitor.violation
 
@@ -337,11 +337,11 @@ class Schedule:
             if rng.random() > seen_by_all:
                 network.block(*pair)
                 self.world.after(rng.uniform(0, 5), None, network.unblock, *pair)
-        self._look_at(founders)
+        self._check_machine(founders)
 
-    def _look_at(self, founders: Founders) -> None:
-        founders.look()
-        self.world.after(0.1, None, self._look_at, founders)
+    def _check_machine(self, founders: Founders) -> None:
+        founders.poll()
+        self.world.after(0.1, None, self._check_machine, founders)
 
     def _run(self) -> None:
         if self.agrees:

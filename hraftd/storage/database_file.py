@@ -241,7 +241,7 @@ class DatabaseFile:
         with self._wal_path.open("r+b") as file:
             file.seek(0, os.SEEK_END)
             file.write(bytes(_WAL_GROWTH))
-        self._mark.look_again()
+        self._mark.unmap()
 
     def _is_there(self) -> bool:
         if exists(self._directory) and not is_dir(self._directory):

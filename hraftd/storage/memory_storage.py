@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from zope.interface import implementer
 
 from hraftd.encoding.entries import encode_payload
-from hraftd.interfaces import IStorage, StorageError, Stored
+from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.raft.messages import HardState
 from hraftd.storage.generations import Generations
 from hraftd.storage.log_table import check_entries
@@ -63,7 +63,7 @@ class MemoryStorage:
         self._pieces: dict[tuple[int, int], bytes] = {}
         self.is_loaded = False
 
-    def load(self) -> Stored:
+    def load(self) -> PersistentState:
         self.is_loaded = True
         latest = self._snapshots.latest
         self._snapshots = Generations(latest)
@@ -72,7 +72,7 @@ class MemoryStorage:
             for place, data in self._pieces.items()
             if latest is not None and place[0] == latest.generation
         }
-        return Stored(
+        return PersistentState(
             self._cluster_id,
             self._hard_state,
             None if latest is None else latest.snapshot,

@@ -25,7 +25,7 @@ from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, fail, succeed
 from zope.interface import implementer
 
-from hraftd.interfaces import IStorage, StorageError, Stored
+from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.storage.database import Database
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ class SqliteStorage:
         #: Fire when the database is closed; ``None`` unless it is being closed.
         self._closing: list[Deferred[None]] | None = None
 
-    def load(self) -> Stored:
+    def load(self) -> PersistentState:
         """
         See :meth:`hraftd.interfaces.IStorage.load`.
 
@@ -129,7 +129,7 @@ class SqliteStorage:
     read_piece = _on_thread(Database.read_piece)
     read_entries = _on_thread(Database.read_entries)
     note_committed = _on_thread(Database.note_committed)
-    look_for_room = _on_thread(Database.look_for_room)
+    check_free_space = _on_thread(Database.check_free_space)
 
     @property
     def reserve(self) -> int | None:
@@ -138,7 +138,7 @@ class SqliteStorage:
 
     @property
     def reserve_problem(self) -> str | None:
-        """Why the latest ``look_for_room`` could not make a reserve, if it tried."""
+        """Why the latest ``check_free_space`` could not make a reserve, if it tried."""
         return self._database.reserve.problem
 
     def close(self) -> Deferred[None]:

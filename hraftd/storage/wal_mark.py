@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 #: Seconds between two checks that nobody has deleted the write-ahead log. A check makes
 #: the next write to it more expensive, as Linux has to update the file's time then.
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 _FIELDS = Struct(">6I")
 #: The same, with salts and page number as they stand in the write-ahead log.
@@ -130,7 +130,7 @@ class SyncMark:
         assert self._descriptors is not None
         log, mark = self._descriptors
         if monotonic() >= self._next_look:
-            self._next_look = monotonic() + LOOK_SECONDS
+            self._next_look = monotonic() + POLL_SECONDS
             if os.fstat(log).st_nlink == 0:
                 path = str(self._wal_path)
                 raise FileNotFoundError(ENOENT, os.strerror(ENOENT), path)
@@ -145,7 +145,7 @@ class SyncMark:
         if fields is not None:
             _write_at_start(mark, fields + _CRC.pack(crc32(fields)))
 
-    def look_again(self) -> None:
+    def unmap(self) -> None:
         """Unmap the write-ahead log, as its length has changed."""
         if self._log is not None:
             self._log.close()
@@ -153,7 +153,7 @@ class SyncMark:
 
     def _map(self, log: int) -> bool:
         """Map the whole write-ahead log into memory; return whether it has a header."""
-        self.look_again()
+        self.unmap()
         self.size = os.fstat(log).st_size
         if self.size < HEADER.size:
             return False
@@ -206,7 +206,7 @@ class SyncMark:
         self._path.unlink(missing_ok=True)
 
     def close(self) -> None:
-        self.look_again()
+        self.unmap()
         descriptors, self._descriptors = self._descriptors or (), None
         for descriptor in descriptors:
             with suppress(OSError):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from klein import Klein
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from hraftd.web.responses import Later, failed, refuse
+from hraftd.web.responses import PendingResponse, failed, refuse
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,7 +19,7 @@ _Handler = TypeVar("_Handler")
 
 
 class App(Klein):
-    """A Klein application whose routes may also return a :class:`.Later`."""
+    """A Klein application whose routes may also return a :class:`.PendingResponse`."""
 
     route: Callable[..., Callable[[_Handler], _Handler]]
 
@@ -27,7 +27,7 @@ class App(Klein):
         self, endpoint: str, request: Any, *args: Any, **kwargs: Any
     ) -> Any:
         body: object = super().execute_endpoint(endpoint, request, *args, **kwargs)
-        return body.as_deferred(request) if isinstance(body, Later) else body
+        return body.as_deferred(request) if isinstance(body, PendingResponse) else body
 
 
 def new_app() -> App:

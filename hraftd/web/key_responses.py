@@ -10,7 +10,7 @@ from json.encoder import encode_basestring
 from typing import TYPE_CHECKING
 
 from hraftd.kv.records import index_and_value, versioned
-from hraftd.kv.results import Ran, Removed
+from hraftd.kv.results import Removed, TransactionResult
 from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_met
 from hraftd.web.parsing.transactions import value_and_index
 from hraftd.web.responses import (
@@ -109,7 +109,7 @@ def one_written(reply: Reply, outcome: Applied) -> bytes:
 def deleted(reply: Reply, outcome: Applied) -> bytes:
     """Answer that a key is gone, and whether it existed."""
     existed = outcome.result
-    if isinstance(existed, Ran):
+    if isinstance(existed, TransactionResult):
         [existed] = existed.results
     word = b"true" if existed else b"false"
     body = b'{"index": %d, "deleted": %b}\n' % (outcome.index, word)
@@ -124,7 +124,7 @@ def prefix_deleted(reply: Reply, outcome: Applied) -> bytes:
 
 def ttl_changed(reply: Reply, outcome: Applied) -> bytes:
     """Answer that a key has a new TTL, or that there is no such key."""
-    assert isinstance(outcome.result, Ran)
+    assert isinstance(outcome.result, TransactionResult)
     [exists] = outcome.result.results
     return all_written(reply, outcome) if exists else refuse(reply, 404, _NO_KEY)
 

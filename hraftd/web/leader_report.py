@@ -77,7 +77,7 @@ class LeaderReport:
         if self._asked is not None:
             return succeed(None)
         # Imported here, since only nodes with an open page need the client.
-        from hraftd.client.request import Ask, RequestKind
+        from hraftd.client.request import Request, RequestKind
 
         if self._connections is None:
             self._connections = self._connect()
@@ -99,7 +99,7 @@ class LeaderReport:
         def ended(_: None) -> None:
             self._asked = None
 
-        ask = Ask(RequestKind.READ, "GET", "/nodes")
+        ask = Request(RequestKind.READ, "GET", "/nodes")
         reply = self._connections.ask(leader.http, ask, _SECONDS)
         asked = self._asked = reply.addCallback(told).addErrback(failed)
         return asked.addCallback(ended)

@@ -24,7 +24,7 @@ PAUSE_SECONDS = 6.0
 MAX_ADDRESSES = 1024
 
 
-class Guesses:
+class LoginThrottle:
     """Counts wrong passwords by the addresses that they come from."""
 
     def __init__(self, clock: IReactorTime) -> None:

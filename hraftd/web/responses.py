@@ -36,7 +36,7 @@ __all__ = [
     "PHRASES",
     "REVALIDATE",
     "KeysAndRanges",
-    "Later",
+    "PendingResponse",
     "Refusal",
     "Reply",
     "answer",
@@ -120,7 +120,7 @@ class KeysAndRanges(msgspec.Struct, frozen=True):
     ranges: list[tuple[str, str | None]]
 
 
-class Later(msgspec.Struct, frozen=True):
+class PendingResponse(msgspec.Struct, frozen=True):
     """What a route returns if its answer has to wait for the gateway."""
 
     pending: Pending[Any]
@@ -132,7 +132,7 @@ class Later(msgspec.Struct, frozen=True):
 
 
 def rendered(_: Reply, body: bytes) -> bytes:
-    """Render a :class:`Later` whose outcome is the body itself."""
+    """Render a :class:`PendingResponse` whose outcome is the body itself."""
     return body
 
 

@@ -12,7 +12,7 @@ import yaml
 
 from hraftd.cli.config_files import json_format, reading
 from hraftd.cli.config_files.reading import read_settings
-from hraftd.cli.exit_codes import FAILED, USAGE, Stop
+from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,7 +40,7 @@ def read(name: str, content: str | bytes, form: str | None = None) -> dict[str, 
 
 
 def error(name: str, content: str | bytes) -> str:
-    with pytest.raises(Stop) as stop:
+    with pytest.raises(CommandError) as stop:
         read(name, content)
     assert stop.value.status == FAILED
     return stop.value.line
@@ -169,14 +169,18 @@ def test_format_option_overrides_the_name() -> None:
 
 def test_only_json_is_recognized_without_an_extension() -> None:
     assert read("settings", ' {"a": 1}') == {"a": "1"}
-    with pytest.raises(Stop, match="settings: unknown format; use --format") as stop:
+    with pytest.raises(
+        CommandError, match="settings: unknown format; use --format"
+    ) as stop:
         read("settings", "[a]\nb = 1")
     assert stop.value.status == USAGE
 
 
 def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1\nA=2")))
-    with pytest.raises(Stop, match="standard input, line 2: 'A' is already set"):
+    with pytest.raises(
+        CommandError, match="standard input, line 2: 'A' is already set"
+    ):
         read_settings("-", "env", "")
 
 
@@ -187,7 +191,7 @@ def test_output_of_a_failed_export_is_an_error() -> None:
 
 
 def test_missing_file() -> None:
-    with pytest.raises(Stop, match=r"absent\.json: No such file"):
+    with pytest.raises(CommandError, match=r"absent\.json: No such file"):
         read_settings("absent.json", None, "")
 
 

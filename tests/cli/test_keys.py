@@ -9,7 +9,14 @@ from time import process_time
 
 import pytest
 
-from hraftd.cli.exit_codes import FAILED, NOT_MET, UNAVAILABLE, UNKNOWN, USAGE, Stop
+from hraftd.cli.exit_codes import (
+    FAILED,
+    NOT_MET,
+    UNAVAILABLE,
+    UNKNOWN,
+    USAGE,
+    CommandError,
+)
 from hraftd.cli.keys import read_value
 from hraftd.cli.output import Screen
 
@@ -96,7 +103,7 @@ def test_a_value_from_the_standard_input() -> None:
         ("a".encode("utf-16"), "is UTF-16, as Windows writes it; save it as UTF-8"),
         (bytes((8 << 20) + 1), "more than"),
     ):
-        with pytest.raises(Stop, match=said) as stopped:
+        with pytest.raises(CommandError, match=said) as stopped:
             read_value("-", io.BytesIO(data))
         assert stopped.value.status == FAILED
 

@@ -14,7 +14,7 @@ from hraftd import __main__
 from hraftd.cli import process, security
 from hraftd.cli.command_names import CHANGES, COMMANDS, split_at_command
 from hraftd.cli.dispatch import ACTIONS
-from hraftd.cli.exit_codes import USAGE, Stop
+from hraftd.cli.exit_codes import USAGE, CommandError
 from hraftd.cli.parsing import read_options
 
 from .real import command, run_line
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 #: Those that need to know what a node is.
-OF_NODES = {"completion", "manual", "recover"}
+OF_NODES = {"dev", "completion", "manual", "recover"}
 
 
 def options_of(line: str) -> Namespace:
@@ -35,7 +35,7 @@ def options_of(line: str) -> Namespace:
 
 def refusal_of(line: str) -> str:
     """Return what is said about a command line that is wrong."""
-    with pytest.raises(Stop) as stopped:
+    with pytest.raises(CommandError) as stopped:
         options_of(line)
     assert stopped.value.status == USAGE
     text = stopped.value.line
@@ -47,7 +47,7 @@ def refusal_of(line: str) -> str:
 
 def test_every_command_is_there() -> None:
     """Each one that is listed has options and does something, and no other does."""
-    others = {"dev", "shell", "lock", "run", *security.ACTIONS, *OF_NODES}
+    others = {"shell", "lock", "run", *security.ACTIONS, *OF_NODES}
     assert set(ACTIONS) | others == set(COMMANDS)
     assert set(COMMANDS) > CHANGES
 
@@ -99,7 +99,7 @@ def test_endpoints_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HRAFTD_ENDPOINTS", "")
     assert options_of("get k").endpoint == ["localhost:11000"]
     monkeypatch.setenv("HRAFTD_ENDPOINTS", "nowhere")
-    with pytest.raises(Stop, match=r"^HRAFTD_ENDPOINTS in the env") as stopped:
+    with pytest.raises(CommandError, match=r"^HRAFTD_ENDPOINTS in the env") as stopped:
         options_of("get k")
     assert stopped.value.status == USAGE
 
@@ -280,7 +280,7 @@ def test_existing_data_directory_may_have_the_name_of_a_newer_command(
         __main__.main()
         assert started == [typed]
     assert run(monkeypatch, name, "a") == f"{name}: a"
-    with pytest.raises(Stop):
+    with pytest.raises(CommandError):
         read_options(name, [])
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.cli import dispatch, security
-from hraftd.cli.exit_codes import DONE, FAILED, Stop
+from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.cli.output import Screen
 from hraftd.cli.parsing import read_options
 from hraftd.common.environment import CLIENT_VARIABLES
@@ -32,7 +32,7 @@ def run(*words: str, output: type[io.StringIO] = io.StringIO) -> Ran:
     screen = Screen(output(), output())
     try:
         status = security.ACTIONS[words[0]](read_options(words[0], words[1:]), screen)
-    except Stop as stop:
+    except CommandError as stop:
         return Ran(stop.status, screen.out.getvalue(), stop.line)
     return Ran(status, screen.out.getvalue(), screen.err.getvalue())
 
@@ -190,7 +190,7 @@ def ask(monkeypatch: pytest.MonkeyPatch, node: ServedNode) -> Ask:
         try:
             options = read_options(words[0], words[1:])
             status = node.background.wait(perform)
-        except Stop as stop:
+        except CommandError as stop:
             return Ran(stop.status, screen.out.getvalue(), stop.line)
         return Ran(status, screen.out.getvalue(), screen.err.getvalue())
 

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import globalLogPublisher
 
-from hraftd.client import Refused, Restored, Unavailable, Unknown
+from hraftd.client import OutcomeUnknown, Refused, Restored, Unavailable
 from tests.client import HEAD, LOST, SILENT, A, B, Said, World, busy, chunk
 
 END = b"0\r\n\r\n"
@@ -118,10 +118,10 @@ def test_a_restore_is_sent_to_a_node_that_is_there() -> None:
 @pytest.mark.parametrize(
     ("answer", "error"),
     [
-        (LOST, Unknown),
-        (SILENT, Unknown),
-        (Said(504, {"error": "unknown"}), Unknown),
-        (Said(200, {"index": 9}), Unknown),
+        (LOST, OutcomeUnknown),
+        (SILENT, OutcomeUnknown),
+        (Said(504, {"error": "unknown"}), OutcomeUnknown),
+        (Said(200, {"index": 9}), OutcomeUnknown),
         (busy(), Unavailable),
         (Said(421, {"error": "not the leader"}), Unavailable),
         (Said(400, {"error": "damaged"}), Refused),

@@ -27,11 +27,11 @@ from hraftd.client import (
     Delete,
     LockLost,
     NotAcquired,
-    NotMet,
+    OutcomeUnknown,
+    PreconditionFailed,
     Refused,
     Set,
     Unavailable,
-    Unknown,
     aio,
     blocking,
 )
@@ -91,7 +91,7 @@ def test_cluster(client: blocking.Client) -> None:
 def test_errors(client: blocking.Client) -> None:
     """They are those of the Twisted client, and their traceback names the line here."""
     client.set("there", "1")
-    with pytest.raises(NotMet) as raised:
+    with pytest.raises(PreconditionFailed) as raised:
         client.set("there", "2", if_absent=True)
     assert raised.value.found.value == "1"
     assert raised.traceback[0].path.name == "test_blocking.py"
@@ -154,11 +154,11 @@ def test_a_balancer_that_forgets(address: str) -> None:
 @pytest.mark.parametrize(
     "error",
     [
-        NotMet("no", None),
+        PreconditionFailed("no", None),
         Refused("no", 400),
         Unavailable("no", 1.0),
         Compacted("no", 5),
-        Unknown("perhaps"),
+        OutcomeUnknown("perhaps"),
     ],
 )
 def test_errors_reach_other_processes(error: Exception) -> None:
@@ -274,8 +274,8 @@ def test_closing_ends_the_calls_of_other_threads(address: str) -> None:
             (lambda client: client.backup(print), Closed),
             (lambda client: client.election("e", "", 15).leader(), Closed),
             (lambda client: next(client.election("e", "", 15).observe()), Closed),
-            (lambda client: client.set("a", "1"), Unknown),
-            (lambda client: client.lock("a", 15).__enter__(), Unknown),
+            (lambda client: client.set("a", "1"), OutcomeUnknown),
+            (lambda client: client.lock("a", 15).__enter__(), OutcomeUnknown),
         )
         for call, kind in calls:
             client = blocking.Client(f"127.0.0.1:{port}")
@@ -378,7 +378,7 @@ def test_signatures(module: Any) -> None:
     mock = create_autospec(module.Client, instance=True)
     assert "self" not in inspect.signature(mock.get).parameters
     returns = inspect.signature(module.Client.get).return_annotation
-    assert returns == "Found | None"
+    assert returns == "VersionedValue | None"
 
 
 def test_the_reference_has_all_arguments() -> None:

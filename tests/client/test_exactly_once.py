@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraftd.client import Failed, Unknown
+from hraftd.client import Failed, OutcomeUnknown
 from tests.client import LOST, SILENT, UNSURE, A, B, C, Said, World, busy, done, led_by
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ def test_a_model_of_a_cluster(
             index = world.result_of(world.client.set(f"k{number}", "v"), 11)
         except Failed:
             index = None
-        except Unknown:
+        except OutcomeUnknown:
             continue
         world.pass_time(1.0)
         path = f"/key/k{number}"

@@ -12,14 +12,14 @@ from types import SimpleNamespace
 import pytest
 
 from hraftd.client.http1 import MAX_HEAD_BYTES, Response, ResponseParser, encode_request
-from hraftd.client.request import Ask, RequestKind
-from hraftd.client.responses import NotUnderstood
+from hraftd.client.request import Request, RequestKind
+from hraftd.client.responses import InvalidResponse
 from hraftd.client.transport_errors import NoResponse, NotHttp, TruncatedResponse
 from tests.client import chunk
 from tests.seeds import SEED
 
 LIMIT = 1000
-ERRORS = (NoResponse, NotHttp, NotUnderstood, TruncatedResponse)
+ERRORS = (NoResponse, NotHttp, InvalidResponse, TruncatedResponse)
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -132,19 +132,19 @@ def test_a_doubtful_end_prevents_reuse(data: bytes) -> None:
         (b"", NoResponse, None),
         (b"SSH-2.0-OpenSSH\r\n", NotHttp, None),
         (b"\x15", NotHttp, None),
-        (b"HTTP/1.1 OK\r\n\r\n", NotUnderstood, "status line"),
-        (b"HTTP/1.1 2000 OK\r\n\r\n", NotUnderstood, "status line"),
-        (b"HTTP/1.1 100 Continue\r\n\r\nSSH\r\n\r\n", NotUnderstood, "status line"),
-        (OK + b"no colon\r\n" + HELLO, NotUnderstood, "invalid header"),
-        (OK + b"Content-Length: 4\r\n" + HELLO, NotUnderstood, "invalid length"),
-        (OK + b"Content-Length: -1\r\n\r\n", NotUnderstood, "invalid length"),
-        (OK + b"Content-Length: 1_0\r\n\r\n", NotUnderstood, "invalid length"),
-        (OK + b"Content-Length: \xb2\r\n\r\n", NotUnderstood, "invalid length"),
-        (OK + b"Transfer-Encoding: br\r\n\r\n", NotUnderstood, "transfer encoding"),
-        (CHUNKED + b"-1\r\n", NotUnderstood, "chunk size"),
-        (CHUNKED + b"0x1\r\n", NotUnderstood, "chunk size"),
-        (CHUNKED + b"1\r\nab\r\n", NotUnderstood, "wrong size"),
-        (compressed(b"hello"), NotUnderstood, "not valid gzip"),
+        (b"HTTP/1.1 OK\r\n\r\n", InvalidResponse, "status line"),
+        (b"HTTP/1.1 2000 OK\r\n\r\n", InvalidResponse, "status line"),
+        (b"HTTP/1.1 100 Continue\r\n\r\nSSH\r\n\r\n", InvalidResponse, "status line"),
+        (OK + b"no colon\r\n" + HELLO, InvalidResponse, "invalid header"),
+        (OK + b"Content-Length: 4\r\n" + HELLO, InvalidResponse, "invalid length"),
+        (OK + b"Content-Length: -1\r\n\r\n", InvalidResponse, "invalid length"),
+        (OK + b"Content-Length: 1_0\r\n\r\n", InvalidResponse, "invalid length"),
+        (OK + b"Content-Length: \xb2\r\n\r\n", InvalidResponse, "invalid length"),
+        (OK + b"Transfer-Encoding: br\r\n\r\n", InvalidResponse, "transfer encoding"),
+        (CHUNKED + b"-1\r\n", InvalidResponse, "chunk size"),
+        (CHUNKED + b"0x1\r\n", InvalidResponse, "chunk size"),
+        (CHUNKED + b"1\r\nab\r\n", InvalidResponse, "wrong size"),
+        (compressed(b"hello"), InvalidResponse, "not valid gzip"),
         (compressed(GZIP[:-1]), TruncatedResponse, None),
     ],
 )
@@ -172,7 +172,7 @@ OVERSIZED = {
 
 @pytest.mark.parametrize("data", OVERSIZED.values(), ids=OVERSIZED)
 def test_an_oversized_response_is_refused_before_it_ends(data: bytes) -> None:
-    with pytest.raises(NotUnderstood, match="too long"):
+    with pytest.raises(InvalidResponse, match="too long"):
         ResponseParser(LIMIT).feed(data)
 
 
@@ -215,16 +215,16 @@ def test_fuzzed_responses_parse_alike_however_they_are_split() -> None:
         whole = outcome(data)
         assert outcome(*pieces) == whole, pieces
         kinds.add(whole if isinstance(whole, type) else Response)
-    assert kinds >= {Response, NotHttp, NotUnderstood, TruncatedResponse}
+    assert kinds >= {Response, NotHttp, InvalidResponse, TruncatedResponse}
 
 
 def test_requests_are_encoded() -> None:
-    read = Ask(RequestKind.READ, "GET", "/key/k", {"level": "weak"})
+    read = Request(RequestKind.READ, "GET", "/key/k", {"level": "weak"})
     assert encode_request(read, "a:1", None) == (
         b"GET /key/k?level=weak HTTP/1.1\r\nHost: a:1\r\n\r\n"
     )
     # Some proxies refuse a POST without a length.
-    change = Ask(RequestKind.CHANGE, "POST", "/leader", headers={"A": "b"})
+    change = Request(RequestKind.CHANGE, "POST", "/leader", headers={"A": "b"})
     assert encode_request(change, "a:1", b"Basic eA==") == (
         b"POST /leader HTTP/1.1\r\nHost: a:1\r\nA: b\r\nContent-Length: 0\r\n"
         b"Authorization: Basic eA==\r\n\r\n"
@@ -235,6 +235,6 @@ def test_requests_are_encoded() -> None:
     ("path", "value"), [("/a b", ""), ("/a\r\nB: c", ""), ("/a", "b\nC: d")]
 )
 def test_nothing_can_be_injected_into_a_request(path: str, value: str) -> None:
-    ask = Ask(RequestKind.READ, "GET", path, headers={"A": value})
+    ask = Request(RequestKind.READ, "GET", path, headers={"A": value})
     with pytest.raises(ValueError, match="HTTP does not allow"):
         encode_request(ask, "a:1", None)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hraftd.client import LockLost, Unavailable, Unknown, aio
+from hraftd.client import LockLost, OutcomeUnknown, Unavailable, aio
 from hraftd.client.blocking import Client
 from tests.client.test_blocking import in_thread, run
 from tests.faults.cluster import Cluster
@@ -177,7 +177,7 @@ def test_a_wait_without_a_majority(trio: list[Node]) -> None:
             node.kill()
         for wait in (0, 1, 2):
             began = time.monotonic()
-            with pytest.raises((Unavailable, Unknown)):
+            with pytest.raises((Unavailable, OutcomeUnknown)):
                 client.lock("job", 15, wait=wait).__enter__()
             assert time.monotonic() - began < wait + 1.5
 

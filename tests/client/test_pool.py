@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.client import Unavailable, Unknown
+from hraftd.client import OutcomeUnknown, Unavailable
 from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
 from tests.client import LOST, A, Said, World, done
 
@@ -93,5 +93,5 @@ def test_stray_bytes_on_a_reused_connection_leave_a_write_unknown(world: World) 
     """They do not show that the server speaks another protocol."""
     del world.network.sites[A]
     world[A].otherwise = b"\r\n" + done(2).encode()
-    with pytest.raises(Unknown):
+    with pytest.raises(OutcomeUnknown):
         world.result_of(world.client.set("k", "v"))

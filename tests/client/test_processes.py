@@ -15,7 +15,7 @@ import pytest_twisted
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.threads import deferToThread
 
-from hraftd.client import Client, Event, Unknown, aio, blocking
+from hraftd.client import Client, Event, OutcomeUnknown, aio, blocking
 from hraftd.client.background import background
 from tests.nodes import leader_among
 from tests.processes import until
@@ -54,7 +54,7 @@ async def test_the_leader_is_killed_while_writing(
                 number += 1
                 try:
                     told[key] = await client.set(key, key, if_absent=True)
-                except Unknown:
+                except OutcomeUnknown:
                     told[key] = None
 
         async def until_more(count: int) -> None:

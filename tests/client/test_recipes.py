@@ -94,13 +94,13 @@ class Servers:
     known: Any = ()
 
     def tasks(self, clients: list[Client]) -> Iterator[Awaitable[Any]]:
-        async def look(servers: Any) -> None:
+        async def poll(servers: Any) -> None:
             self.known = servers
             await forever()
 
         for number in range(5):
             yield RECIPES.announce(clients[0], str(number), "h:1", forever)
-        yield RECIPES.balance(clients[1], look, None)
+        yield RECIPES.balance(clients[1], poll, None)
 
     def goes_on(self) -> Callable[[], object]:
         return lambda: len(self.known) == 5

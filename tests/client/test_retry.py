@@ -10,14 +10,14 @@ from twisted.internet.defer import CancelledError
 
 from hraftd.client import (
     Deleted,
-    Found,
-    NotMet,
+    OutcomeUnknown,
+    PreconditionFailed,
     Refused,
     Unavailable,
-    Unknown,
+    VersionedValue,
 )
-from hraftd.client.connections import AnswerLost, Connections
-from hraftd.client.request import Ask, RequestKind
+from hraftd.client.connections import Connections, ResponseLost
+from hraftd.client.request import Request, RequestKind
 from tests.client import (
     HEAD,
     LOST,
@@ -56,7 +56,7 @@ def remove(client: Client) -> Any:
     return client.remove("node3")
 
 
-STATUS = Ask(RequestKind.LOCAL, "GET", "/status")
+STATUS = Request(RequestKind.LOCAL, "GET", "/status")
 TOO_LARGE = Said(413, {"error": "too large"})
 NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
 
@@ -77,15 +77,15 @@ NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
         (write, {A: [Said(500, {"error": "a fault"})], B: [done(4)]}, 4, [A, B]),
         # Nothing that comes later makes a failure of that, except for a condition: all
         # nodes answer a token alike.
-        (write, {A: [LOST, SILENT]}, Unknown, None),
-        (write, {A: [LOST, busy(1)]}, Unknown, None),
-        (write, {A: [LOST, TOO_LARGE]}, Unknown, [A, A]),
-        (write, {A: [LOST, NOT_MET]}, NotMet, [A, A]),
+        (write, {A: [LOST, SILENT]}, OutcomeUnknown, None),
+        (write, {A: [LOST, busy(1)]}, OutcomeUnknown, None),
+        (write, {A: [LOST, TOO_LARGE]}, OutcomeUnknown, [A, A]),
+        (write, {A: [LOST, NOT_MET]}, PreconditionFailed, [A, A]),
         # A refusal is final.
         (write, {A: [TOO_LARGE], B: [done(1)]}, Refused, [A]),
         # A change of the cluster has no token: it is repeated only if it was not sent.
         (remove, {A: [led_by(C)], B: [done(12)]}, 12, [A, B]),
-        (remove, {A: [LOST], B: [done(12)]}, Unknown, [A]),
+        (remove, {A: [LOST], B: [done(12)]}, OutcomeUnknown, [A]),
         # What is no answer of hraftd is not believed. A 200 may have been anything.
         (read, {A: [Said(404, {"error": "there is no such key"})]}, None, [A]),
         (read, {A: [Said(404, b"<html>")]}, Unavailable, None),
@@ -94,7 +94,7 @@ NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
         (read, {A: [Said(200, b"[" * 100_000)]}, Unavailable, None),
         (read, {A: [Said(200, {"k": "v"})]}, Unavailable, None),
         (read, {A: [Said(200, {"k": 1}, {"ETag": '"1"'})]}, Unavailable, None),
-        (write, {A: [Said(200, {})]}, Unknown, None),
+        (write, {A: [Said(200, {})]}, OutcomeUnknown, None),
     ],
 )
 def test_what_becomes_of_a_request(
@@ -216,7 +216,7 @@ def test_a_silent_node_is_left_soon(writes: bool) -> None:
     asking = client.set("k", "v") if writes else client.get("k")
     world.pass_time(0.9)
     assert not asking.called
-    assert world.result_of(asking, 0.2) == (4 if writes else Found("v", 4))
+    assert world.result_of(asking, 0.2) == (4 if writes else VersionedValue("v", 4))
     first, second = world.asked
     assert (first.address, second.address) == (A, B)
     assert (first.token == second.token is not None) == writes
@@ -240,7 +240,7 @@ def test_a_doubtful_write_is_not_repeated_for_ever() -> None:
     world = World(A, timeout=300.0)
     world[A].otherwise = LOST
     began = world.clock.seconds()
-    with pytest.raises(Unknown, match="not retried any more"):
+    with pytest.raises(OutcomeUnknown, match="not retried any more"):
         world.result_of(world.client.set("k", "v"), 20.0)
     assert 10 < world.clock.seconds() - began < 12
 
@@ -281,7 +281,7 @@ def test_nothing_is_repeated_behind_our_back() -> None:
     world[A].script.extend([found("k", "v", 1), LOST])
     world[A].otherwise = world[B].otherwise = found("k", "v", 2)
     world.result_of(world.client.get("k"))
-    assert world.result_of(world.client.get("k"), 0.1) == Found("v", 2)
+    assert world.result_of(world.client.get("k"), 0.1) == VersionedValue("v", 2)
     assert [asked.address for asked in world.asked] == [A, A, B]
 
 
@@ -289,7 +289,11 @@ def test_nothing_is_repeated_behind_our_back() -> None:
     ("says", "error", "reason"),
     [
         (b"SSH-2.0-OpenSSH_9.6\r\n", Unavailable, "and says 'SSH-2.0-OpenSSH_9.6'"),
-        (LOST, Unknown, "as the Raft port of a node does, or a server for HTTPS"),
+        (
+            LOST,
+            OutcomeUnknown,
+            "as the Raft port of a node does, or a server for HTTPS",
+        ),
     ],
 )
 def test_other_servers(says: Any, error: type[Exception], reason: str) -> None:
@@ -317,7 +321,7 @@ def test_the_length_of_an_answer() -> None:
     connections = Connections(world.clock, world.network.agent, max_answer_bytes=7)
     if world.transport == "sockets":
         use_memory_sockets(connections, world.network, max_answer_bytes=7)
-    with pytest.raises(AnswerLost, match="too long"):
+    with pytest.raises(ResponseLost, match="too long"):
         world.result_of(connections.ask(A, STATUS, 5.0))
 
 
@@ -352,7 +356,7 @@ def test_a_slow_body_gets_the_whole_timeout() -> None:
     for _ in range(4):
         world.pass_time(1.0)
         world[A].open[0].say(chunk(b" "))
-    with pytest.raises(Unknown, match="no answer within 5 seconds"):
+    with pytest.raises(OutcomeUnknown, match="no answer within 5 seconds"):
         world.result_of(writing, 1.1)
     assert len(world.asked) == 1
 

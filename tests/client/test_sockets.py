@@ -22,7 +22,15 @@ import pytest
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 
-from hraftd.client import Client, Closed, Refused, Unavailable, Unknown, aio, blocking
+from hraftd.client import (
+    Client,
+    Closed,
+    OutcomeUnknown,
+    Refused,
+    Unavailable,
+    aio,
+    blocking,
+)
 from hraftd.client.background import background
 from hraftd.client.sockets import MAX_BYTES_PER_WAIT, READ_BYTES, Connection
 from tests.client import Said, done, found
@@ -173,7 +181,7 @@ def test_a_huge_timeout_is_no_error(caller: Caller, listener: Listener) -> None:
 
 @pytest.mark.parametrize("kind", ["blocking", "aio"])
 @pytest.mark.parametrize(
-    ("method", "error"), [("status", Closed), ("transfer", Unknown)]
+    ("method", "error"), [("status", Closed), ("transfer", OutcomeUnknown)]
 )
 def test_closing_wakes_a_caller_in_another_thread(
     kind: str, method: str, error: type, listener: Listener, threads: ThreadPoolExecutor
@@ -320,7 +328,7 @@ def test_a_request_does_not_need_the_background_thread(
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Return the clock by which new clients judge their deadlines."""
     clock = Clock()
-    monkeypatch.setattr("hraftd.clock.wakeful_seconds", lambda: clock.seconds)
+    monkeypatch.setattr("hraftd.clock.boottime_clock", lambda: clock.seconds)
     return clock
 
 

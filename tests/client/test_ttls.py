@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from hraftd.client import Expire, Found, Refused, Set
+from hraftd.client import Expire, Refused, Set, VersionedValue
 from hraftd.gateway.version_gate import VersionGate
 from tests.client.test_locks import RealWorld
 
@@ -29,7 +29,7 @@ def test_value(world: RealWorld) -> None:
 def test_read_and_change_a_ttl(world: RealWorld) -> None:
     client, result = world.client, world.result_of
     index = result(client.set("a", "1", ttl=timedelta(minutes=2)))
-    assert world.get("a") == Found("1", index)
+    assert world.get("a") == VersionedValue("1", index)
     assert 118 < world.get("a").ttl <= 120
     assert 118 < result(client.list()).items[0].ttl <= 120
     assert result(client.expire("a", None, if_index=index)) is True

@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from hraftd.client import Compacted, Event, Refused, Unavailable
-from hraftd.client.responses import NotUnderstood
-from hraftd.client.sse import Changes
+from hraftd.client.responses import InvalidResponse
+from hraftd.client.sse import EventStreamParser
 from tests.client import HEAD, A, B, Said, World, busy, chunk
 
 if TYPE_CHECKING:
@@ -205,7 +205,7 @@ def test_resync_survives_a_lost_leader() -> None:
     world[A].otherwise = answer
     # It was connected once: only then there is no end to its patience.
     watch = world.client.watch("p/", after=3, resync=True)
-    watch._patience = None
+    watch._reconnect_timeout = None
     waiting = watch.__anext__()
     world.pass_time(30.0)
     assert not waiting.called
@@ -331,13 +331,13 @@ def test_events_are_read_however_they_are_cut() -> None:
     ).encode()
     group = (Event("set", "a", "\N{SNOWMAN}", 4), Event("delete", "b", None, 4))
     for size in (1, 2, 3, 7, len(text)):
-        changes = Changes()
+        changes = EventStreamParser()
         seen = []
         for begin in range(0, len(text), size):
             seen += changes.receive(text[begin : begin + size])
         assert seen == [(group, 4), ((), 5)]
-    with pytest.raises(NotUnderstood):
-        list(Changes().receive(b"data: \xff\n\n"))
+    with pytest.raises(InvalidResponse):
+        list(EventStreamParser().receive(b"data: \xff\n\n"))
 
 
 @pytest.mark.parametrize(

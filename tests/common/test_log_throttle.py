@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hraftd.common.log_throttle import MAX_TOPICS, PAUSE_SECONDS, LogLimits
+from hraftd.common.log_throttle import MAX_TOPICS, PAUSE_SECONDS, LogThrottle
 
 
 class Log:
@@ -12,7 +12,7 @@ class Log:
 
     def __init__(self) -> None:
         self.clock = Clock()
-        self.limits = LogLimits(self.clock)
+        self.limits = LogThrottle(self.clock)
         self.lines: list[str] = []
 
     def mistake(self, who: str = "a", kind: str = "x", first: int = 5) -> None:
@@ -56,7 +56,7 @@ def test_quiet_for_long() -> None:
 
 def test_once_a_day() -> None:
     log = Log()
-    log.limits = LogLimits(log.clock, pause=86_400.0)
+    log.limits = LogThrottle(log.clock, pause=86_400.0)
     for _ in range(49):
         log.mistake(first=1)
         log.clock.advance(3600)

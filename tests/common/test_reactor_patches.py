@@ -19,7 +19,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
-from hraftd.common.reactor_patches import after_others, read_quickly, send_at_once
+from hraftd.common.reactor_patches import after_others, install_epoll_loop, send_at_once
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -208,7 +208,7 @@ def reactor() -> Iterator[Any]:
     from twisted.internet.epollreactor import EPollReactor
 
     reactor = EPollReactor()
-    read_quickly(reactor)
+    install_epoll_loop(reactor)
     yield reactor
     for each in reactor.removeAll():
         each.connectionLost(Failure(ConnectionLost()))
@@ -364,9 +364,9 @@ def test_turns(reactor: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_other_reactors(reactor: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another reactor, or version of Twisted, goes on as it is."""
     other = SelectReactor()
-    read_quickly(other)
+    install_epoll_loop(other)
     assert "doIteration" not in vars(other)
     monkeypatch.setattr("hraftd.common.reactor_patches._PRIVATE", ("_renamed",))
     del reactor.doIteration, reactor.soon
-    read_quickly(reactor)
+    install_epoll_loop(reactor)
     assert "doIteration" not in vars(reactor)

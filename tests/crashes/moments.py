@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from hraftd.interfaces import Stored
+    from hraftd.interfaces import PersistentState
     from tests.crashes.recording import Call
 
 
@@ -74,9 +74,9 @@ class Opener:
     directory: Path
     #: How many contents there were.
     opened: int = 0
-    _known: dict[int, Stored | str] = field(factory=dict)
+    _known: dict[int, PersistentState | str] = field(factory=dict)
 
-    def open(self, image: Image) -> Stored | str:
+    def open(self, image: Image) -> PersistentState | str:
         """Return what a storage finds there, or why it refuses."""
         key = hash(tuple(image.items()))
         if key not in self._known:
@@ -84,7 +84,7 @@ class Opener:
             self._known[key] = self._open(image)
         return self._known[key]
 
-    def _open(self, image: Image) -> Stored | str:
+    def _open(self, image: Image) -> PersistentState | str:
         shutil.rmtree(self.directory, ignore_errors=True)
         self.directory.mkdir()
         write_image(image, self.directory)
@@ -99,7 +99,9 @@ class Opener:
             turns.wait_for(storage.close())
 
 
-def check(moment: Moment, found: Stored | str, states: Sequence[Stored]) -> None:
+def check(
+    moment: Moment, found: PersistentState | str, states: Sequence[PersistentState]
+) -> None:
     """See that this may be found there."""
     legal = states[moment.done : moment.asked + 1]
     assert found in legal, (

@@ -33,7 +33,7 @@ class Call:
     """One call that succeeded or was made to fail, or a note of the process itself."""
 
     #: ``create``, ``write``, ``truncate``, ``sync``, ``rename``, ``unlink`` or
-    #: ``mkdir``; ``failure`` of any of them; or ``note``.
+    #: ``mkdir``; ``failure`` of any of them; or ``record``.
     operation: str
     #: Below the root; of a note, its text.
     path: str
@@ -117,7 +117,7 @@ class Shim:
     def __init__(self) -> None:
         self._library = ctypes.CDLL(None)
 
-    def note(self, text: str) -> None:
+    def record(self, text: str) -> None:
         self._library.disk_note(text.encode())
 
     def fail(

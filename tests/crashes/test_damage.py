@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import frozen
 
-from hraftd.interfaces import StorageError, Stored
+from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage import database_file
 from hraftd.storage.database import Database
@@ -55,9 +55,9 @@ class Victim:
     """A directory as it was left."""
 
     directory: Path
-    stored: Stored
+    stored: PersistentState
 
-    def changed(self, name: str, content: bytes | None) -> Stored | None:
+    def changed(self, name: str, content: bytes | None) -> PersistentState | None:
         """
         Return what is found with this file changed, ``None`` if it is refused by name.
 
@@ -169,7 +169,7 @@ def test_missing(victim: Victim) -> None:
         if path.name == MARK:
             assert found == victim.stored
         elif path.name == FILE and not (victim.directory / WAL).exists():
-            assert found == Stored()
+            assert found == PersistentState()
         else:
             assert found is None, path.name
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.interfaces import Stored
+    from hraftd.interfaces import PersistentState
     from hraftd.raft.messages import Piece
 
 #: Something that is asked of a storage.
@@ -198,13 +198,13 @@ LIVES = (
 )
 
 
-def states(lives: Sequence[Life] = LIVES) -> tuple[Stored, ...]:
+def states(lives: Sequence[Life] = LIVES) -> tuple[PersistentState, ...]:
     """Return what is stored at first, and after each step of all these lives."""
     steps = sum(len(life.steps) for life in lives)
     return tuple(_state_after(count, lives) for count in range(steps + 1))
 
 
-def _state_after(count: int, lives: Sequence[Life]) -> Stored:
+def _state_after(count: int, lives: Sequence[Life]) -> PersistentState:
     storage = MemoryStorage()
     for life in lives:
         storage.load()
@@ -258,7 +258,7 @@ class Meeting:
         return results[0]
 
 
-def life_again(stored: Stored) -> Life:
+def life_again(stored: PersistentState) -> Life:
     """Return what is done after a crash that left this."""
     return Life(
         tuple(save(state, entries) for state, entries in _saved_again(stored)),
@@ -266,7 +266,9 @@ def life_again(stored: Stored) -> Life:
     )
 
 
-def _saved_again(stored: Stored) -> list[tuple[HardState | None, tuple[Entry, ...]]]:
+def _saved_again(
+    stored: PersistentState,
+) -> list[tuple[HardState | None, tuple[Entry, ...]]]:
     term = stored.hard_state.current_term + 1
     last = 0 if stored.snapshot is None else stored.snapshot.last_index
     if stored.entries:
@@ -277,7 +279,7 @@ def _saved_again(stored: Stored) -> list[tuple[HardState | None, tuple[Entry, ..
     ]
 
 
-def states_again(stored: Stored) -> tuple[Stored, ...]:
+def states_again(stored: PersistentState) -> tuple[PersistentState, ...]:
     """Return what is stored before that, and after each step of it."""
     (hard_state, first), (_, second) = _saved_again(stored)
     entries = (*stored.entries, *first)
@@ -295,7 +297,9 @@ def configure(storage: SqliteStorage, life: Life) -> None:
 
 
 def live(
-    choose: Callable[[Stored], Life], data_dir: Path, note: Callable[[str], object]
+    choose: Callable[[PersistentState], Life],
+    data_dir: Path,
+    note: Callable[[str], object],
 ) -> None:
     """
     Do something with a real storage in that directory.
@@ -339,10 +343,10 @@ def live_badly(fault: Fault, data_dir: Path, shim: Shim) -> None:
         storage.load()
         configure(storage, WHOLE)
         for step in WHOLE.steps:
-            shim.note("asked")
-            meeting.wait_for(step(storage), lambda: shim.note("done"))
+            shim.record("asked")
+            meeting.wait_for(step(storage), lambda: shim.record("done"))
     except StorageError as error:
-        shim.note(f"error {error}")
+        shim.record(f"error {error}")
         for again in (save(HardState(99, NODE)), save(), take(FIRST[0])):
             if storage._is_loaded:
                 _ask_again(storage, again, meeting, shim)
@@ -355,9 +359,9 @@ def _ask_again(
     storage: SqliteStorage, step: Step, meeting: Meeting, shim: Shim
 ) -> None:
     try:
-        meeting.wait_for(step(storage), lambda: shim.note("done"))
+        meeting.wait_for(step(storage), lambda: shim.record("done"))
     except StorageError as error:
-        shim.note(f"again {error}")
+        shim.record(f"again {error}")
 
 
 def fork(function: Callable[[], object]) -> None:
@@ -380,7 +384,7 @@ def fork(function: Callable[[], object]) -> None:
 def main(task: str, root: str, *faults: str) -> None:
     """Live all of it, or do more in all directories."""
     shim = Shim()
-    note = shim.note
+    note = shim.record
     for number, words in enumerate(faults):
         note(f"in {number:06}")
         (Path(root) / f"{number:06}").mkdir()

@@ -141,7 +141,7 @@ class Clients:
                 lambda key=key: end.read_well(key), f"{node.id} can read {key}"
             )
             if key not in self.once:
-                self.note("end", key, Read(), outcome, began)
+                self.record("end", key, Read(), outcome, began)
             if isinstance(outcome.answer, str):
                 found[key] = outcome.answer
         end.close()
@@ -165,7 +165,7 @@ class Clients:
             self.blame(format_exc())
         client.close()
 
-    def note(
+    def record(
         self,
         client: str,
         key: str,
@@ -246,11 +246,11 @@ class _Client:
             answer = self.ask(node, "GET", f"/key/{key}?level={level}", None)
             outcome = self._read(key, answer)
             if isinstance(outcome, Ok):
-                self._clients.note(self._name, key, Read(), outcome, began)
+                self._clients.record(self._name, key, Read(), outcome, began)
         elif kind < 0.55:
             answer = self._change("DELETE", f"/key/{key}", None)
             outcome, index = self._changed(answer, Delete())
-            self._clients.note(self._name, key, Delete(), outcome, began, index)
+            self._clients.record(self._name, key, Delete(), outcome, began, index)
         else:
             value = f"{self._name}-{next(self._numbers)}"
             is_once = kind < 0.7
@@ -262,7 +262,7 @@ class _Client:
                 self._clients.once[key] = (value, outcome)
             else:
                 write = Write(value)
-                self._clients.note(self._name, key, write, outcome, began, index)
+                self._clients.record(self._name, key, write, outcome, began, index)
 
     def _change(self, method: str, path: str, content: object) -> Answer | OSError:
         """Ask whoever seems to lead, or anybody to forward it."""

@@ -17,7 +17,7 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from hraftd.encoding.entries import CodecError
-from hraftd.errors import NotReached
+from hraftd.errors import LeaderUnreachable
 from hraftd.interfaces import Applied, ClientRequest
 from hraftd.peers.client_commands import DECLINED
 from hraftd.peers.hello import Greeting, HelloRefused, Welcome
@@ -38,7 +38,7 @@ _CALLS = (vote(), append(), append(b"x"), install(), TimeoutNow(3, "n1"))
 _SMALL = [request for request in REQUESTS if len(repr(request)) < 1000]
 
 #: With what may fail what was asked.
-_ERRORS = (*DECLINED, NotConnected, NotReached, HelloRefused, CodecError)
+_ERRORS = (*DECLINED, NotConnected, LeaderUnreachable, HelloRefused, CodecError)
 
 _HELLO = Greeting(1, 1, CLUSTER, "n1", "n2")
 

@@ -20,7 +20,7 @@ from attrs import frozen
 from hraftd.common.addresses import parse_address
 from hraftd.encoding import entries as codec
 from hraftd.encoding.entries import CodecError
-from hraftd.interfaces import Applied, Assurance
+from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import Set
 from hraftd.kv.store import KeyValueStore
@@ -167,8 +167,8 @@ READERS = [
     _argument("dialled", arguments.DialledAddress(may_be_empty=True), b"a:1", b""),
     _argument(
         "one of",
-        arguments.OneOf(Assurance),
-        *(each.value.encode() for each in Assurance),
+        arguments.OneOf(ReadConfirmation),
+        *(each.value.encode() for each in ReadConfirmation),
     ),
 ]
 

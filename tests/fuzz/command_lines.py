@@ -13,8 +13,8 @@ from random import Random
 from unittest.mock import patch
 
 from hraftd.cli.command_names import COMMANDS
-from hraftd.cli.exit_codes import Stop
-from hraftd.cli.output import shown
+from hraftd.cli.exit_codes import CommandError
+from hraftd.cli.output import printable
 from hraftd.cli.parsing import read_options
 from hraftd.cli.tap import Options
 
@@ -80,19 +80,19 @@ def parse_at_random(seed: int, attempts: int, first: int = 0) -> int:
 
 
 def _parses(words: list[str], name: str | None) -> bool:
-    shown, code = _parsed(words, name)
+    printable, code = _parsed(words, name)
     if code == "runs":
-        assert not shown
+        assert not printable
         return True
     if isinstance(code, str):
         # It is printed, and the process ends with status 1 or 2.
         assert code.startswith("hraftd"), code
         assert code.isprintable(), code
-        assert not shown
+        assert not printable
     else:
         # Help, or the version.
         assert not code
-        assert shown
+        assert printable
     return False
 
 
@@ -113,6 +113,6 @@ def _parsed(words: list[str], name: str | None) -> tuple[str, object]:
                 read_options(name, words)
     except SystemExit as ended:
         return output.getvalue(), ended.code
-    except Stop as stop:
-        return output.getvalue(), f"hraftd {name}: {shown(stop.line)}"
+    except CommandError as stop:
+        return output.getvalue(), f"hraftd {name}: {printable(stop.line)}"
     return output.getvalue(), "runs"

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.interfaces import Assurance
+    from hraftd.interfaces import ReadConfirmation
     from hraftd.raft.configuration import Server
 
 _ERRORS = [error for error, _, _ in REFUSED]
@@ -49,7 +49,7 @@ class FickleServer(ScriptedServer):
         self._choose(4)
         return super().transfer_leadership(server_id)
 
-    def read_barrier(self, assurance: Assurance) -> Deferred:
+    def read_barrier(self, assurance: ReadConfirmation) -> Deferred:
         self._choose(True, _OF_KEYS)
         return super().read_barrier(assurance)
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.kv.store import KeyValueStore
 from hraftd.web.routes.cluster import ClusterAPI
@@ -55,7 +55,7 @@ class Requests(Attempts):
     def __init__(self, seed: int, first: int = 0) -> None:
         super().__init__(seed, first)
         self._fickle = FickleServer()
-        scripted = ClientRequests(
+        scripted = Gateway(
             self._fickle,
             KeyValueStore(),
             self._clock,

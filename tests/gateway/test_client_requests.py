@@ -7,15 +7,23 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.errors import LeadershipLost, NotReached, Overloaded, Stopped
-from hraftd.gateway.client_requests import GAP_SECONDS, MANY_PARTS, ClientRequests
+from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
+from hraftd.gateway.client_requests import GAP_SECONDS, MANY_PARTS, Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
 from hraftd.kv.codec import all_at_once, decode_command, encode_command
-from hraftd.kv.commands import BackupPiece, Delete, Get, Once, Set, Stamped, Transaction
+from hraftd.kv.commands import (
+    BackupPiece,
+    Delete,
+    Get,
+    Idempotent,
+    Set,
+    Timestamped,
+    Transaction,
+)
 from hraftd.kv.records import MANY_KEYS, Versioned
-from hraftd.kv.results import Ran
+from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.errors import NotLeader
@@ -35,8 +43,8 @@ class Scripted(SynchronousTestCase):
         self.server = ScriptedServer()
         self.requests = self.door()
 
-    def door(self, **options: object) -> ClientRequests:
-        return ClientRequests(self.server, KeyValueStore(), self.clock, **options)
+    def door(self, **options: object) -> Gateway:
+        return Gateway(self.server, KeyValueStore(), self.clock, **options)
 
     def refusal(self, pending: Deferred) -> Refusal:
         return self.failureResultOf(pending, Refusal).value
@@ -56,12 +64,12 @@ class WriteTests(Scripted):
 
     def test_result_of_a_retry(self) -> None:
         """What an earlier entry has done is told with the index of that entry."""
-        command = Once("t", Transaction((), (Get("k"),)))
+        command = Idempotent("t", Transaction((), (Get("k"),)))
         self.server.outcome = Applied(
             42, {"first": 7, "result": {"succeeded": True, "results": [["v", 3]]}}
         )
         outcome = self.successResultOf(self.requests.write(command))
-        assert outcome == Applied(7, Ran(True, (Versioned("v", 3),)))
+        assert outcome == Applied(7, TransactionResult(True, (Versioned("v", 3),)))
         [(encoded, _)] = self.server.proposed
         assert decode_command(encoded) == command
 
@@ -92,7 +100,9 @@ class ForwardTests(Scripted):
 
     def test_many_keys(self) -> None:
         """A write of many keys lets the reactor do something else in between."""
-        command = Once("t", Set(tuple((str(n), "") for n in range(MANY_PARTS + 1))))
+        command = Idempotent(
+            "t", Set(tuple((str(n), "") for n in range(MANY_PARTS + 1)))
+        )
         self.server.leaders_outcome = Applied(42, None)
         written = self.requests.write(command)
         steps = 0
@@ -109,7 +119,7 @@ class ForwardTests(Scripted):
     def test_work_for_later(self) -> None:
         """What a write of very many keys has replaced is freed bit by bit."""
         store = KeyValueStore()
-        ClientRequests(self.server, store, self.clock)
+        Gateway(self.server, store, self.clock)
         pairs = tuple((str(number), "") for number in range(5 * MANY_KEYS))
         for index in (1, 2):
             all_at_once(store.apply_in_steps(index, encode_command(Set(pairs))))
@@ -119,16 +129,16 @@ class ForwardTests(Scripted):
             self.clock.advance(GAP_SECONDS)
             steps += 1
         assert steps > 2
-        assert not store.settle()
+        assert not store.free_garbage()
 
     def test_room_for_the_time(self) -> None:
         """A leader of 0.1.0 only fills in the time, so there has to be room for it."""
         self.server.leaders_outcome = Applied(42, {"keys": 1})
         piece = BackupPiece("r", 0, b"piece")
-        for command in (piece, Stamped(0, piece)):
+        for command in (piece, Timestamped(0, piece)):
             self.successResultOf(self.requests.write(command))
             _, (request, _), _ = self.server.asked[-1]
-            assert request == ClientRequest(encode_command(Stamped(0, piece)))
+            assert request == ClientRequest(encode_command(Timestamped(0, piece)))
 
     def test_done_there_but_never_seen_here(self) -> None:
         """What the leader has done has happened, also if this node stops early."""
@@ -158,7 +168,7 @@ class ForwardTests(Scripted):
         for outcome in (
             NotLeader(OTHER),
             NotLeader(None),
-            NotReached("no link"),
+            LeaderUnreachable("no link"),
             Stopped("the leader stops"),
         ):
             self.server.leaders_outcome = outcome
@@ -180,7 +190,7 @@ class ForwardTests(Scripted):
 
     def test_does_not_insist_for_ever(self) -> None:
         """After two seconds without a leader the client hears that nothing was done."""
-        self.server.leaders_outcome = NotReached("no link")
+        self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         self.clock.pump([0.05] * 41)
         assert self.refusal(pending).code == 503
@@ -188,7 +198,7 @@ class ForwardTests(Scripted):
 
     def test_becomes_leader_meanwhile(self) -> None:
         """If this server is the next leader it serves the request itself."""
-        self.server.leaders_outcome = NotReached("no leader")
+        self.server.leaders_outcome = LeaderUnreachable("no leader")
         pending = self.requests.write(SET)
         self.server.outcome = Applied(42, None)
         self.clock.advance(0.05)
@@ -197,7 +207,7 @@ class ForwardTests(Scripted):
 
     def test_client_goes_away_in_between(self) -> None:
         """Then nothing is tried again."""
-        self.server.leaders_outcome = NotReached("no link")
+        self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         pending.cancel()
         self.failureResultOf(pending, CancelledError)
@@ -227,7 +237,7 @@ class ForwardTests(Scripted):
 
     def test_drain_ends_insisting(self) -> None:
         """What has not reached a leader yet is over at the next attempt."""
-        self.server.leaders_outcome = NotReached("no link")
+        self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         self.successResultOf(self.requests.drain(1.0))
         self.clock.advance(0.05)
@@ -244,7 +254,7 @@ class ReadTests(Scripted):
         """A read can be tried again whatever became of it: it changes nothing."""
         for failure in (
             NotLeader(None),
-            NotReached("no link"),
+            LeaderUnreachable("no link"),
             LeadershipLost("deposed"),
             Stopped("the leader stops"),
             ConnectionError("the link broke"),
@@ -302,8 +312,8 @@ class ClusterTests(SynchronousTestCase):
         for server_id in "bc":
             self.group.join(server_id)
 
-    def door(self, server_id: str, **options: object) -> ClientRequests:
-        return ClientRequests(
+    def door(self, server_id: str, **options: object) -> Gateway:
+        return Gateway(
             self.group.servers[server_id],
             self.group.stores[server_id],
             self.group.clock,

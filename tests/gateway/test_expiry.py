@@ -17,10 +17,10 @@ from twisted.logger import LogLevel, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import Overloaded, Stopped
-from hraftd.gateway.client_requests import ClientRequests
-from hraftd.gateway.expiry import LOOK_SECONDS, TELL_SECONDS, Expiry
+from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.expiry import POLL_SECONDS, TELL_SECONDS, Expiry
 from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import BackupPiece, Delete, Set, Stamped
+from hraftd.kv.commands import BackupPiece, Delete, Set, Timestamped
 from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import AppendEntries
@@ -75,7 +75,7 @@ class Expiring:
         """Have the leader carry out a write; return when that was asked for."""
         began = self.now
         server = self.group.servers[name] if name else self.group.leader()
-        done = server.propose(encode_command(Stamped(0, write)))
+        done = server.propose(encode_command(Timestamped(0, write)))
         self.group.until(lambda: bool(done.called))
         self.group.tell()
         return began
@@ -97,7 +97,7 @@ class Expiring:
 
     @property
     def looks(self) -> list[object]:
-        return [name for name, one in self.expiries.items() if one._look_due]
+        return [name for name, one in self.expiries.items() if one._poll_timer]
 
     @property
     def length(self) -> int:
@@ -118,13 +118,13 @@ class Expiring:
         self.group.until(lambda: name not in self.group.servers)
 
 
-def told_by(server: RaftServer) -> list[Stamped]:
+def told_by(server: RaftServer) -> list[Timestamped]:
     commands = (
         decode_command(entry.payload)
         for entry in server.consensus.log.between(1, server.status().last_log_index)
         if isinstance(entry.payload, bytes)
     )
-    return [command for command in commands if isinstance(command, Stamped)]
+    return [command for command in commands if isinstance(command, Timestamped)]
 
 
 def assert_never_back(server: RaftServer) -> None:
@@ -149,7 +149,7 @@ class LifetimeTests(SynchronousTestCase):
         for ttl in (0.001, 0.03, 0.3, 1.0, 2.5, 10.0):
             key = f"{ttl}"
             began = self.cluster.put(key, ttl)
-            self.assert_lives(key, began, ttl, LOOK_SECONDS + STEP)
+            self.assert_lives(key, began, ttl, POLL_SECONDS + STEP)
 
     def test_nothing_to_expire(self) -> None:
         """Without keys that expire, nothing is written and nobody waits."""
@@ -182,7 +182,7 @@ class LifetimeTests(SynchronousTestCase):
         length = self.cluster.length
         store = self.group.stores["a"]
         self.group.until(lambda: len(store) == 0)
-        assert self.cluster.now - began <= 2 + LOOK_SECONDS + 3 * STEP
+        assert self.cluster.now - began <= 2 + POLL_SECONDS + 3 * STEP
         assert self.cluster.length - length <= 4
 
     def test_one_at_a_time(self) -> None:
@@ -207,7 +207,7 @@ class ChangeTests(SynchronousTestCase):
         key: str,
         began: float,
         seconds: float,
-        late: float = LOOK_SECONDS + STEP,
+        late: float = POLL_SECONDS + STEP,
     ) -> None:
         lived = cluster.lasts(key, began, 2 * seconds + 60)
         assert lived >= seconds - 1e-6
@@ -219,7 +219,7 @@ class ChangeTests(SynchronousTestCase):
         began = cluster.put("a", 10)
         cluster.pass_time(4)
         cluster.group.kill("a")
-        self.assert_lives(cluster, "a", began, 10, 4 * LOOK_SECONDS)
+        self.assert_lives(cluster, "a", began, 10, 4 * POLL_SECONDS)
 
     def test_write_waits_for_a_new_leader(self) -> None:
         """A new leader has writes with a lifetime wait until it knows the time."""
@@ -234,18 +234,18 @@ class ChangeTests(SynchronousTestCase):
         cluster.group.servers["a"].transfer_leadership("b").addErrback(lambda _: None)
         cluster.group.until(lambda: leader.leads)
         began = leader.status().last_log_index
-        brief = leader.propose(encode_command(Stamped(0, Set((("a", "v"),), 200))))
+        brief = leader.propose(encode_command(Timestamped(0, Set((("a", "v"),), 200))))
         assert leader.status().last_log_index == began
         leader.propose(encode_command(Set((("b", "v"),))))
         assert leader.status().last_log_index == began + 1
         cluster.pass_time(0.3)
-        assert not leader.leads_on
+        assert not leader.is_established_leader
         assert not brief.called
         cluster.group.holds = lambda _: False
         cluster.group.deliver()
         cluster.group.until(lambda: bool(brief.called))
         cluster.group.tell()
-        assert leader.leads_on
+        assert leader.is_established_leader
         self.assert_lives(cluster, "a", cluster.now, 0.2)
         assert_never_back(leader)
 
@@ -259,7 +259,7 @@ class ChangeTests(SynchronousTestCase):
         cluster.lead("b")
         cluster.pass_time(2)
         cluster.lead("c")
-        self.assert_lives(cluster, "a", began, 6, 4 * LOOK_SECONDS)
+        self.assert_lives(cluster, "a", began, 6, 4 * POLL_SECONDS)
 
     def test_restored_after_a_pause(self) -> None:
         """A restored key lives as long as it had left, also by a restore of 0.1.0."""
@@ -270,7 +270,7 @@ class ChangeTests(SynchronousTestCase):
             pieces = [*store.snapshot(), b""]
             cluster.pass_time(60)
             assert cluster.has("a") == {False}
-            requests = ClientRequests(leader, store, cluster.group.clock)
+            requests = Gateway(leader, store, cluster.group.clock)
             for number, piece in enumerate(pieces):
                 command = BackupPiece("r", number, piece)
                 done = (
@@ -281,7 +281,7 @@ class ChangeTests(SynchronousTestCase):
                 cluster.group.until(lambda done=done: bool(done.called))
             restored_at = cluster.now
             cluster.group.until(lambda: cluster.has("a") == {True})  # noqa: B023
-            self.assert_lives(cluster, "a", restored_at, 5, 4 * LOOK_SECONDS)
+            self.assert_lives(cluster, "a", restored_at, 5, 4 * POLL_SECONDS)
 
     def test_all_restart(self) -> None:
         """While no server runs no time passes; then keys live on for what was left."""
@@ -301,20 +301,25 @@ class ChangeTests(SynchronousTestCase):
 
 
 @pytest.mark.parametrize(
-    ("leads", "leads_on", "now"),
+    ("leads", "is_established_leader", "now"),
     [(False, False, 5000), (True, False, 5000), (True, True, 9000)],
 )
-def test_told_an_earlier_time(leads: bool, leads_on: bool, now: int) -> None:
+def test_told_an_earlier_time(
+    leads: bool, is_established_leader: bool, now: int
+) -> None:
     """Only a leader that knows what the one before has told goes by its own clock."""
     clock, store = Clock(), KeyValueStore()
     server = SimpleNamespace(
-        leads=leads, leads_on=leads_on, age_of_applied=lambda: 0, stamp_with=id
+        leads=leads,
+        is_established_leader=is_established_leader,
+        age_of_applied=lambda: 0,
+        stamp_with=id,
     )
     expiry = Expiry(server, store, clock)
     clock.advance(9)
-    store.apply(1, encode_command(Stamped(5000)))
-    server.leads = server.leads_on = True
-    stamped = expiry.stamp(encode_command(Stamped(0, Delete("a"))))
+    store.apply(1, encode_command(Timestamped(5000)))
+    server.leads = server.is_established_leader = True
+    stamped = expiry.stamp(encode_command(Timestamped(0, Delete("a"))))
     assert decode_command(stamped).now == now
 
 
@@ -355,7 +360,7 @@ class RefusalTests(SynchronousTestCase):
         self.cluster.pass_time(3)
         assert self.cluster.has("a") == {False}
         pauses = [later - before for before, later in pairwise(asked)]
-        assert min(pauses) >= LOOK_SECONDS - 1e-6
+        assert min(pauses) >= POLL_SECONDS - 1e-6
         assert self.failures() == []
 
     def test_unforeseen(self) -> None:
@@ -390,7 +395,7 @@ class RefusalTests(SynchronousTestCase):
         self.cluster.pass_time(3)
         assert len(pending) == 1
         store = self.group.stores["a"]
-        store.apply(90, encode_command(Stamped(0, Set((("b", "v"),), 1))))
+        store.apply(90, encode_command(Timestamped(0, Set((("b", "v"),), 1))))
         self.cluster.pass_time(3)
         assert len(pending) == 1
         pending[0].callback(None)

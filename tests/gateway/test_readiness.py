@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.readiness import READY_SECONDS, Readiness
 from hraftd.interfaces import ReadIndex, StorageError
 from hraftd.server.refusals import Refusal
@@ -28,7 +28,7 @@ class ReadinessTests(SynchronousTestCase):
     def readiness(self, server: RaftServer) -> Readiness:
         store = self.group.stores[server.server_id]
         clock = self.group.clock
-        return Readiness(server, ClientRequests(server, store, clock), clock)
+        return Readiness(server, Gateway(server, store, clock), clock)
 
     def begin(self, server: RaftServer) -> Deferred[None]:
         asked = self.readiness(server).until_ready()

@@ -7,9 +7,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.common.timeouts import Deadline
-from hraftd.gateway.client_requests import ClientRequests
-from hraftd.gateway.reads import MAX_QUESTIONS, Consistency, ReadGroup, ReadLevel
+from hraftd.common.timeouts import TimeoutQueue
+from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.reads import MAX_QUESTIONS, Consistency, ReadBatcher, ReadLevel
 from hraftd.interfaces import ReadIndex
 from hraftd.server.refusals import Refusal
 from tests.servers import Group
@@ -37,10 +37,10 @@ class ReadGroupTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.turns, self.clock = Turns(), Clock()
         self.questions: list[Deferred] = []
-        self.group = ReadGroup(
+        self.group = ReadBatcher(
             self.turns,
             self.clock,
-            Deadline(self.clock, 10.0),
+            TimeoutQueue(self.clock, 10.0),
             lambda: Refusal(503, "too late"),
             self.ask,
             lambda: False,
@@ -153,7 +153,7 @@ class FollowerTests(SynchronousTestCase):
         group.first("a")
         follower = group.join("b")
         group.ticks(5)
-        requests = ClientRequests(follower, group.stores["b"], group.clock)
+        requests = Gateway(follower, group.stores["b"], group.clock)
         for level in (ReadLevel.LINEARIZABLE, ReadLevel.STRONG):
             group.sent.clear()
             reads = [requests.read(str(n), Consistency(level)) for n in range(9)]

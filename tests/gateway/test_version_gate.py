@@ -5,10 +5,10 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 
 from hraftd.gateway.backups import Backups
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.version_gate import VersionGate
 from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupPiece, Delete
-from hraftd.kv.results import Unusable
+from hraftd.kv.results import BackupRejected
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import RELEASES, WIRE_VERSION
 from hraftd.server.refusals import Refusal
@@ -28,11 +28,11 @@ class GateTests(Cluster):
         self.gates: dict[str, VersionGate] = {}
         super().setUp()
 
-    def serve(self, name: str) -> ClientRequests:
+    def serve(self, name: str) -> Gateway:
         running = self.group.machines[name].running
         server, store = running.server, running.store
         gate = self.gates[name] = VersionGate(server, store, self.seen[name].get)
-        return ClientRequests(server, store, running.clock, gate=gate)
+        return Gateway(server, store, running.clock, gate=gate)
 
     def entries_for_two_deletes(self, at: str = "a") -> int:
         for key in "kl":
@@ -123,7 +123,7 @@ class GateTests(Cluster):
         before = list(self.group.stores["b"].snapshot())
         piece = BackupPiece("name", 0, self.new_backup())
         applied = self.group.settled(self.requests["a"].write(piece))
-        assert isinstance(self.successResultOf(applied).result, Unusable)
+        assert isinstance(self.successResultOf(applied).result, BackupRejected)
         assert self.required() == [1, 1, 1]
         after = list(self.group.stores["b"].snapshot())
         assert [len(piece) for piece in after] == [len(piece) for piece in before]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hraftd.client import Refused, Unknown
+from hraftd.client import OutcomeUnknown, Refused
 from hraftd.client.blocking import Client
 from hraftd.security.access import of_administrator
 from hraftd.security.contexts import NODE_NAME, for_clients
@@ -30,7 +30,7 @@ ATTENTIVE = (
     sys.executable,
     "-c",
     "import sys; from hraftd.node import protection; protection._DAY = 0.2; "
-    "from hraftd.security import credentials; credentials.LOOK_SECONDS = 0.2; "
+    "from hraftd.security import credentials; credentials.POLL_SECONDS = 0.2; "
     "from hraftd.__main__ import main; del sys.argv[0]; main()",
 )
 
@@ -56,7 +56,7 @@ def status_of(node: Node, ca: Path, user: str, key: str) -> int:
         except Refused as error:
             # After some wrong passwords it is a 429.
             return 401 if error.status == 429 else error.status
-        except Unknown:
+        except OutcomeUnknown:
             # On a busy machine the first answer may be too late.
             return None
         return 200

@@ -60,9 +60,9 @@ def test_there_and_back(processes: Processes, secure_directory: Path) -> None:
 HASTY = (
     sys.executable,
     "-c",
-    "import sys; from hraftd.common.log_throttle import LogLimits; "
-    "begin = LogLimits.__init__; "
-    "LogLimits.__init__ = lambda self, clock, *_, **__: begin(self, clock, 0.2); "
+    "import sys; from hraftd.common.log_throttle import LogThrottle; "
+    "begin = LogThrottle.__init__; "
+    "LogThrottle.__init__ = lambda self, clock, *_, **__: begin(self, clock, 0.2); "
     "from hraftd.__main__ import main; del sys.argv[0]; main()",
 )
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.client import NotMet
+from hraftd.client import PreconditionFailed
 from hraftd.client.blocking import Client
 from tests.integration.test_recovery import members_file, recovered
 from tests.nodes import leader_among
@@ -52,7 +52,7 @@ def test_a_new_cluster_from_a_backup(processes: Processes) -> None:
         found = client.get("color")
         assert found.value == "red 199"
         assert found.index > token > known
-        with pytest.raises(NotMet):
+        with pytest.raises(PreconditionFailed):
             client.set("color", "blue", if_index=known)
         index = client.set("color", "green", if_index=found.index)
         assert found.index < index == client.get("color").index

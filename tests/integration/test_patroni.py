@@ -147,7 +147,7 @@ class Watch:
     def __init__(self, members: Sequence[Member]) -> None:
         self._members = members
         self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._look)
+        self._thread = threading.Thread(target=self._poll)
         self.looks = 0
         self.problems: list[float] = []
 
@@ -159,7 +159,7 @@ class Watch:
         self._is_over.set()
         self._thread.join()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         one, other = self._members
         while not self._is_over.wait(0.02):
             self.looks += 1

@@ -44,10 +44,10 @@ def kill_and_start(nodes: Sequence[Node]) -> None:
         node.kill()
     found: dict[str, dict[str, set[int]]] = {}
 
-    def look(node: Node) -> None:
+    def poll(node: Node) -> None:
         found[node.id] = first_answers(node)
 
-    asking = [Thread(target=look, args=(node,)) for node in nodes]
+    asking = [Thread(target=poll, args=(node,)) for node in nodes]
     for thread in asking:
         thread.start()
     for node in nodes:

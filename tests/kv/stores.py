@@ -11,10 +11,10 @@ from hraftd.kv.commands import (
     DeletePrefix,
     Expire,
     Get,
-    Once,
+    Idempotent,
     Set,
     SetKeepingTTL,
-    Stamped,
+    Timestamped,
     Transaction,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
@@ -71,14 +71,14 @@ WRITES = st.one_of(
 )
 #: So few tokens and writes that retries, and tokens of other commands, are common.
 ONCE = st.builds(
-    Once,
+    Idempotent,
     st.sampled_from("abcdefghij"),
     st.sampled_from([Set((("a", "1"),)), Set((("a", "2"),), 9), Delete("a")]) | WRITES,
 )
 COMMANDS = st.one_of(
     WRITES,
     _PREFIXES,
-    st.builds(Once, st.sampled_from("ab"), _PREFIXES),
+    st.builds(Idempotent, st.sampled_from("ab"), _PREFIXES),
     ONCE,
-    st.builds(Stamped, st.integers(0, 60), st.none() | WRITES | ONCE),
+    st.builds(Timestamped, st.integers(0, 60), st.none() | WRITES | ONCE),
 )

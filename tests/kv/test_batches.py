@@ -16,16 +16,16 @@ from hraftd.kv.commands import (
     BatchedWrite,
     Delete,
     Get,
-    Once,
+    Idempotent,
     RequireVersion,
     Set,
-    Stamped,
+    Timestamped,
     Transaction,
     keys_of,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
 from hraftd.kv.idempotency import digest_of
-from hraftd.kv.results import Done, Skipped, result_of
+from hraftd.kv.results import RecordedResult, Skipped, result_of
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import COMMANDS, WRITES, restored
 
@@ -33,7 +33,7 @@ from tests.kv.stores import COMMANDS, WRITES, restored
 def batch(*writes, result_bytes=1 << 20) -> bytes:
     """Return the bytes of a batch of these writes, each with its token or ``None``."""
     batched = tuple(
-        BatchedWrite(write, token, digest_of(encode_command(Once(token, write))))
+        BatchedWrite(write, token, digest_of(encode_command(Idempotent(token, write))))
         if token
         else BatchedWrite(write)
         for write, token in writes
@@ -71,7 +71,9 @@ def test_layout() -> None:
         6,
     ]
     assert decode_command(encoded) == command
-    assert version_of(encoded) == version_of(encode_command(Stamped(1, command))) == 4
+    assert (
+        version_of(encoded) == version_of(encode_command(Timestamped(1, command))) == 4
+    )
 
 
 @pytest.mark.parametrize(
@@ -131,8 +133,8 @@ def test_each_write_has_the_outcome_that_it_would_have_alone(before, candidates)
     copy = restored(together.snapshot())
     for (write, token), result in zip(writes, results, strict=True):
         if token:
-            retry = copy.apply(11, encode_command(Once(token, write)))
-            assert result_of(retry) == Done(10, result_of(result))
+            retry = copy.apply(11, encode_command(Idempotent(token, write)))
+            assert result_of(retry) == RecordedResult(10, result_of(result))
 
 
 def test_a_skipped_write_changes_nothing_and_keeps_its_token() -> None:
@@ -148,7 +150,11 @@ def test_a_skipped_write_changes_nothing_and_keeps_its_token() -> None:
     assert [key for key in "abc" if store.knows_token(key)] == ["a", "b"]
     # The results of retries count too.
     results = store.apply(3, batch(*writes, result_bytes=199))
-    assert [type(result_of(each)) for each in results] == [Done, Skipped, Skipped]
+    assert [type(result_of(each)) for each in results] == [
+        RecordedResult,
+        Skipped,
+        Skipped,
+    ]
 
 
 def test_tokens_of_one_entry_are_forgotten_together(monkeypatch) -> None:
@@ -168,7 +174,7 @@ def test_tokens_of_one_entry_are_forgotten_together(monkeypatch) -> None:
 
 def test_snapshots_keep_the_old_format_until_the_first_batch() -> None:
     store = KeyValueStore()
-    store.apply(1, encode_command(Once("t", Delete("k"))))
+    store.apply(1, encode_command(Idempotent("t", Delete("k"))))
     old = list(store.snapshot())
     assert (old[0][0], restored(old).version) == (3, 1)
     store.apply(2, batch((Delete("k"), None)))

@@ -20,9 +20,9 @@ from hraftd.kv.commands import (
     Command,
     Delete,
     Get,
-    Once,
+    Idempotent,
     Set,
-    Stamped,
+    Timestamped,
     Transaction,
     needs_time,
 )
@@ -60,9 +60,11 @@ LINES = st.lists(
     max_size=5,
 ).map(tuple)
 TOKENS = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1)
-MAYBE_ONCE = WRITES | st.builds(Once, TOKENS.map(lambda token: token[:128]), WRITES)
+MAYBE_ONCE = WRITES | st.builds(
+    Idempotent, TOKENS.map(lambda token: token[:128]), WRITES
+)
 COMMANDS = MAYBE_ONCE | st.builds(
-    Stamped, st.integers(0, 2**63 - 1), st.none() | MAYBE_ONCE
+    Timestamped, st.integers(0, 2**63 - 1), st.none() | MAYBE_ONCE
 )
 
 EXAMPLES = [
@@ -79,14 +81,16 @@ EXAMPLES = [
         (Set((("a", "1"), ("a", "2"))), Delete("b"), Get("c")),
         (Get("é"),),
     ),
-    Once("~!" * 64, Set((("foo", "bar"),))),
-    Once("t", Transaction((Absent(""), NotChangedAt("k", ())), (), (Delete("k"),))),
+    Idempotent("~!" * 64, Set((("foo", "bar"),))),
+    Idempotent(
+        "t", Transaction((Absent(""), NotChangedAt("k", ())), (), (Delete("k"),))
+    ),
     Set((("k", "v"), ("l", "")), 1),
     Transaction((), (Set((("k", "v"),), 2**63 - 1), Set((("l", "v"),))), ()),
-    Stamped(0),
-    Stamped(2**63 - 1, Once("t", Set((("k", "v"),), 1))),
-    Stamped(1, Transaction((), (), (Delete("k"),))),
-    Stamped(1, BackupPiece("r", 2, b"piece")),
+    Timestamped(0),
+    Timestamped(2**63 - 1, Idempotent("t", Set((("k", "v"),), 1))),
+    Timestamped(1, Transaction((), (), (Delete("k"),))),
+    Timestamped(1, BackupPiece("r", 2, b"piece")),
 ]
 
 
@@ -178,7 +182,9 @@ def test_layout_of_transactions() -> None:
         b"D\x00\x00\x00\x01d"
     )
     assert encode_command(command) == encoded
-    assert encode_command(Once("tok", command)) == b"O\x00\x00\x00\x03tok" + encoded
+    assert (
+        encode_command(Idempotent("tok", command)) == b"O\x00\x00\x00\x03tok" + encoded
+    )
 
 
 def test_layout_of_times() -> None:
@@ -190,11 +196,11 @@ def test_layout_of_times() -> None:
     )
     assert encode_command(expiring) == encoded
     now = b"\x00\x00\x00\x00\x00\x00\x02\x01"
-    assert encode_command(Stamped(513)) == b"X" + now
+    assert encode_command(Timestamped(513)) == b"X" + now
     told = b"C" + now
-    assert encode_command(Stamped(513, expiring)) == told + encoded
+    assert encode_command(Timestamped(513, expiring)) == told + encoded
     once = b"O\x00\x00\x00\x01t" + encoded
-    assert encode_command(Stamped(513, Once("t", expiring))) == told + once
+    assert encode_command(Timestamped(513, Idempotent("t", expiring))) == told + once
 
 
 @given(COMMANDS, st.integers(0, 2**63 - 1))
@@ -202,10 +208,10 @@ def test_layout_of_times() -> None:
 def test_stamp(command: Command, now: int) -> None:
     """Only the leader's time is replaced; a piece of a backup gets an envelope."""
     encoded = stamped(encode_command(command), now)
-    if isinstance(command, Stamped):
-        assert decode_command(encoded) == Stamped(now, command.command)
+    if isinstance(command, Timestamped):
+        assert decode_command(encoded) == Timestamped(now, command.command)
     elif isinstance(command, BackupPiece):
-        assert decode_command(encoded) == Stamped(now, command)
+        assert decode_command(encoded) == Timestamped(now, command)
     else:
         assert encoded == encode_command(command)
 
@@ -216,13 +222,13 @@ def test_stamp(command: Command, now: int) -> None:
         (Set((("k", "v"),)), False),
         (Set((("k", "v"),), 1), True),
         (Delete("k"), False),
-        (Once("t", Set((("k", "v"),))), False),
-        (Once("t", Set((("k", "v"),), 1)), True),
+        (Idempotent("t", Set((("k", "v"),))), False),
+        (Idempotent("t", Set((("k", "v"),), 1)), True),
         (Transaction((), (Set((("k", "v"),)), Get("k"))), False),
         (Transaction((), (Get("k"), Set((("k", "v"),), 1))), True),
         (Transaction((), (), (Set((("k", "v"),), 1),)), True),
-        (Once("t", Transaction((), (), (Set((("k", "v"),), 1),))), True),
-        (Stamped(0), True),
+        (Idempotent("t", Transaction((), (), (Set((("k", "v"),), 1),))), True),
+        (Timestamped(0), True),
         (BackupPiece("r", 0, b""), True),
     ],
 )
@@ -347,16 +353,16 @@ def test_every_truncation(data: bytes) -> None:
         (Set((("\ud800", "v"),)), "Unicode"),
         (Set((("k", "\udfff"),)), "Unicode"),
         (Delete("\udc80"), "Unicode"),
-        (Once("t", Delete("\udc80")), "Unicode"),
+        (Idempotent("t", Delete("\udc80")), "Unicode"),
         (Transaction((Exists("\udc80"),), ()), "Unicode"),
         (Transaction((HasValue("k", "\udc80"),), ()), "Unicode"),
         (Transaction((), (), (Get("\udc80"),)), "Unicode"),
         *[
-            (Once(token, Delete("k")), "a token is 1 to 128")
+            (Idempotent(token, Delete("k")), "a token is 1 to 128")
             for token in ("", "a b", "é", "a\n", "\x7f", "t" * 129)
         ],
         *[(Set((), ttl), "milliseconds cannot be") for ttl in (0, -1, 2**63)],
-        *[(Stamped(now), "milliseconds cannot be") for now in (-1, 2**63)],
+        *[(Timestamped(now), "milliseconds cannot be") for now in (-1, 2**63)],
         (Transaction((ChangedAt("k", (2**64,)),), ()), "too large"),
         (Transaction((ChangedAt("k", (-1,)),), ()), "too large"),
     ],

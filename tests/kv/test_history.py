@@ -8,9 +8,9 @@ import pytest
 from attrs import define, field
 
 from hraftd.kv.codec import decode_pairs, encode_command
-from hraftd.kv.commands import Delete, Once, Set, Transaction
+from hraftd.kv.commands import Delete, Idempotent, Set, Transaction
 from hraftd.kv.history import Change, History
-from hraftd.kv.records import record_of, written_index
+from hraftd.kv.records import encode_index, record_of
 from hraftd.kv.store import KeyValueStore
 
 #: Enough to see everything at once.
@@ -55,7 +55,7 @@ class TestStore:
         transaction that reads, a retry.
         """
         store = KeyValueStore()
-        once = encode_command(Once("token", Set((("a", "3"),))))
+        once = encode_command(Idempotent("token", Set((("a", "3"),))))
         for index, command in enumerate(
             [
                 encode_command(Set((("b", "1"), ("a", "2")))),
@@ -105,7 +105,7 @@ class TestBounds:
         """The oldest go; behind the index that is told nothing is missing."""
         history = History(max_changes=32)
         for index in range(1, 1001):
-            history.note(index, ("key",), (record_of(index, "x"),))
+            history.record(index, ("key",), (record_of(index, "x"),))
             complete_after = history.complete_after(index)
             assert 30 <= history.end - history.first <= 32 or index < 32
             indexes = [index for index, *_ in told(history, complete_after)]
@@ -115,23 +115,23 @@ class TestBounds:
         """Large values count, and one that is larger than all is not kept at all."""
         history = History(max_bytes=10_000)
         for index in range(1, 100):
-            history.note(index, ("key",), (record_of(index, "x" * 1000),))
+            history.record(index, ("key",), (record_of(index, "x" * 1000),))
             found, _ = history.read(history.first, "", 0, *ALL)
             assert sum(len(record) for _, _, record, _ in by_change(found)) <= 10_000
         assert 95 > history.complete_after(99) > 80
-        history.note(100, ("key",), (record_of(100, "x" * 10_000),))
+        history.record(100, ("key",), (record_of(100, "x" * 10_000),))
         assert history.complete_after(100) == 100
         assert told(history, 100) == []
-        history.note(101, ("key",), (record_of(101, "x"),))
+        history.record(101, ("key",), (record_of(101, "x"),))
         assert told(history, 100) == [(101, "key", "x")]
 
     def test_an_entry_that_is_kept_in_part(self) -> None:
         """Nobody can go on from an entry whose first changes have gone."""
         history = History(max_changes=32)
         for _ in range(20):
-            history.note(1, ("key",), (None,))
+            history.record(1, ("key",), (None,))
         for _ in range(20):
-            history.note(2, ("key",), (None,))
+            history.record(2, ("key",), (None,))
         assert history.complete_after(2) == 1
         assert [index for index, *_ in told(history, 1)] == [2] * 20
 
@@ -155,12 +155,12 @@ class TestBounds:
         Entries that change no key may have come between.
         """
         history = History()
-        history.note(3, ("key",), (None,))
+        history.record(3, ("key",), (None,))
         history.forget()
         if first_noted is not None:
-            history.note(first_noted, ("key",), (None,))
+            history.record(first_noted, ("key",), (None,))
         assert history.complete_after(applied) == expected
-        history.note(12, ("key",), (None,))
+        history.record(12, ("key",), (None,))
         assert history.complete_after(12) == expected
 
 
@@ -186,9 +186,9 @@ class TestRead:
                     # Many at once, as records or as the command that has set them.
                     keys = rng.choices(["a", "a/1", "a/2", "b", "b/1"], k=4)
                     command = encode_command(Set(tuple((key, "x") for key in keys)))
-                    columns = decode_pairs(command, written_index(index))
+                    columns = decode_pairs(command, encode_index(index))
                     assert columns is not None
-                    history.note(index, *columns, rng.choice([command, None]))
+                    history.record(index, *columns, rng.choice([command, None]))
                     everything += [
                         (index, *pair, False) for pair in zip(*columns, strict=True)
                     ]
@@ -199,7 +199,7 @@ class TestRead:
                         [None, record_of(index, "x" * rng.randint(0, 50))]
                     )
                     everything.append((index, key, record, False))
-                    history.note(index, (key,), (record,))
+                    history.record(index, (key,), (record,))
 
             for _ in range(20):
                 write()
@@ -239,7 +239,7 @@ class TestRead:
         """A reader gets no more than it asks for, but for the rest of one change."""
         history = History()
         for index in range(1, 1001):
-            history.note(index, (f"key{index}",), (record_of(index, "x" * 1000),))
+            history.record(index, (f"key{index}",), (record_of(index, "x" * 1000),))
         found, position = history.read(0, "", 0, 10, 1 << 30)
         assert (len(found), position) == (10, 10)
         found, position = history.read(0, "key1000", 0, 10, 1 << 30)
@@ -251,7 +251,7 @@ class TestRead:
         """So it is where one entry has changed very much."""
         history = History()
         for number in range(1000):
-            history.note(1, (f"key{number}",), (record_of(1, "x" * 1000),))
+            history.record(1, (f"key{number}",), (record_of(1, "x" * 1000),))
         found, position = history.read(0, "", 0, 10, 5000)
         assert (len(found), position) == (5, 5)
         assert not any(is_last for _, is_last in found)
@@ -268,10 +268,10 @@ class TestPrefixes:
         second = Watcher()
         prefixes.add("a", second)
         for key in ("x", "a", "a/b", "a/b", "aé"):
-            history.note(1, (key,), (None,))
+            history.record(1, (key,), (None,))
         assert not any(watcher.positions for watcher in watchers.values())
-        prefixes.tell()
-        prefixes.tell()
+        prefixes.notify()
+        prefixes.notify()
         assert {prefix: w.positions for prefix, w in watchers.items()} == {
             "": [0],
             "a": [1],
@@ -281,8 +281,8 @@ class TestPrefixes:
             "b": [],
         }
         assert second.positions == [1]
-        history.note(2, ("é!",), (None,))
-        prefixes.tell()
+        history.record(2, ("é!",), (None,))
+        prefixes.notify()
         assert watchers["é"].positions == [5]
         assert watchers[""].positions == [0, 5]
 
@@ -292,9 +292,9 @@ class TestPrefixes:
         watchers = {key: Watcher() for key in ("key0", "key1", "key99")}
         for key, watcher in watchers.items():
             history.prefixes.add(key, watcher)
-        history.note(1, ("other",), (None,))
-        history.note(2, [f"key{n}" for n in range(100)], [record_of(2, "x")] * 100)
-        history.prefixes.tell()
+        history.record(1, ("other",), (None,))
+        history.record(2, [f"key{n}" for n in range(100)], [record_of(2, "x")] * 100)
+        history.prefixes.notify()
         assert {key: each.positions for key, each in watchers.items()} == {
             "key0": [1],
             "key1": [2],
@@ -309,21 +309,21 @@ class TestPrefixes:
         history = History()
         woken: list[int] = []
         history.prefixes.wake = lambda: woken.append(history.end)
-        history.note(1, ("a",), (None,))
+        history.record(1, ("a",), (None,))
         history.forget()
         assert woken == []
         watcher = Watcher()
         history.prefixes.add("a", watcher)
-        history.note(2, ("b",), (None,))
-        history.note(3, ("a",), (None,))
-        history.note(4, ("a",), (None,))
+        history.record(2, ("b",), (None,))
+        history.record(3, ("a",), (None,))
+        history.record(4, ("a",), (None,))
         assert woken == [3]
-        history.prefixes.tell()
-        history.note(5, ("a",), (None,))
+        history.prefixes.notify()
+        history.record(5, ("a",), (None,))
         assert woken == [3, 5]
         history.forget()
         assert woken == [3, 5, 5]
-        history.prefixes.tell()
+        history.prefixes.notify()
         assert watcher.positions == [2]
 
     def test_nothing_stays(self) -> None:

@@ -10,10 +10,15 @@ import pytest
 from hraftd.encoding.values import encode_value
 from hraftd.kv import idempotency as tokens
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Get, Once, Set, Transaction, Write
-from hraftd.kv.idempotency import CHUNK_BYTES, CHUNK_TOKENS, MAX_TOKENS, Tokens
+from hraftd.kv.commands import Get, Idempotent, Set, Transaction, Write
+from hraftd.kv.idempotency import (
+    CHUNK_BYTES,
+    CHUNK_TOKENS,
+    MAX_TOKENS,
+    IdempotencyTable,
+)
 from hraftd.kv.records import Versioned
-from hraftd.kv.results import Done, Result, result_of
+from hraftd.kv.results import RecordedResult, Result, result_of
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import restored
 
@@ -22,21 +27,21 @@ B = Set((("a", "2"),))
 
 
 def once(store: KeyValueStore, index: int, token: str, command: Write) -> Result:
-    return result_of(store.apply(index, encode_command(Once(token, command))))
+    return result_of(store.apply(index, encode_command(Idempotent(token, command))))
 
 
 def test_retry_is_not_applied_again() -> None:
     """A retried write is applied once, and has one result: jetcd 0.8.2."""
     store = KeyValueStore()
-    assert once(store, 7, "t", A) == Done(7, None)
+    assert once(store, 7, "t", A) == RecordedResult(7, None)
     store.apply(8, encode_command(B))
-    assert once(store, 9, "t", A) == Done(7, None)
+    assert once(store, 9, "t", A) == RecordedResult(7, None)
     assert store.get("a") == Versioned("2", 8)
 
 
 def test_oldest_is_forgotten_first() -> None:
     """There are never too many; the oldest go first, by the log."""
-    table = Tokens()
+    table = IdempotencyTable()
     for index in range(1, MAX_TOKENS + 1):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
     assert len(table) == MAX_TOKENS
@@ -64,7 +69,7 @@ def test_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tokens, "CHUNK_BYTES", 2_000)
     # So few are cleared at once that the large ones would have to wait for long.
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
-    table = Tokens()
+    table = IdempotencyTable()
     for index in range(1, 401):
         table.remember(f"{index:>8}", index, bytes(16), encode_value(None))
     assert len(table) == 400
@@ -85,7 +90,7 @@ def test_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_chunks_are_small() -> None:
     """A chunk is full at so many bytes as well, so little goes at once."""
-    table = Tokens()
+    table = IdempotencyTable()
     for index in range(1, 50):
         table.remember(str(index), index, bytes(16), encode_value("x" * 100_000))
     sizes = [sum(map(len, chunk.values())) for chunk in table.view()]

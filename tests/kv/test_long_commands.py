@@ -17,7 +17,15 @@ from hraftd.kv.codec import (
     encode_in_steps,
     may_have_parts,
 )
-from hraftd.kv.commands import BackupPiece, Delete, Get, Once, Set, Stamped, Transaction
+from hraftd.kv.commands import (
+    BackupPiece,
+    Delete,
+    Get,
+    Idempotent,
+    Set,
+    Timestamped,
+    Transaction,
+)
 from hraftd.kv.conditions import Exists
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import COMMANDS, ONCE, SETS, WRITES
@@ -151,11 +159,11 @@ def test_watchers() -> None:
         next(steps)
     late = Watcher()
     store.history.prefixes.add("a", late)
-    store.history.prefixes.tell()
+    store.history.prefixes.notify()
     assert not any(watcher.positions for watcher in watchers.values())
     for _ in steps:
         pass
-    store.history.prefixes.tell()
+    store.history.prefixes.notify()
     assert {key: watcher.positions for key, watcher in watchers.items()} == {
         "": [1],
         "b": [4],
@@ -180,7 +188,7 @@ def test_encoded_in_steps(command: Command) -> None:
 
 def test_lines_in_an_envelope() -> None:
     """The byte form with lines is never used inside of another command."""
-    command = Stamped(1, Set((("a", ""), ("b", ""))))
+    command = Timestamped(1, Set((("a", ""), ("b", ""))))
     assert decode_command(encode_command(command)) == command
 
 
@@ -189,7 +197,7 @@ def test_lines_in_an_envelope() -> None:
     [
         Set((("a", ""), ("b", ""), ("c", ""))),
         Set((("a", ""), ("b", "\n"), ("c", ""))),
-        Stamped(1, Once("t", Set((("a", ""), ("b", ""), ("c", "")), 1))),
+        Timestamped(1, Idempotent("t", Set((("a", ""), ("b", ""), ("c", "")), 1))),
     ],
 )
 def test_number_of_keys(command: Command) -> None:

@@ -13,17 +13,17 @@ from hraftd.kv.codec import (
     all_at_once,
     decode_command,
     encode_command,
-    sets_nothing,
+    is_delete_only,
     version_of,
 )
 from hraftd.kv.commands import (
     Command,
     DeletePrefix,
     Expire,
-    Once,
+    Idempotent,
     Set,
     SetKeepingTTL,
-    Stamped,
+    Timestamped,
     Transaction,
 )
 from hraftd.kv.store import KeyValueStore
@@ -48,7 +48,11 @@ LAYOUTS = [
 def test_layout_and_version(command: Command, encoded: bytes) -> None:
     assert encode_command(command) == encoded
     assert decode_command(encoded) == command
-    for wrapped in (command, Once("token", command), Stamped(1, Once("t", command))):
+    for wrapped in (
+        command,
+        Idempotent("token", command),
+        Timestamped(1, Idempotent("t", command)),
+    ):
         assert version_of(encode_command(wrapped)) == 4
         store = KeyValueStore()
         store.apply(1, encode_command(wrapped))
@@ -62,14 +66,14 @@ def test_new_operations_cannot_hide_in_an_old_transaction() -> None:
 
 
 def test_a_full_disk_accepts_the_deletion_of_a_prefix() -> None:
-    assert sets_nothing(encode_command(Once("token", DeletePrefix("a"))))
-    assert not sets_nothing(encode_command(only(SetKeepingTTL("a", "b"))))
+    assert is_delete_only(encode_command(Idempotent("token", DeletePrefix("a"))))
+    assert not is_delete_only(encode_command(only(SetKeepingTTL("a", "b"))))
 
 
 def test_watchers_do_not_see_a_new_ttl() -> None:
     store = KeyValueStore()
     store.apply(1, encode_command(Set((("a", "1"),))))
-    store.apply(2, encode_command(Stamped(0, only(Expire("a", 1500)))))
+    store.apply(2, encode_command(Timestamped(0, only(Expire("a", 1500)))))
     assert store.ttl("a") == 1.5
     assert store.history.read(0, "", 1, 10, 1000) == ([], None)
 
@@ -78,8 +82,8 @@ def test_many_keys_are_deleted_in_steps_and_vanish_together() -> None:
     store = KeyValueStore()
     pairs = tuple((f"b/{number}", "") for number in range(30_000))
     store.apply(1, encode_command(Set((("a", ""), *pairs, ("c", "")))))
-    store.apply(2, encode_command(Stamped(0, Set(pairs[::10], 1000))))
-    retried = encode_command(Once("token", DeletePrefix("b/")))
+    store.apply(2, encode_command(Timestamped(0, Set(pairs[::10], 1000))))
+    retried = encode_command(Idempotent("token", DeletePrefix("b/")))
     steps = store.apply_in_steps(3, retried)
     assert steps is not None
     for _ in range(10):

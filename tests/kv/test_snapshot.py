@@ -11,7 +11,7 @@ import pytest
 from hraftd.encoding.entries import CodecError
 from hraftd.kv import snapshot
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Get, Once, Set, Stamped, Transaction
+from hraftd.kv.commands import Delete, Get, Idempotent, Set, Timestamped, Transaction
 from hraftd.kv.snapshot import PIECE_BYTES, PIECE_KEYS
 from hraftd.kv.store import KeyValueStore, Versioned
 from tests.kv.stores import restored
@@ -69,7 +69,7 @@ def test_layout() -> None:
     assert [*store.snapshot()] == [
         b"\x03\x00\x00\x00\x00\x00\x00\x00\x01" + bytes(24) + first
     ]
-    command = encode_command(Once("t", Delete("no such key")))
+    command = encode_command(Idempotent("t", Delete("no such key")))
     store.apply(259, command)
     assert [*store.snapshot()] == [
         b"\x03"
@@ -87,7 +87,7 @@ def test_layout_of_deadlines() -> None:
     """So is that of the clock, and of the deadlines that go by it."""
     store = KeyValueStore()
     command = Set((("a", "1"), ("é", "2")), ttl=3)
-    store.apply(1, encode_command(Stamped(258, command)))
+    store.apply(1, encode_command(Timestamped(258, command)))
     store.apply(2, encode_command(Set((("a", "1"),))))
     first, keys, second = (
         b"\x03\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00"
@@ -301,8 +301,8 @@ def four_pieces(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     """Return a snapshot of a few keys and tokens."""
     monkeypatch.setattr(snapshot, "PIECE_KEYS", 2)
     store = filled({"a": "1", "é": "ж", "": "", "d": "4", "e": "5"})
-    store.apply(2, encode_command(Once("t", Delete("no such key"))))
-    store.apply(3, encode_command(Once("u", Transaction((), (Get("é"),)))))
+    store.apply(2, encode_command(Idempotent("t", Delete("no such key"))))
+    store.apply(3, encode_command(Idempotent("u", Transaction((), (Get("é"),)))))
     pieces = [*store.snapshot()]
     assert len(pieces) == 4
     return pieces

@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.kv import staged_backup
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupPiece, Delete, Once, Set, Stamped
+from hraftd.kv.commands import BackupPiece, Delete, Idempotent, Set, Timestamped
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import restored
 
@@ -20,8 +20,8 @@ def state_of(store: KeyValueStore) -> bytes:
 def backup(piece_bytes: int = 30) -> list[bytes]:
     """Return the pieces of a backup with three keys, a token and a deadline."""
     store = KeyValueStore(piece_bytes)
-    store.apply(70, encode_command(Once("token", Set((("a", "1"), ("b", "2"))))))
-    store.apply(71, encode_command(Stamped(HOUR, Set((("brief", "3"),), ttl=500))))
+    store.apply(70, encode_command(Idempotent("token", Set((("a", "1"), ("b", "2"))))))
+    store.apply(71, encode_command(Timestamped(HOUR, Set((("brief", "3"),), ttl=500))))
     return list(store.snapshot())
 
 
@@ -29,8 +29,8 @@ class Restored:
     def __init__(self) -> None:
         self.store = KeyValueStore()
         self.index = 0
-        self.apply(Once("old", Set((("a", "old"), ("z", "old")))))
-        self.apply(Stamped(10_000))
+        self.apply(Idempotent("old", Set((("a", "old"), ("z", "old")))))
+        self.apply(Timestamped(10_000))
 
     def apply(self, command: object) -> object:
         self.index += 1
@@ -70,9 +70,9 @@ def test_indexes_tokens_and_deadlines() -> None:
     indexes = {one.index for _, one in store.page("", None, 9).items}
     assert indexes == {3}
     assert (store.clock, store.next_due) == (10_000, 10_500)
-    again = restored.apply(Once("token", Set((("a", "1"), ("b", "2")))))
+    again = restored.apply(Idempotent("token", Set((("a", "1"), ("b", "2")))))
     assert again["first"] == 70
-    anew = restored.apply(Once("old", Set((("a", "old"), ("z", "old")))))
+    anew = restored.apply(Idempotent("old", Set((("a", "old"), ("z", "old")))))
     assert anew["first"] == restored.index
 
 
@@ -87,8 +87,8 @@ def test_indexes_ahead_of_the_log() -> None:
     for store in (longer.store, copy):
         assert store.get("a").index == longer.index + 500
     assert "behind" in str(longer.put("s", pieces[0]))
-    copy.go_ahead(1000)
-    assert restored(copy.snapshot()).ahead == 1500
+    copy.raise_index_offset(1000)
+    assert restored(copy.snapshot()).index_offset == 1500
 
 
 def test_a_clock_does_not_go_back() -> None:
@@ -96,10 +96,10 @@ def test_a_clock_does_not_go_back() -> None:
     restored = Restored()
     pieces = backup()
     restored.put("r", pieces[0])
-    restored.apply(Stamped(10_400))
+    restored.apply(Timestamped(10_400))
     restored.put("r", *pieces[1:], b"", first=1)
     assert (restored.store.clock, restored.store.next_due) == (10_400, 10_500)
-    restored.apply(Stamped(10_500))
+    restored.apply(Timestamped(10_500))
     assert restored.store.get("brief") is None
 
 

@@ -21,11 +21,11 @@ from hraftd.kv.conditions import (
 from hraftd.kv.records import Versioned, record_of
 from hraftd.kv.results import (
     MAX_RESULT_BYTES,
-    Done,
-    Ran,
+    RecordedResult,
     Result,
     TokenReused,
     TooLarge,
+    TransactionResult,
     plain,
     result_of,
 )
@@ -87,7 +87,9 @@ def test_then() -> None:
         (Set((("c", "3"), ("d", "4"))), Delete("a"), Delete("x"), Get("b"), Get("y")),
         (Set((("wrong", ""),)),),
     )
-    assert result == Ran(True, (None, True, False, Versioned("2", 2), None))
+    assert result == TransactionResult(
+        True, (None, True, False, Versioned("2", 2), None)
+    )
     assert store.get("c") == Versioned("3", 9)
     assert store.get("d") == Versioned("4", 9)
     assert store.get("a") is None
@@ -99,7 +101,7 @@ def test_too_large_changes_nothing() -> None:
     large = "x" * (3 << 20)
     store = filled(a=large, b=large, c="1")
     both = (Set((("c", "2"), ("d", "3"))), Delete("c"), Get("a"), Get("b"))
-    assert apply(store, 9, (), (*both, Get("c"))) == Ran(
+    assert apply(store, 9, (), (*both, Get("c"))) == TransactionResult(
         True, (None, True, Versioned(large, 1), Versioned(large, 2), None)
     )
     assert apply(store, 10, (), (Set((("c", "9"),)), *both, Get("a"))) == TooLarge(
@@ -112,7 +114,9 @@ def test_one_value_is_never_too_large() -> None:
     """Whatever one request can set, one can get."""
     large = "x" * ((8 << 20) - 8)
     store = filled(a=large)
-    assert apply(store, 2, (), (Get("a"),)) == Ran(True, (Versioned(large, 1),))
+    assert apply(store, 2, (), (Get("a"),)) == TransactionResult(
+        True, (Versioned(large, 1),)
+    )
 
 
 def test_large_result_stops_early(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,11 +137,13 @@ RESULTS: list[Result] = [
     None,
     True,
     False,
-    Ran(True, ()),
-    Ran(False, (None, True, False, Versioned("é", 2**62), Versioned("", 1))),
+    TransactionResult(True, ()),
+    TransactionResult(
+        False, (None, True, False, Versioned("é", 2**62), Versioned("", 1))
+    ),
     TooLarge(MAX_RESULT_BYTES),
-    Done(7, None),
-    Done(7, Ran(True, (Versioned("x" * 100_000, 3),))),
+    RecordedResult(7, None),
+    RecordedResult(7, TransactionResult(True, (Versioned("x" * 100_000, 3),))),
     TokenReused(9),
 ]
 

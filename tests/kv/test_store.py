@@ -27,15 +27,21 @@ from hraftd.kv.commands import (
     DeletePrefix,
     Expire,
     Get,
-    Once,
+    Idempotent,
     Set,
     SetKeepingTTL,
-    Stamped,
+    Timestamped,
     Transaction,
 )
 from hraftd.kv.conditions import holds
 from hraftd.kv.records import LEAF_BYTES, Listing, Versioned, record_of
-from hraftd.kv.results import Done, Ran, Removed, TokenReused, result_of
+from hraftd.kv.results import (
+    RecordedResult,
+    Removed,
+    TokenReused,
+    TransactionResult,
+    result_of,
+)
 from hraftd.kv.snapshot import PIECE_BYTES
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
@@ -139,7 +145,7 @@ class _Held:
         #: What was let go in all.
         self.total = 0
 
-    def look(self) -> None:
+    def poll(self) -> None:
         held, _ = tracemalloc.get_traced_memory()
         self.most = max(self.most, self._last - held)
         self.total += self._last - held
@@ -149,14 +155,14 @@ class _Held:
         """Forget what was seen, and apply to another store from now on."""
         self.store = store
         self.most = self.total = 0
-        self.look()
+        self.poll()
         self.most = self.total = 0
 
     def go_on(self) -> None:
         for _ in range(100):
             self._index += 1
             self.store.apply(self._index, encode_command(Delete("none")))
-            self.look()
+            self.poll()
 
     def assert_gone_bit_by_bit(self) -> None:
         """See that all of it was let go, and never much of it at once."""
@@ -177,7 +183,7 @@ def held() -> Iterator[_Held]:
 def test_old_state_is_let_go_bit_by_bit(held: _Held) -> None:
     """Freeing a million keys at once would take a tenth of a second."""
     restore(held.store, KeyValueStore().snapshot())
-    held.look()
+    held.poll()
     assert held.most < held.MOST
     held.go_on()
     held.assert_gone_bit_by_bit()
@@ -186,13 +192,13 @@ def test_old_state_is_let_go_bit_by_bit(held: _Held) -> None:
 def test_old_state_is_let_go_by_the_next_restore(held: _Held) -> None:
     """Nor do states pile up if only snapshots come, and no command."""
     restore(held.store, KeyValueStore().snapshot())
-    held.look()
+    held.poll()
     no_keys = b"K" + bytes(4)
     pieces = [b"\x03" + bytes(32) + no_keys] + [no_keys] * 100
     restoration = held.store.restore()
     for piece in pieces:
         restoration.add(piece)
-        held.look()
+        held.poll()
     held.assert_gone_bit_by_bit()
 
 
@@ -202,7 +208,7 @@ def test_closed_snapshot_is_let_go_bit_by_bit(held: _Held) -> None:
     restore(held.store, KeyValueStore().snapshot())
     held.go_on()
     pieces.close()
-    held.look()
+    held.poll()
     held.go_on()
     held.assert_gone_bit_by_bit()
 
@@ -213,8 +219,8 @@ def test_snapshot_is_let_go_as_it_is_read(held: _Held) -> None:
     restore(held.store, KeyValueStore().snapshot())
     held.go_on()
     for _ in pieces:
-        held.look()
-    held.look()
+        held.poll()
+    held.poll()
     assert held.total > 0.9 * held.FULL
     assert held.most < 0.2 * held.FULL
 
@@ -230,7 +236,7 @@ def test_abandoned_restore_is_let_go_bit_by_bit(held: _Held) -> None:
     held.start_anew(other)
     del given_up
     restore(other, KeyValueStore().snapshot())
-    held.look()
+    held.poll()
     held.go_on()
     held.assert_gone_bit_by_bit()
     assert len(other) == 0
@@ -277,7 +283,7 @@ class Model:
     #: The value of each key, and its deadline.
     keys: dict[str, tuple[Versioned, int | None]] = field(factory=dict)
     #: In the order of the log: token, command, and its result.
-    tokens: list[tuple[str, Command, Done]] = field(factory=list)
+    tokens: list[tuple[str, Command, RecordedResult]] = field(factory=list)
     clock: int = 0
 
     def copy(self) -> Model:
@@ -285,18 +291,18 @@ class Model:
 
     def apply(self, index: int, command: Command | Get) -> Any:
         match command:
-            case Stamped(now, inner):
+            case Timestamped(now, inner):
                 self.clock = max(self.clock, now)
                 if inner is not None:
                     return self.apply(index, inner)
                 for key, (_, deadline) in [*self.keys.items()]:
                     if deadline is not None and deadline <= self.clock:
                         del self.keys[key]
-            case Once(token, write):
+            case Idempotent(token, write):
                 for known, other, done in self.tokens:
                     if known == token:
                         return done if other == write else TokenReused(done.index)
-                done = Done(index, self.apply(index, write))
+                done = RecordedResult(index, self.apply(index, write))
                 self.tokens.append((token, write, done))
                 if len(self.tokens) > 6:
                     del self.tokens[:2]
@@ -327,7 +333,9 @@ class Model:
                     for found in [self.apply(index, Get(each.key))]
                 )
                 operations = then if met else otherwise
-                return Ran(met, tuple(self.apply(index, each) for each in operations))
+                return TransactionResult(
+                    met, tuple(self.apply(index, each) for each in operations)
+                )
         return None
 
     def check(self, store: KeyValueStore) -> None:
@@ -401,7 +409,7 @@ class StoreMachine(RuleBasedStateMachine):
         copy = restored(self.pieces)
         self.at_its_time.check(copy)
         for token, command, done in self.at_its_time.tokens:
-            retry = encode_command(Once(token, command))
+            retry = encode_command(Idempotent(token, command))
             assert result_of(copy.apply(self.index + 1, retry)) == done
 
     @precondition(lambda self: self.reading is not None)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Get, Set, Stamped, Transaction
+from hraftd.kv.commands import Get, Set, Timestamped, Transaction
 from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
 
 if TYPE_CHECKING:
@@ -24,14 +24,14 @@ class Told:
     times: list[int] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:
-        self.store.when_told = lambda: self.times.append(self.store.clock)
+        self.store.on_clock_advance = lambda: self.times.append(self.store.clock)
 
     def do(self, command: Command) -> object:
         self.index += 1
         return self.store.apply(self.index, encode_command(command))
 
     def put(self, now: int, ttl: int | None, *keys: str, value: str = "v") -> object:
-        return self.do(Stamped(now, Set(tuple((key, value) for key in keys), ttl)))
+        return self.do(Timestamped(now, Set(tuple((key, value) for key in keys), ttl)))
 
     def keys(self) -> str:
         return "".join(key for key, _ in self.store.page("", None, 1000).items)
@@ -44,9 +44,9 @@ def test_no_change_without_room_for_the_result() -> None:
     told.do(Set((("a", large),)))
     short = Set((("a", "1"), ("b", "1")), 1)
     command = Transaction((), (Get("a"), Get("a"), Get("a"), short))
-    assert told.do(Stamped(0, command)) == {"too_large": 8 << 20}
+    assert told.do(Timestamped(0, command)) == {"too_large": 8 << 20}
     assert told.store.deadlines == 0
-    told.do(Stamped(1))
+    told.do(Timestamped(1))
     assert told.keys() == "a"
 
 
@@ -57,11 +57,11 @@ def test_in_order_and_so_many_at_once() -> None:
     for number in reversed(range(total)):
         told.put(0, 100 + number, f"{(number * 7919) % total:05}")
     assert told.store.next_due == 100
-    told.do(Stamped(10_000))
+    told.do(Timestamped(10_000))
     assert told.store.deadlines == len(told.store) == 10
     left = {f"{(number * 7919) % total:05}" for number in range(total - 10, total)}
     assert {key for key, _ in told.store.page("", None, 99).items} == left
-    told.do(Stamped(10_000))
+    told.do(Timestamped(10_000))
     assert len(told.store) == 0
 
 
@@ -72,8 +72,8 @@ def test_who_is_told() -> None:
     assert told.times == []
     told.put(5, 10, "a")
     told.put(6, 10, "b")
-    told.do(Stamped(20))
-    told.do(Stamped(30, Set((("a", "v"),), 1)))
+    told.do(Timestamped(20))
+    told.do(Timestamped(30, Set((("a", "v"),), 1)))
     assert told.times == [5, 6, 20, 30]
     restoration = told.store.restore()
     for piece in KeyValueStore().snapshot():
@@ -117,7 +117,7 @@ def test_many_deadlines_take_no_longer() -> None:
         for step in range(5):
             began = perf_counter()
             assert told.store.next_due is not None
-            told.do(Stamped(1000 + 100 * step))
+            told.do(Timestamped(1000 + 100 * step))
             best = min(best, perf_counter() - began)
         return best
 

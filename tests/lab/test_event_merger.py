@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from hraftd.lab.event_merger import HELD_BACK, Moments
+from hraftd.lab.event_merger import HELD_BACK, EventMerger
 
 VOTE = {"from": "a", "to": "b", "what": "vote", "term": 2, "words": "vote?"}
 
 
 def test_both_sides_of_a_message() -> None:
     """Sender and receiver report in any order, and become one event with both times."""
-    moments = Moments()
+    moments = EventMerger()
     moments.add({"kind": "arrived", "at": 12.0, **VOTE})
     moments.add({"kind": "role", "at": 11.0, "node": "c"})
     moments.add({"kind": "sent", "at": 10.0, **VOTE})
@@ -23,7 +23,7 @@ def test_both_sides_of_a_message() -> None:
 
 def test_a_message_that_never_arrived() -> None:
     """The next one like it is not taken for that, and one that is lost says so."""
-    moments = Moments()
+    moments = EventMerger()
     first, second = ({**VOTE, "words": words} for words in ("vote?", "+1"))
     moments.add({"kind": "sent", "at": 1.0, **first})
     moments.add({"kind": "sent", "at": 2.0, **second})
@@ -38,7 +38,7 @@ def test_a_message_that_never_arrived() -> None:
 
 def test_it_does_not_grow() -> None:
     """Heartbeats do not push out what has happened to processes."""
-    moments = Moments()
+    moments = EventMerger()
     moments.add({"kind": "process", "at": 0.0, "node": "a", "state": "down"})
     for at in range(5_000):
         moments.add({"kind": "arrived", "at": float(at), **VOTE, "words": ""})

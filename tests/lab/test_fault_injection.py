@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.lab.node.fault_injection import SLOW_SECONDS, Wire, Wires
-from hraftd.lab.node.instrumentation import Bench, _Distances
+from hraftd.lab.node.instrumentation import Instrumentation, _Distances
 from hraftd.lab.node.reports import Reports
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def test_a_wire_is_cut_before_the_node_has_wires() -> None:
         def callFromThread(self, change: Callable[..., object], *what: object) -> None:
             change(*what)
 
-    bench = Bench(Reports(2))
+    bench = Instrumentation(Reports(2))
     parent = threading.Thread(target=bench.obey, args=["b", "cut"], daemon=True)
     parent.start()
     wires = bench.connect(Reactor())
@@ -97,7 +97,7 @@ def test_a_parent_that_does_not_read() -> None:
 
     def tell() -> None:
         for _ in range(20_000):
-            reports.tell("state", tail="x" * 100)
+            reports.send("state", tail="x" * 100)
 
     node = threading.Thread(target=tell, daemon=True)
     node.start()
@@ -108,7 +108,7 @@ def test_a_parent_that_does_not_read() -> None:
 
 def test_round_trips_are_judged_without_slow_motion() -> None:
     """Otherwise every leader in slow motion would ask for a longer election timeout."""
-    clock, bench = Clock(), Bench(Mock(Reports))
+    clock, bench = Clock(), Instrumentation(Mock(Reports))
     bench.connect(clock).times = 20
     distances = _Distances(bench, Mock(), clock)
     assert distances.round_trip("b") is None

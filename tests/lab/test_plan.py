@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.cli.exit_codes import FAILED, USAGE, Stop
+from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 from hraftd.cli.tap import Options
 from hraftd.lab.plan import NOTE, DevOptions, Plan, choose, is_free
 
@@ -21,9 +21,9 @@ def all_free(port: int) -> bool:
     return True
 
 
-def refusal(wanted: DevOptions, *taken: int) -> Stop:
+def refusal(wanted: DevOptions, *taken: int) -> CommandError:
     """Return why there is no such cluster."""
-    with pytest.raises(Stop) as stopped:
+    with pytest.raises(CommandError) as stopped:
         choose(wanted, lambda port: port not in taken)
     assert "\n" not in stopped.value.line
     return stopped.value

@@ -72,7 +72,7 @@ def main(arguments: Sequence[str]) -> int:
     found = {one.name: one for one in read_found()}
     survivors = 0
 
-    def look(mutant: Mutant) -> Found | None:
+    def poll(mutant: Mutant) -> Found | None:
         if options.kept and mutant.name in found:
             kept = found[mutant.name]
             check_goes_well(mutant, kept.seed)
@@ -84,7 +84,7 @@ def main(arguments: Sequence[str]) -> int:
         return Found(mutant.name, verdict.seed, verdict.schedules, verdict.sentence)
 
     with ThreadPoolExecutor(options.jobs) as threads:
-        for mutant, one in zip(mutants, threads.map(look, mutants), strict=True):
+        for mutant, one in zip(mutants, threads.map(poll, mutants), strict=True):
             if one is None:
                 survivors += 1
                 sys.stdout.write(f"SURVIVES {options.schedules}: {mutant.name}\n")

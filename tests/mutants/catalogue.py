@@ -322,7 +322,7 @@ MUTANTS = (
     Mutant(
         "a new leader goes by its own clock, whatever the key was set by",
         "hraftd.gateway.expiry",
-        "        if not self._server.leads_on:\n",
+        "        if not self._server.is_established_leader:\n",
         "        if False:\n",
         "dissertation 6.4.1: clocks differ",
         ("kill", "power", "stop", "stale leader"),
@@ -330,7 +330,7 @@ MUTANTS = (
     Mutant(
         "a new leader does not believe what the one before has told last",
         "hraftd.gateway.expiry",
-        "        if not self._server.leads_on:\n",
+        "        if not self._server.is_established_leader:\n",
         "        if not self._server.leads:\n",
         "hraftd",
         ("transfer", "slow disk", "kill"),
@@ -338,7 +338,7 @@ MUTANTS = (
     Mutant(
         "a leader tells the time before it knows what the one before has told",
         "hraftd.gateway.expiry",
-        "        if self._server.leads and not self._server.leads_on:\n",
+        "        if self._server.leads and not self._server.is_established_leader:\n",
         "        if False:\n",
         "hraftd",
         ("transfer", "clog", "kill"),
@@ -346,7 +346,7 @@ MUTANTS = (
     Mutant(
         "a leader's time is set back by what it has told itself",
         "hraftd.gateway.expiry",
-        "        if not self._server.leads_on:\n",
+        "        if not self._server.is_established_leader:\n",
         "        if True:\n",
         "hraftd",
         ("slow disk",),
@@ -474,13 +474,8 @@ MUTANTS = (
     Mutant(
         "a request without an answer is sent again",
         "hraftd.gateway.forwarding",
-        "            lambda: here().addErrback(elsewhere), NotLeader, NotReached, "
-        "_LeaderStopped\n",
-        "            lambda: here().addErrback(elsewhere),\n"
-        "            NotLeader,\n"
-        "            NotReached,\n"
-        "            _LeaderStopped,\n"
-        "            Unanswered,\n",
+        "            lambda: here().addErrback(elsewhere),\n",
+        "            lambda: here().addErrback(elsewhere),\n            NoResponse,\n",
         "fluree 1839",
     ),
     Mutant(
@@ -553,7 +548,7 @@ MUTANTS = (
     Mutant(
         "a batched write has another digest than its retry",
         "hraftd.kv.batches",
-        "digest_of(encode_command(Once(token, write)))",
+        "digest_of(encode_command(Idempotent(token, write)))",
         "digest_of(encode_command(write))",
         "hraftd",
         ("reset", "isolate leader"),

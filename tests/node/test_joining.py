@@ -22,7 +22,7 @@ from twisted.web.server import NOT_DONE_YET, Site
 from zope.interface import implementer
 
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.node import joining
@@ -133,7 +133,7 @@ class Joining(SynchronousTestCase):
     def member(self, me: object = ME, **options: object) -> Member:
         """Start a member, which does not answer joins yet."""
         server = ScriptedServer(server_id=me.id, configuration=BEFORE)
-        requests = ClientRequests(server, KeyValueStore(), self.clock, **options)
+        requests = Gateway(server, KeyValueStore(), self.clock, **options)
         site = HttpSite(requests, server, self.clock)
         self.network.sites[me.http] = site
         return Member(server, site)
@@ -197,8 +197,8 @@ class TogetherTests(SynchronousTestCase):
     def start(self, server_id: str, expect: int = 3) -> None:
         group, clock, me = self.group, self.group.clock, member_of_group(server_id)
         server = group.start(server_id)
-        server.be_to_join()
-        requests = ClientRequests(server, group.stores[server_id], clock)
+        server.mark_joining()
+        requests = Gateway(server, group.stores[server_id], clock)
         self.network.sites[me.http] = HttpSite(requests, server, clock)
         joiner = self.joiners[server_id] = Joiner(
             server,
@@ -293,7 +293,7 @@ class JoinedTests(Joining):
     def test_one_name_for_all_nodes(self) -> None:
         """A name may stand for this node as well, which is no mistake then."""
         itself = HttpSite(
-            ClientRequests(self.newcomer, KeyValueStore(), self.clock),
+            Gateway(self.newcomer, KeyValueStore(), self.clock),
             self.newcomer,
             self.clock,
         )
@@ -595,7 +595,7 @@ class MovingTests(Joining):
 
     def test_asks_itself(self) -> None:
         """Its own API still tells of the old address; that is no other node."""
-        requests = ClientRequests(self.newcomer, KeyValueStore(), self.clock)
+        requests = Gateway(self.newcomer, KeyValueStore(), self.clock)
         site = HttpSite(requests, self.newcomer, self.clock)
         self.network.sites["127.0.0.1:21002"] = site
         self.joiner("127.0.0.1:21002", me=MOVED)

@@ -8,8 +8,8 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import ClientRequests
-from hraftd.node.leaderless import LONG, PATIENCE, Inquiry, conclude
+from hraftd.gateway.client_requests import Gateway
+from hraftd.node.leaderless import LONG, PATIENCE, LeaderlessDiagnosis, conclude
 from hraftd.web.site import HttpSite
 from tests.servers import Group
 from tests.servers import member as member_of_group
@@ -57,11 +57,11 @@ class InquiryTests(SynchronousTestCase):
         self.a, self.b, self.c = a, self.group.join("b"), self.group.join("c")
         for name, server in self.group.servers.items():
             store = self.group.stores[name]
-            requests = ClientRequests(server, store, self.group.clock)
+            requests = Gateway(server, store, self.group.clock)
             site = HttpSite(requests, server, self.group.clock)
             self.network.sites[member_of_group(name).http] = site
         self.agent: Any = self.network.agent
-        self.inquiry = Inquiry(self.c, self.group.clock, lambda: self.agent)
+        self.inquiry = LeaderlessDiagnosis(self.c, self.group.clock, lambda: self.agent)
         self.inquiry.startService()
 
     def seconds(self, seconds: float) -> None:

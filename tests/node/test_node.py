@@ -24,7 +24,7 @@ from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import ReadLevel
 from hraftd.node.node import CannotStart, Node, Settings
@@ -215,9 +215,9 @@ class TestInMemory(SynchronousTestCase):
             return succeed(None)
 
         self.patch(RaftServer, "drain", drain)
-        self.patch(ClientRequests, "drain", drain)
+        self.patch(Gateway, "drain", drain)
         self.successResultOf(self.node.stopService())
-        assert sorted(draining) == ["ClientRequests", "RaftServer"]
+        assert sorted(draining) == ["Gateway", "RaftServer"]
 
     def test_stops_clients_last(self) -> None:
         """A connection that a client keeps open is closed, but only at the end."""

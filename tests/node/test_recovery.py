@@ -27,7 +27,7 @@ from tests.disks import CLUSTER, FILE, NODE, crash_image, reload
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hraftd.interfaces import Stored
+    from hraftd.interfaces import PersistentState
 
 OLD = Configuration(
     tuple(Server(f"node{n}", f"old:1200{n}", f"old:1100{n}") for n in range(3))
@@ -92,7 +92,7 @@ def data_dir(tmp_path: Path) -> Path:
         return tmp_path / "data"
 
 
-def state_of(stored: Stored) -> dict[str, Versioned]:
+def state_of(stored: PersistentState) -> dict[str, Versioned]:
     """Return what a node has in its store before it hears from a leader."""
     store = KeyValueStore()
     restore_stored(stored, store)
@@ -251,7 +251,7 @@ def recovered(data_dir: Path, members: Configuration, now: float) -> tuple[int, 
     with stopped_node(data_dir) as node:
         node.replace_members(members, now)
     with stopped_node(data_dir) as node:
-        index = node.last_index + node.store.ahead
+        index = node.last_index + node.store.index_offset
     return index, reload(data_dir).hard_state.current_term
 
 

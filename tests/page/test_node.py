@@ -12,7 +12,7 @@ from tests.nodes import Processes
 from tests.processes import command, until
 from tests.security.authority import Authority
 
-from .conftest import look_at
+from .conftest import query_node
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -103,7 +103,7 @@ def test_keys_by_keyboard(new_page: Callable[..., Any], node: Node) -> None:
     # Both values are there, and whoever has seen them can save the one that was typed.
     assert typed.input_value() == "yellow"
     assert page.get_by_label("The value at the nodes now").input_value() == "red"
-    look_at(page, "node-newer-value")
+    query_node(page, "node-newer-value")
     page.get_by_role("button", name="Save …").click()
     page.get_by_role("button", name="Yes, save it").click()
     row.filter(has_text="yellow").wait_for()
@@ -120,7 +120,7 @@ def test_ttl_is_shown_and_kept(new_page: Callable[..., Any], node: Node) -> None
     assert node.ask("POST", "/txn", {"then": [operation]}).status == 200
     row = page.locator("#keys tbody tr", has_text="30 min")
     row.wait_for()
-    look_at(page, "node-ttl")
+    query_node(page, "node-ttl")
     page.get_by_role("button", name="session/7").click()
     page.get_by_label("Value", exact=True).fill("bob")
     page.get_by_role("button", name="Save …").click()
@@ -143,7 +143,7 @@ def test_a_long_value_hides_no_key(new_page: Callable[..., Any], node: Node) -> 
         rows.filter(has_text="longer").wait_for()
         rows.filter(has_text="other").wait_for(state="detached")
         assert rows.count() == 2
-    look_at(page, "node-long-value")
+    query_node(page, "node-long-value")
 
 
 def test_an_open_node(new_page: Callable[..., Any], processes: Processes) -> None:
@@ -241,7 +241,7 @@ def test_the_node_is_killed(new_page: Callable[..., Any], node: Node) -> None:
     say(page, "node0 does not answer")
     assert "What you see is from" in page.locator("#verdict").inner_text()
     assert "leader" not in page.locator("#members").inner_text()
-    look_at(page, "node-killed")
+    query_node(page, "node-killed")
     node.start()
     say(page, "node0 leads term")
     # The browser itself says which requests have failed.
@@ -263,7 +263,7 @@ def test_a_secure_cluster(
     page = new_page(f"https://{node.http}/", ignore_https_errors=True)
     say(page, "Sign in to localhost")
     assert page.evaluate("document.activeElement.name") == "name"
-    look_at(page, "node-sign-in")
+    query_node(page, "node-sign-in")
     [right] = (secure / "admin.password").read_text().split()
     for password in ("ö", right):
         page.get_by_label("Name").fill("admin")
@@ -274,7 +274,7 @@ def test_a_secure_cluster(
     say(page, "secure leads term")
     say(page, "The node cannot use all of")
     page.locator("#keys", has_text="There are no keys yet").wait_for()
-    look_at(page, "node-signed-in")
+    query_node(page, "node-signed-in")
     assert page.get_by_label("Password").input_value() == ""
     assert page.evaluate("[localStorage.length, document.cookie]") == [0, ""]
     page.get_by_role("button", name="Sign out").click()

@@ -10,7 +10,7 @@ from hraftd.simulator.page import write_page
 from hraftd.simulator.recording import Recording
 from hraftd.simulator.schedule import Schedule
 
-from .conftest import look_at, no_words_touch
+from .conftest import no_words_touch, query_node
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,7 +94,7 @@ def test_looks(new_page: Callable[..., Any], tmp_path: Path, servers: int) -> No
     for moment, presses in (("begin", 0), ("middle", 9)):
         for _ in range(presses):
             page.locator("canvas").press("PageDown")
-        look_at(page, f"stage-{servers}-{moment}")
+        query_node(page, f"stage-{servers}-{moment}")
 
 
 def test_a_question(new_page: Callable[..., Any], tmp_path: Path) -> None:

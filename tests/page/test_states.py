@@ -10,7 +10,7 @@ import pytest
 from hraftd.web.page_files import DIRECTORY, KINDS
 from hraftd.web.routes.page import POLICY
 
-from .conftest import look_at
+from .conftest import query_node
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -105,14 +105,14 @@ def test_states(show: Callable[..., Any], state: str) -> None:
     long = {"key": LONG * 9, "value": "x" * 900, "index": 9}
     page = show(*past("node0"), report, keys=[long])
     page.locator("#verdict", has_text=words).wait_for()
-    look_at(page, f"node-{state}")
+    query_node(page, f"node-{state}")
 
 
 def test_no_answer(show: Callable[..., Any]) -> None:
     """Before the first report nothing is known."""
     page = show()
     page.locator("#verdict", has_text="made-up.test does not answer").wait_for()
-    look_at(page, "node-lost")
+    query_node(page, "node-lost")
     # It asks again every second, of which the browser complains.
     page.close()
     page.complaints.clear()

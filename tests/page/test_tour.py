@@ -13,7 +13,7 @@ import pytest
 
 from tests.cli.real import Process, free_base, until
 
-from .conftest import look_at
+from .conftest import query_node
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -281,7 +281,7 @@ def test_what_one_can_do(
     lowest = max(one.bounding_box()["y"] for one in page.locator(".node").all())
     stroke(page, ring["x"] + 9, ring["x"] + ring["width"] - 9, lowest - 60)
     page.locator("#ring .cut").nth(1).wait_for(state="attached")
-    look_at(page, "stage-real")
+    query_node(page, "stage-real")
     page.close()
     saved = new_page(file.as_uri(), reduced_motion="reduce")
     saved.locator("canvas").press("End")
@@ -310,7 +310,7 @@ def test_disks_are_shown_and_healed(
         page.locator(f"#ring svg .{state}-disk").wait_for()
     page.get_by_role("button", name="Write").click()
     page.locator("#logs tr", has_text=follower).locator(".unsaved").first.wait_for()
-    look_at(page, "stage-disks")
+    query_node(page, "stage-disks")
     choose(page, follower, "heal the disk")
     page.locator("#logs .unsaved").first.wait_for(state="detached")
     # The sixth question first heals everything.

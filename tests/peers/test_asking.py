@@ -12,8 +12,8 @@ from hraftd import errors
 from hraftd.interfaces import (
     AddServer,
     Applied,
-    Assurance,
     ClientRequest,
+    ReadConfirmation,
     ReadIndex,
     RemoveServer,
     TransferLeadership,
@@ -81,7 +81,7 @@ class OutcomeTests(AskingTestCase):
         for request, outcome in (
             (WRITE, Applied(8, {"index": 8, "was": "ñ"})),
             (ClientRequest(b"x" * (8 << 20)), Applied(9, "y" * (8 << 20))),
-            (ReadIndex(Assurance.MAJORITY), 8),
+            (ReadIndex(ReadConfirmation.MAJORITY), 8),
             (AddServer(NEWCOMER), 9),
             (RemoveServer("n4"), 10),
             (TransferLeadership("n3"), 4),
@@ -150,10 +150,12 @@ class NotReachedTests(AskingTestCase):
         assert not self.peer_links.is_linked("n3")
         assert self.peer_links.is_linked("n2")
         for name in ("n1", "n3"):
-            self.failureResultOf(self.ask(to=name), errors.NotReached)
+            self.failureResultOf(self.ask(to=name), errors.LeaderUnreachable)
         self.wire.cut(lost=True)
         assert not self.peer_links.is_linked("n2")
-        self.failureResultOf(self.peer_links.ask("n2", WRITE, 10), errors.NotReached)
+        self.failureResultOf(
+            self.peer_links.ask("n2", WRITE, 10), errors.LeaderUnreachable
+        )
         self.network.advance(0.1)
         assert self.peer_links.is_linked("n2")
         assert self.leader.asked == []
@@ -234,7 +236,7 @@ class LimitTests(AskingTestCase):
         self.network.settle()
         assert len(self.leader.asked) == MAX_ASKED
         self.overloaded()
-        self.overloaded(ReadIndex(Assurance.MAJORITY))
+        self.overloaded(ReadIndex(ReadConfirmation.MAJORITY))
         self.answer(500, Applied(1, None))
         self.successResultOf(outcomes[500])
         self.assertNoResult(self.ask())
@@ -247,7 +249,7 @@ class LimitTests(AskingTestCase):
         self.ask(large)
         self.ask(large)
         self.overloaded(large)
-        self.assertNoResult(self.ask(ReadIndex(Assurance.MAJORITY)))
+        self.assertNoResult(self.ask(ReadIndex(ReadConfirmation.MAJORITY)))
         for number, outcome in enumerate((Applied(1, None), Applied(2, None), 2)):
             self.answer(number, outcome)
         self.ask(ClientRequest(bytes(2 * MAX_ASKED_BYTES)))

@@ -9,7 +9,7 @@ from twisted.protocols import amp
 
 from hraftd import errors, interfaces
 from hraftd.encoding.entries import CodecError
-from hraftd.interfaces import Applied, Assurance
+from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.peers.arguments import MAX_COUNT, MAX_PACKED
 from hraftd.peers.boxes import MAX_BOX, PAIR_COST, QUESTION_COST
 from hraftd.peers.client_commands import (
@@ -38,7 +38,7 @@ LEADER = Server("n3", "127.0.0.1:12003", "127.0.0.1:11003")
 REQUESTS = [
     interfaces.ClientRequest(b""),
     interfaces.ClientRequest(b"x" * (8 << 20)),
-    *[interfaces.ReadIndex(assurance) for assurance in Assurance],
+    *[interfaces.ReadIndex(assurance) for assurance in ReadConfirmation],
     *[
         interfaces.AddServer(Server("n4", "node4:12000", http, suffrage))
         for http in ("", "node4:11000")
@@ -66,7 +66,7 @@ def test_requests(request_: interfaces.LeaderRequest) -> None:
         (REQUESTS[0], Applied(MAX_COUNT, None)),
         (REQUESTS[0], Applied(1, "x" * (8 << 20))),
         (REQUESTS[0], Applied(1, "\ud800")),
-        (interfaces.ReadIndex(Assurance.LOG), 7),
+        (interfaces.ReadIndex(ReadConfirmation.LOG), 7),
         (interfaces.RemoveServer("n4"), MAX_COUNT),
         (interfaces.TransferLeadership("n4"), 9),
     ],

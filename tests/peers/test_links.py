@@ -94,14 +94,14 @@ class VersionTests(LinksTestCase):
         """An older server counts also while it is away, until it is upgraded."""
         self.factory.versions = lambda: Versions(newest=2)
         links = self.linked()
-        assert not links.all_current()
+        assert not links.all_peers_support_user_tokens()
         self.wire.cut(lost=True)
         self.network.settle()
-        assert not links.all_current()
+        assert not links.all_peers_support_user_tokens()
         self.factory.versions = Versions
         self.network.advance(5, step=0.1)
         assert links.is_linked("n2")
-        assert links.all_current()
+        assert links.all_peers_support_user_tokens()
         assert (links.version_of("n2"), links.version_of("n9")) == (4, None)
 
     def test_a_peer_that_is_too_old_is_told_why(self) -> None:

@@ -21,7 +21,7 @@ from attrs import evolve
 
 from hraftd.gateway.backup_file import BackupReader
 from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import BackupPiece, Stamped
+from hraftd.kv.commands import BackupPiece, Timestamped
 from hraftd.kv.records import Versioned
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
@@ -71,7 +71,9 @@ def replay(directory: Path) -> tuple[KeyValueStore, int, str]:
     for entry in stored.entries:
         if isinstance(entry.payload, bytes):
             match decode_command(entry.payload):
-                case BackupPiece(name=name) | Stamped(command=BackupPiece(name=name)):
+                case (
+                    BackupPiece(name=name) | Timestamped(command=BackupPiece(name=name))
+                ):
                     restore = name
             if entry.index > stored.snapshot.last_index:
                 store.apply(entry.index, entry.payload)

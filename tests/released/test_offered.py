@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -108,7 +109,13 @@ def test_names_and_arguments(version: str) -> None:
             if member not in now:
                 wrong.append(f"{name} has no {member}")
             elif member == "except":
-                if not set(arguments) <= set(now[member]):
+                # A class may have been renamed, if its old name remains as an alias.
+                module = sys.modules[look_up(name).__module__]
+                bases = {
+                    getattr(getattr(module, old, None), "__name__", old)
+                    for old in arguments
+                }
+                if not bases <= set(now[member]):
                     wrong.append(f"{name} is no {arguments}")
             elif arguments is not None and now[member] is not None:
                 if why := no_longer_taken(arguments, now[member]):

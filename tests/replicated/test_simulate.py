@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from hraftd.replicated import Failed, Unknown
+from hraftd.replicated import Failed, OutcomeUnknown
 from hraftd.replicated.batches import Ledger
 from hraftd.replicated.testing import simulate
 from tests.project.pages import blocks, text_of
@@ -75,7 +75,7 @@ def test_the_printed_seed_repeats_a_blind_retry_of_an_unknown_call():
         words = [str(member.random.random())]
         try:
             await member.call(Bank.note, words)
-        except Unknown:
+        except OutcomeUnknown:
             await member.call(Bank.note, words)
 
     def check(bank):

@@ -133,7 +133,7 @@ class Chronicle:
         self.lines.clear()
         self.with_messages = with_messages
 
-    def look(self, core: ConsensusModule) -> None:
+    def poll(self, core: ConsensusModule) -> None:
         """Write down what has changed about a server."""
         server_id, log = core.server_id, core.log
         now = _Seen(

@@ -73,7 +73,7 @@ class Cluster(Group):
     def _happened(self, process: Process) -> None:
         super()._happened(process)
         if process.name in self.servers:
-            self.chronicle.look(self[process.name])
+            self.chronicle.poll(self[process.name])
 
     def __getitem__(self, server_id: str) -> ConsensusModule:
         return self.servers[server_id].consensus

@@ -74,7 +74,7 @@ from unittest.mock import patch
 
 from attrs import Factory, define, evolve
 
-from hraftd.interfaces import Assurance
+from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.messages import AppendEntries
 from hraftd.raft.ready import Timing
@@ -267,10 +267,12 @@ class Script:
                     written = server.propose(set_command(key, value))
                     self._tell(written, one, f"{one} is written at {{.index}}")
             case "read", []:
-                index = server.read_index(Assurance.MAJORITY)
+                index = server.read_index(ReadConfirmation.MAJORITY)
                 self._tell(index, "the read", f"{name} still led: read at {{}}")
             case "get", [key, *how]:
-                assurance = Assurance(how[-1]) if how else Assurance.MAJORITY
+                assurance = (
+                    ReadConfirmation(how[-1]) if how else ReadConfirmation.MAJORITY
+                )
                 fresh = server.read_barrier(assurance)
                 fresh.addCallback(lambda _: cluster.stores[name].get(key))
                 self._tell(fresh, "the read", f"{name} reads {key}={{.value}}")

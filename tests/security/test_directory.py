@@ -15,7 +15,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.security import certificates
 from hraftd.security.access import of_administrator, of_user
-from hraftd.security.credentials import LOOK_SECONDS, Credentials, NodeSecurity
+from hraftd.security.credentials import POLL_SECONDS, Credentials, NodeSecurity
 from hraftd.security.directory import (
     add_user,
     listed_users,
@@ -70,10 +70,10 @@ def node(directory: Path) -> NodeSecurity:
     return NodeSecurity(directory, ["db1"], Reactor())
 
 
-def look(node: NodeSecurity) -> list[str]:
+def poll(node: NodeSecurity) -> list[str]:
     """Have the node look twice; return what it has logged."""
     with capturedLogs() as events:
-        node._reactor.pump([LOOK_SECONDS] * 2)
+        node._reactor.pump([POLL_SECONDS] * 2)
     return [str(formatEvent(event)) for event in events]
 
 
@@ -152,7 +152,7 @@ def test_a_file_that_was_cut_short(directory: Path, node: NodeSecurity) -> None:
     path = directory / "users"
     whole = path.read_text()
     node.startService()
-    look(node)
+    poll(node)
     before = node.current.users
     for cut in range(len(whole)):
         path.write_text(whole[:cut])
@@ -161,7 +161,7 @@ def test_a_file_that_was_cut_short(directory: Path, node: NodeSecurity) -> None:
         with pytest.raises(SecurityError, match="users"):
             Credentials.of(read_directory(directory), [])
     path.write_text(whole[:-9])
-    (line,) = look(node)
+    (line,) = poll(node)
     assert "no line break" in line
     assert node.current.users is before
     with pytest.raises(SecurityError, match="no line break"):
@@ -226,17 +226,17 @@ def test_a_new_user_is_known_soon(directory: Path, node: NodeSecurity) -> None:
     node.startService()
     told: list[int] = []
     node.on_change(lambda: told.append(1))
-    assert look(node) == []
+    assert poll(node) == []
     password = add_user(directory, "app", ["write:app/"])
     assert password is not None
     header = b"Bearer " + password.encode()
     assert node.current.users.find(header) is None
-    (line,) = look(node)
+    (line,) = poll(node)
     assert "the node uses new" in line
     assert node.current.users.find(header) is not None
     assert told == [1]
     remove_user(directory, "app")
-    look(node)
+    poll(node)
     assert node.current.users.find(header) is None
     node.stopService()
     assert node._reactor.getDelayedCalls() == []
@@ -247,17 +247,17 @@ def test_a_wrong_change(directory: Path, node: NodeSecurity) -> None:
     node.startService()
     before = node.current
     (directory / "users").write_text("app\n")
-    (line,) = look(node)
+    (line,) = poll(node)
     assert "line 1 of users" in line
-    assert look(node) == []
+    assert poll(node) == []
     assert node.current is before
     assert "line 1 of users" in node.outdated
     (directory / "users").write_text("# nobody\n")
-    (line,) = look(node)
+    (line,) = poll(node)
     assert "the node uses new" in line
     assert node.outdated == ""
     (directory / "users").write_text("app\n")
-    assert len(look(node)) == 1, "it was right in between"
+    assert len(poll(node)) == 1, "it was right in between"
 
 
 def test_a_short_password(directory: Path, node: NodeSecurity) -> None:
@@ -266,13 +266,13 @@ def test_a_short_password(directory: Path, node: NodeSecurity) -> None:
     authorization = node.current.access.authorization
     (directory / "admin.password").write_text("admin\n")
     password = add_user(directory, "app", [])
-    look(node)
+    poll(node)
     assert "admin.password needs 16 or more" in node.outdated
     assert node.short_password == ""
     assert node.current.access.authorization == authorization
     assert node.current.users.find(f"Bearer {password}".encode()) is not None
     (directory / "admin.password").write_text("a longer password\n")
-    look(node)
+    poll(node)
     assert node.current.access.authorization != authorization
     assert node.outdated == ""
 
@@ -287,7 +287,7 @@ def test_users_do_without_certificates(
     password = add_user(directory, "app", ["read"])
     assert password is not None
     node.startService()
-    look(node)
+    poll(node)
     header = b"Bearer " + password.encode()
     assert node.current.users.find(header) is not None
     match trouble:
@@ -302,7 +302,7 @@ def test_users_do_without_certificates(
             (directory / "http.pem").touch(0o600)
             (directory / "http.pem").write_bytes(node.current.certificates.of_node.pem)
     remove_user(directory, "app")
-    look(node)
+    poll(node)
     assert node.current.users.find(header) is None
     assert node.outdated != ""
 
@@ -321,7 +321,7 @@ def test_an_expired_certificate_of_the_http_port(
     assert "http.pem expired" in node.outdated
     node.startService()
     (directory / "http.pem").write_bytes(pem + b"\n")
-    look(node)
+    poll(node)
     assert node.current.certificates.of_http is not None
     assert node.outdated == ""
 
@@ -333,16 +333,16 @@ def test_a_listener_that_fails(directory: Path, node: NodeSecurity) -> None:
     node.on_change(lambda: told.append(1 / len(told)))
     for _ in range(2):
         add_user(directory, "app", [])
-        assert len(look(node)) == 2
+        assert len(poll(node)) == 2
 
 
 def test_its_own_certificate_is_renewed(node: NodeSecurity, monkeypatch: Any) -> None:
     """After half of its validity the node makes another one."""
     node.startService()
     before = node.current.certificates.of_node
-    assert look(node) == []
+    assert poll(node) == []
     monkeypatch.setattr(certificates.Certificate, "is_old", True)
-    look(node)
+    poll(node)
     assert node.current.certificates.of_node != before
 
 

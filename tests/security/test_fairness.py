@@ -10,7 +10,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import LogLevel, capturedLogs
 
 from hraftd.security import contexts
-from hraftd.security.fairness import SlowWork, close_at_once
+from hraftd.security.fairness import TimeSlicer, close_at_once
 from tests.security.test_tls import CA, Server, pause
 
 
@@ -20,7 +20,7 @@ class Port:
     def __init__(self, seconds: float = 0.001) -> None:
         self.seconds = seconds
         self.clock = Clock()
-        self.slow_work = SlowWork(self.clock)
+        self.time_slicer = TimeSlicer(self.clock)
         self.done: list[int] = []
 
     def step(self) -> None:
@@ -30,17 +30,17 @@ class Port:
             call.func()
 
     def work(self, number: int) -> None:
-        assert self.slow_work.has_time()
+        assert self.time_slicer.has_time()
         self.clock.rightNow += self.seconds
         self.done.append(number)
 
     def offer(self, number: int, *, first: bool = False) -> None:
         """Do a piece of work now, or when it is its turn."""
-        if self.slow_work.has_time():
+        if self.time_slicer.has_time():
             self.work(number)
-            self.slow_work.done()
+            self.time_slicer.done()
         else:
-            self.slow_work.add(
+            self.time_slicer.add(
                 lambda: self.work(number), StringTransport(), first=first
             )
 
@@ -94,8 +94,8 @@ def test_work_that_fails() -> None:
     """It ends its own connection, and others have their turn."""
     port = Port()
     bad = StringTransport()
-    port.slow_work.add(lambda: 1 // 0, bad)
-    port.slow_work.add(lambda: port.work(1), StringTransport())
+    port.time_slicer.add(lambda: 1 // 0, bad)
+    port.time_slicer.add(lambda: port.work(1), StringTransport())
     with capturedLogs() as events:
         port.step()
     assert [event["log_level"] for event in events] == [LogLevel.critical]

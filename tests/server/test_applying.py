@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import LeadershipLost
-from hraftd.interfaces import Applied, Assurance
+from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.server.snapshots import SnapshotPolicy
 from tests.server.journal import Journal
 from tests.servers import Group
@@ -92,7 +92,7 @@ class LongCommandTests(SynchronousTestCase):
         [answer] = self.propose(b"long" * 5)
         index = self.server.status().last_applied + 1
         applied = self.server.until_applied(index)
-        fresh = self.server.read_barrier(Assurance.MAJORITY)
+        fresh = self.server.read_barrier(ReadConfirmation.MAJORITY)
         self.assertNoResult(applied)
         self.take_steps()
         self.successResultOf(answer)

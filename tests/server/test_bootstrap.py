@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import Stopped
-from hraftd.server.bootstrap import UNDECIDED, Founding, next_promise
+from hraftd.server.bootstrap import UNDECIDED, Bootstrap, next_promise
 from tests.servers import Group, member
 
 
@@ -46,11 +46,11 @@ class FoundingTests(SynchronousTestCase):
         self.group = Group()
         self.founding = {one: self.start(one) for one in "abc"}
 
-    def start(self, server_id: str) -> Founding:
+    def start(self, server_id: str) -> Bootstrap:
         server = self.group.start(server_id)
-        server.be_to_join()
+        server.mark_joining()
         rng = Random(server_id)
-        founding = Founding(server, member(server_id), 3, rng)
+        founding = Bootstrap(server, member(server_id), 3, rng)
         self.group.turn()
         return founding
 
@@ -76,7 +76,7 @@ class FoundingTests(SynchronousTestCase):
         assert len(set(self.promises().values())) == 1
         assert self.consider("a")
         a = self.group.servers["a"]
-        self.group.until(lambda: a.leads_on)
+        self.group.until(lambda: a.is_established_leader)
         assert a.founder is None
         assert not self.consider("a"), "it has begun already"
         for server_id in "bc":
@@ -104,12 +104,12 @@ class FoundingTests(SynchronousTestCase):
         self.group.kill("a")
         self.founding["a"] = self.start("a")
         a = self.group.servers["a"]
-        assert (a.founder, a.is_to_join, a.cluster_id) == (promise, True, None)
+        assert (a.founder, a.is_joining, a.cluster_id) == (promise, True, None)
 
     def test_who_takes_no_part(self) -> None:
         """A server that was only told to join says nothing, nor does an ended one."""
         server = self.group.start("x")
-        server.be_to_join()
+        server.mark_joining()
         assert server.founder is None
         server.stopService()
         self.failureResultOf(server.promise("a/1"), Stopped)

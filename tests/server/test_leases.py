@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.interfaces import Assurance, ReadIndex
+from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server.leases import LeasePolicy
 from hraftd.simulator.world.peers import SimulatedPeers
@@ -41,7 +41,7 @@ class LeaseTests(SynchronousTestCase):
     def reads_at_once(self, server: RaftServer) -> bool:
         """Whether a read by lease is answered before any message arrives."""
         indexes: list[int] = []
-        index = server.read_index(Assurance.LEASE)
+        index = server.read_index(ReadConfirmation.LEASE)
         index.addCallbacks(indexes.append, lambda failure: failure.trap(Exception))
         assert indexes in ([], [server.status().commit_index])
         return bool(indexes)
@@ -147,15 +147,20 @@ class LeaseTests(SynchronousTestCase):
 
     def test_a_follower_asks_for_what_the_leader_knows(self) -> None:
         """A leader of an earlier version is asked to make sure of a majority."""
-        read = self.b.read_barrier(Assurance.LEASE)
+        read = self.b.read_barrier(ReadConfirmation.LEASE)
         self.group.turn()
         self.successResultOf(read)
-        assert self.group.sent_by("b", ReadIndex)[-1].assurance is Assurance.LEASE
+        assert (
+            self.group.sent_by("b", ReadIndex)[-1].assurance is ReadConfirmation.LEASE
+        )
         self.earlier.add("a")
-        read = self.b.read_barrier(Assurance.LEASE)
+        read = self.b.read_barrier(ReadConfirmation.LEASE)
         self.group.turn()
         self.successResultOf(read)
-        assert self.group.sent_by("b", ReadIndex)[-1].assurance is Assurance.MAJORITY
+        assert (
+            self.group.sent_by("b", ReadIndex)[-1].assurance
+            is ReadConfirmation.MAJORITY
+        )
 
 
 @pytest.mark.parametrize("drift", [-0.1, float("inf"), float("nan")])

@@ -14,13 +14,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import capturedLogs, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.errors import NotReached, Overloaded, Stopped, UnreachableServer
+from hraftd.errors import LeaderUnreachable, Overloaded, Stopped, UnreachableServer
 from hraftd.interfaces import (
     AddServer,
     Applied,
-    Assurance,
     ClientRequest,
     LeaderRequest,
+    ReadConfirmation,
     ReadIndex,
     RemoveServer,
     TransferLeadership,
@@ -34,7 +34,7 @@ from hraftd.raft.configuration import (
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server import proposals
-from hraftd.server.address_book import MISSED_LOOKS, FoundPeers
+from hraftd.server.address_book import MISSED_POLLS, PeerAddressBook
 from hraftd.server.membership import Change
 from tests.servers import Group, member, set_command
 
@@ -276,7 +276,7 @@ class AskingTests(ChangesTestCase):
         self.group.start("d")
         return [
             ClientRequest(set_command("k", "v")),
-            *(ReadIndex(assurance) for assurance in Assurance),
+            *(ReadIndex(assurance) for assurance in ReadConfirmation),
             AddServer(nonvoter("d")),
             RemoveServer("d"),
             TransferLeadership("c"),
@@ -309,13 +309,13 @@ class AskingTests(ChangesTestCase):
 
     def test_nobody_to_ask(self) -> None:
         """Without a leader, as the leader, and when stopped, nobody is asked."""
-        request = ReadIndex(Assurance.BELIEF)
-        self.failureResultOf(self.a.ask_leader(request, 5.0), NotReached)
+        request = ReadIndex(ReadConfirmation.NONE)
+        self.failureResultOf(self.a.ask_leader(request, 5.0), LeaderUnreachable)
         assert self.group.sent_by("a", LeaderRequest) == []
         self.group.cut("a", "b", "c")
-        self.failureResultOf(self.b.ask_leader(request, 5.0), NotReached)
+        self.failureResultOf(self.b.ask_leader(request, 5.0), LeaderUnreachable)
         self.group.ticks(60)
-        self.failureResultOf(self.b.ask_leader(request, 5.0), NotReached)
+        self.failureResultOf(self.b.ask_leader(request, 5.0), LeaderUnreachable)
         assert self.group.sent_by("b", LeaderRequest) == []
         self.b.stopService()
         self.failureResultOf(self.b.ask_leader(request, 5.0), Stopped)
@@ -326,7 +326,7 @@ class FoundPeersTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.links = Mock(is_linked=lambda _: False)
-        self.peers = FoundPeers(self.links)
+        self.peers = PeerAddressBook(self.links)
         self.peers.configure("cluster", (member("a"), member("b")))
         self.peers.found(member("b"), "new-b:12000")
 
@@ -345,8 +345,8 @@ class FoundPeersTests(SynchronousTestCase):
 
     def test_until_it_is_gone_from_there(self) -> None:
         """One that cannot be reached there any more is dialled at its old address."""
-        for _ in range(MISSED_LOOKS):
-            self.peers.look()
+        for _ in range(MISSED_POLLS):
+            self.peers.poll()
             assert self.dialled() == "new-b:12000"
-        self.peers.look()
+        self.peers.poll()
         assert self.dialled() == "b:12000"

@@ -14,7 +14,7 @@ from hraftd.server.proposals import (
     MAX_PENDING,
     MAX_PENDING_BYTES,
     Applied,
-    Promise,
+    DeferredProposer,
     Proposals,
 )
 
@@ -30,7 +30,7 @@ def entry(index: int, term: int = 1) -> Entry:
 
 
 def wait(proposals: Proposals, entry: Entry, size: int) -> Deferred[Applied]:
-    promise = Promise()
+    promise = DeferredProposer()
     proposals.wait(promise, entry, size)
     return promise.answer
 

@@ -6,7 +6,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import Overloaded
-from hraftd.interfaces import Assurance
+from hraftd.interfaces import ReadConfirmation
 from hraftd.server import waiters
 from hraftd.server.waiters import Waiters
 from tests.servers import Group, set_command
@@ -92,7 +92,7 @@ class ServerTests(SynchronousTestCase):
         self.group.tell()
         assert self.value_at_b() == "new"
         self.write("newer")
-        barrier = self.b.read_barrier(Assurance.MAJORITY)
+        barrier = self.b.read_barrier(ReadConfirmation.MAJORITY)
         self.group.turn()
         self.successResultOf(barrier)
         assert self.value_at_b() == "newer"
@@ -106,7 +106,7 @@ class ServerTests(SynchronousTestCase):
         self.a.propose(set_command("k", "newer"))
         self.group.turn()
         assert self.value_at_b() == "old"
-        barrier = self.b.read_barrier(Assurance.MAJORITY)
+        barrier = self.b.read_barrier(ReadConfirmation.MAJORITY)
         self.group.turn()
         self.successResultOf(barrier)
         assert self.value_at_b() == "new"
@@ -114,14 +114,14 @@ class ServerTests(SynchronousTestCase):
     def test_too_many(self) -> None:
         """Past a number of waiting reads more are refused, until those are answered."""
         self.patch(waiters, "MAX_WAITING", 3)
-        taken = [self.a.read_barrier(Assurance.MAJORITY) for _ in range(3)]
-        self.failureResultOf(self.a.read_barrier(Assurance.MAJORITY), Overloaded)
-        self.failureResultOf(self.a.read_index(Assurance.MAJORITY), Overloaded)
-        self.successResultOf(self.a.read_barrier(Assurance.BELIEF))
+        taken = [self.a.read_barrier(ReadConfirmation.MAJORITY) for _ in range(3)]
+        self.failureResultOf(self.a.read_barrier(ReadConfirmation.MAJORITY), Overloaded)
+        self.failureResultOf(self.a.read_index(ReadConfirmation.MAJORITY), Overloaded)
+        self.successResultOf(self.a.read_barrier(ReadConfirmation.NONE))
         self.group.turn()
         for barrier in taken:
             self.successResultOf(barrier)
-        again = self.a.read_barrier(Assurance.MAJORITY)
+        again = self.a.read_barrier(ReadConfirmation.MAJORITY)
         self.group.turn()
         self.successResultOf(again)
 
@@ -136,19 +136,19 @@ class ServerTests(SynchronousTestCase):
 
         for _ in range(3):
             # For a round.
-            give_up(self.a.read_barrier(Assurance.MAJORITY))
+            give_up(self.a.read_barrier(ReadConfirmation.MAJORITY))
             # For the leader's answer.
-            give_up(self.b.read_barrier(Assurance.MAJORITY))
+            give_up(self.b.read_barrier(ReadConfirmation.MAJORITY))
         self.group.turn()
         self.group.disk("b").hold()
         self.write("new")
         for _ in range(3):
             # For its own state.
-            barrier = self.b.read_barrier(Assurance.MAJORITY)
+            barrier = self.b.read_barrier(ReadConfirmation.MAJORITY)
             self.group.turn()
             give_up(barrier)
         self.group.disk("b").release()
         self.group.ticks(5)
-        last = self.b.read_barrier(Assurance.MAJORITY)
+        last = self.b.read_barrier(ReadConfirmation.MAJORITY)
         self.group.turn()
         self.successResultOf(last)

@@ -8,7 +8,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.errors import SnapshotImpossible
-from hraftd.interfaces import Assurance
+from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.ready import Timing
 from hraftd.server.slowness import RECOVERED_SECONDS
 from hraftd.server.timers import TICK
@@ -167,7 +167,10 @@ def test_a_hung_leader_stays_if_the_others_are_not_a_majority() -> None:
     group.leader().propose(set_command("k", "v"))
     group.ticks(300)
     assert group.leader().server_id == "a"
-    assert group.settled(group.leader().read_barrier(Assurance.MAJORITY)).result is None
+    assert (
+        group.settled(group.leader().read_barrier(ReadConfirmation.MAJORITY)).result
+        is None
+    )
 
 
 def test_a_leader_hands_over_early_if_writes_wait_for_its_disk() -> None:
@@ -225,7 +228,7 @@ def test_a_confirmed_read_waits_for_its_entry_even_under_a_new_leader() -> None:
     old.consensus.max_unsynced_bytes = 0
     group.disk("a").hold()
     group.settled(old.propose(set_command("k", "v")).addErrback(lambda _: None))
-    read = group.settled(old.read_barrier(Assurance.MAJORITY))
+    read = group.settled(old.read_barrier(ReadConfirmation.MAJORITY))
     group.settled(old.transfer_leadership("b"))
     results = []
     read.addBoth(results.append)

@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from hraftd.interfaces import Assurance
+from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.messages import AppendEntries
 from hraftd.raft.ready import Timing
 from hraftd.server.snapshots import SnapshotPolicy
@@ -152,7 +152,7 @@ def test_round_trips_of_overlapping_reads(
     move_apart(group, 0.1)
     seconds = []
     for _ in range(10):
-        group.servers[reader].read_barrier(Assurance.MAJORITY).addCallback(
+        group.servers[reader].read_barrier(ReadConfirmation.MAJORITY).addCallback(
             lambda _, began: seconds.append(group.clock.seconds() - began),
             group.clock.seconds(),
         )

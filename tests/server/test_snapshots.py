@@ -143,14 +143,14 @@ class EntryThresholdTests(AloneTestCase):
     @patch("hraftd.server.snapshots._SMALL_BYTES", 0)
     def test_full_disk(self) -> None:
         """Then one is only taken on demand, if there is room, and keeps no old log."""
-        self.a.room = 100
+        self.a.free_disk_bytes = 100
         self.write(20)
         self.group.ticks(5)
         assert self.disk.compacted == []
         taken = self.a.take_snapshot()
         self.group.ticks(5)
         assert "no room" in str(self.failureResultOf(taken, SnapshotImpossible).value)
-        self.a.room = 10_000
+        self.a.free_disk_bytes = 10_000
         assert self.take().last_index + 1 == self.a.status().first_log_index
 
 

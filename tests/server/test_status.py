@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.interfaces import Assurance, ReadIndex
+from hraftd.interfaces import ReadConfirmation, ReadIndex
 from hraftd.raft.configuration import Suffrage
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.status import BOUNDS, Durations
@@ -131,7 +131,7 @@ class StatusTests(SynchronousTestCase):
 def test_a_duration_is_in_its_bucket(seconds: float, bound: float) -> None:
     """A bucket holds what took no longer than its bound, like Prometheus' ``le``."""
     durations = Durations()
-    durations.note(seconds)
+    durations.record(seconds)
     cumulated = durations.cumulated()
     assert next(n for n, count in cumulated if count) == bound
     assert durations.total == seconds
@@ -141,7 +141,7 @@ def test_buckets_are_cumulated() -> None:
     """Each counts all before it as well, and the last one counts everything."""
     durations = Durations()
     for bound in (*BOUNDS, 11.0):
-        durations.note(bound)
+        durations.record(bound)
     counts = [count for _, count in durations.cumulated()]
     assert counts == list(range(1, len(BOUNDS) + 2))
     bounds = [bound for bound, _ in durations.cumulated()]
@@ -211,7 +211,7 @@ class CountsTests(SynchronousTestCase):
         follower = self.group.join("node1")
         assert follower.backlog().reads == 0
         self.group.holds = lambda message: isinstance(message.request, ReadIndex)
-        barriers = [follower.read_barrier(Assurance.MAJORITY) for _ in range(3)]
+        barriers = [follower.read_barrier(ReadConfirmation.MAJORITY) for _ in range(3)]
         self.group.turn()
         assert follower.backlog().reads == 3
         self.group.holds = lambda _: False

@@ -8,7 +8,7 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.commands import Delete, Set, Transaction, needs_time
 from hraftd.kv.conditions import Absent, HasValue
-from hraftd.kv.results import Ran
+from hraftd.kv.results import TransactionResult
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.checks.histories import Read
 from tests import linearizability as single
@@ -72,7 +72,7 @@ def _action(operation: Operation) -> single.Action:
 
 def _outcome(operation: Operation) -> tuple[single.Outcome, int | None]:
     match operation.outcome:
-        case Applied(index=index, result=Ran(succeeded=succeeded)):
+        case Applied(index=index, result=TransactionResult(succeeded=succeeded)):
             return single.Ok(succeeded), index
         case Applied(index=index, result=result):
             return single.Ok(result), index

@@ -8,9 +8,9 @@ from attrs import evolve
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Command, Delete, Get, Once, Set, Transaction, Write
+from hraftd.kv.commands import Command, Delete, Get, Idempotent, Set, Transaction, Write
 from hraftd.kv.conditions import HasValue
-from hraftd.kv.results import Ran
+from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.raft.messages import Entry, NoOp
@@ -123,11 +123,11 @@ def cas(expected: str, value: str) -> Transaction:
     return Transaction((HasValue("k", expected),), (Set((("k", value),)),), (Get("k"),))
 
 
-AGAIN = Once("token", cas("1", "2"))
+AGAIN = Idempotent("token", cas("1", "2"))
 #: The retry finds another value, and changes nothing.
 RETRIED = log(write(1), AGAIN, AGAIN, cas("1", "9"))
-DONE = Ran(succeeded=True, results=(None,))
-REFUSED = Ran(succeeded=False, results=(Versioned("2", 3),))
+DONE = TransactionResult(succeeded=True, results=(None,))
+REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
 
 
 @pytest.mark.parametrize(

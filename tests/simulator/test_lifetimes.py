@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Stamped
+from hraftd.kv.commands import Timestamped
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.simulator.checks.histories import Stamps
 from hraftd.simulator.world.clock import Process, World
@@ -20,7 +20,7 @@ def check(*told: tuple[float, int], rates: tuple[float, ...] = (1.0,)) -> None:
     log = []
     for seconds, now in told:
         stamps.world.run_until(seconds)
-        command = encode_command(Stamped(now))
+        command = encode_command(Timestamped(now))
         watched[0](command)
         log.append((now, command))
     stamps.check(log)

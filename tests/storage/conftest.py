@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
 
-    from hraftd.interfaces import Stored
+    from hraftd.interfaces import PersistentState
     from hraftd.raft.messages import Entry, HardState, Piece, Snapshot
 
 
@@ -69,7 +69,7 @@ class Disk:
     def read(self, first: int, last: int, max_bytes: int = ALL) -> tuple[Entry, ...]:
         return tuple(self.wait_for(self.storage.read_entries(first, last, max_bytes)))
 
-    def restart(self) -> Stored:
+    def restart(self) -> PersistentState:
         """Close the storage and return what another one finds."""
         self.wait_for(self.storage.close())
         self.storage = self._make()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from attrs import evolve
 
-from hraftd.interfaces import StorageError, Stored
+from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, Piece
 from hraftd.storage import database_file, log_table
 from hraftd.storage.database import Database
@@ -95,7 +95,9 @@ class TestTransactions:
         ]
         database.close()
         entries = (*commands(1, 2), *commands(3, 900, term=2))
-        assert reload(directory) == Stored(CLUSTER, HardState(2), entries=entries)
+        assert reload(directory) == PersistentState(
+            CLUSTER, HardState(2), entries=entries
+        )
 
     def test_rows(
         self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
@@ -167,11 +169,13 @@ class TestCommitted:
     """What the database remembers to be committed."""
 
     @pytest.fixture
-    def after_a_crash(self, directory: Path, tmp_path: Path) -> Callable[[], Stored]:
+    def after_a_crash(
+        self, directory: Path, tmp_path: Path
+    ) -> Callable[[], PersistentState]:
         return lambda: reload(crash_image(directory, tmp_path / "image"))
 
     def test_it_is_there_after_a_crash(
-        self, database: Database, after_a_crash: Callable[[], Stored]
+        self, database: Database, after_a_crash: Callable[[], PersistentState]
     ) -> None:
         """Idle work stores it, and a later vote keeps it."""
         database.write(HardState(1, "a"), commands(1, 3), CLUSTER)
@@ -185,7 +189,7 @@ class TestCommitted:
         assert stored.hard_state == HardState(2, None, votes_from=2)
 
     def test_a_log_that_is_too_short(
-        self, database: Database, after_a_crash: Callable[[], Stored]
+        self, database: Database, after_a_crash: Callable[[], PersistentState]
     ) -> None:
         """A server that joins knows how much is committed before it has all of it."""
         database.write(HardState(1, None, votes_from=3), commands(1, 2), CLUSTER)
@@ -269,7 +273,7 @@ class TestFailure:
         assert not connection.in_transaction
         check_refuses_all(busy, str(failed.value))
         busy.close()
-        before = Stored(
+        before = PersistentState(
             None, HardState(), snapshot_of(OWN, 2), contents(OWN), commands(3, 4)
         )
         assert reload(directory) == before
@@ -311,7 +315,7 @@ class TestFailure:
         connection.execute("PRAGMA max_page_count = 1000000")
         check_refuses_all(database, str(failed.value))
         database.close()
-        before = Stored(CLUSTER, HardState(1), entries=commands(1, 3))
+        before = PersistentState(CLUSTER, HardState(1), entries=commands(1, 3))
         assert reload(directory) == before
         with closing(Database(directory, NODE)) as second:
             second.open()
@@ -383,7 +387,7 @@ STEPS: tuple[Callable[[Database], object], ...] = (
     save(None, *commands(42, 2, term=4)),
 )
 
-BEFORE = Stored(
+BEFORE = PersistentState(
     CLUSTER,
     HardState(1, NODE),
     snapshot_of(LEADERS, 8),
@@ -401,7 +405,7 @@ COMPACTED = evolve(
     pieces=contents(OWN),
     entries=(*commands(10, 3), *commands(13, 2, term=2)),
 )
-INSTALLED = Stored(
+INSTALLED = PersistentState(
     CLUSTER,
     HardState(3),
     snapshot_of(LEADERS, 40, last_term=3),

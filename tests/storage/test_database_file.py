@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import hraftd.storage.database_file
-from hraftd.interfaces import Stored
+from hraftd.interfaces import PersistentState
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database
 from hraftd.storage.database_file import connect, is_in_use, run_transaction
@@ -28,8 +28,8 @@ POSIX = pytest.mark.skipif(os.name == "nt", reason="POSIX has modes and director
 class TestMaking:
     def test_empty(self, tmp_path: Path) -> None:
         """A new node has no cluster, no term, no vote and no entries."""
-        assert reload(tmp_path / "new") == Stored()
-        assert reload(tmp_path / "new") == Stored()
+        assert reload(tmp_path / "new") == PersistentState()
+        assert reload(tmp_path / "new") == PersistentState()
 
     def test_nothing_else_is_left(self, tmp_path: Path) -> None:
         """Once closed, the directory holds one file."""
@@ -99,7 +99,7 @@ class TestMaking:
             with pytest.raises(KeyboardInterrupt):
                 Database(tmp_path, "another").open()
         assert not (tmp_path / FILE).exists()
-        assert reload(tmp_path) == Stored()
+        assert reload(tmp_path) == PersistentState()
         assert [path.name for path in tmp_path.iterdir()] == [FILE]
 
     def test_another_process_is_faster(
@@ -118,7 +118,7 @@ class TestMaking:
         monkeypatch.setattr(hraftd.storage.database_file, "connect", connect)
         assert "in use by another process" in refusal(tmp_path)
         faster.close()
-        assert reload(tmp_path) == Stored(
+        assert reload(tmp_path) == PersistentState(
             CLUSTER, HardState(9, NODE), entries=commands(1, 3)
         )
         assert [path.name for path in tmp_path.iterdir()] == [FILE]
@@ -229,11 +229,11 @@ def test_no_transaction_begins_by_itself(
     given: list[dict[str, Any]] = []
     real = sqlite3.connect
 
-    def note(*args: Any, **options: Any) -> sqlite3.Connection:
+    def record(*args: Any, **options: Any) -> sqlite3.Connection:
         given.append(options)
         return real(*args, **options)
 
-    monkeypatch.setattr(sqlite3, "connect", note)
+    monkeypatch.setattr(sqlite3, "connect", record)
     file = tmp_path / "file"
     with closing(connect(file)) as connection:
         assert run_transaction(connection, [("CREATE TABLE t (n)", ())]) == -1

@@ -12,7 +12,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.node.disk_space import disk_room
+from hraftd.node.disk_space import disk_space_monitor
 from hraftd.storage import reserve
 from hraftd.storage.reserve import DatabaseSpace, Reserve
 
@@ -125,10 +125,10 @@ def test_never_kept(disk: FakeDisk, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_log_says_once_that_there_is_no_reserve() -> None:
     clock = Clock()
     storage = SimpleNamespace(
-        reserve=None, reserve_problem="of ZFS", look_for_room=lambda: succeed(None)
+        reserve=None, reserve_problem="of ZFS", check_free_space=lambda: succeed(None)
     )
     with capturedLogs() as events:
-        disk_room(SimpleNamespace(), storage, clock).startService()
+        disk_space_monitor(SimpleNamespace(), storage, clock).startService()
         clock.pump([1] * 70)
     [event] = events
     assert "has no disk reserve, because of ZFS" in formatEvent(event)

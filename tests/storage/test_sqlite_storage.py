@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hraftd.interfaces import StorageError, Stored
+from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.sqlite_storage import DiskThread, SqliteStorage
-from hraftd.storage.wal_mark import LOOK_SECONDS
+from hraftd.storage.wal_mark import POLL_SECONDS
 from tests.crashes.recording import ROOT, plain_environment
 from tests.disks import (
     ALL,
@@ -95,7 +95,7 @@ class TestTurn:
         directory = storage._database.file.parent
         # The write-ahead log has become part of the database.
         assert [path.name for path in directory.iterdir()] == [FILE]
-        assert reload(directory) == Stored(
+        assert reload(directory) == PersistentState(
             hard_state=HardState(1), entries=commands(1, 4)
         )
 
@@ -173,7 +173,7 @@ class TestTurn:
         """It is noticed soon: what is written to a deleted file is lost at the end."""
         turns.wait_for(storage.save(None, commands(1, 1)))
         storage._database.file.with_name(WAL).unlink()
-        deadline = time.monotonic() + 10 * LOOK_SECONDS
+        deadline = time.monotonic() + 10 * POLL_SECONDS
 
         def go_on() -> None:
             for index in count(2):

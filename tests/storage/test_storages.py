@@ -15,7 +15,7 @@ from attrs import evolve
 from zope.interface.verify import verifyClass, verifyObject
 
 from hraftd.encoding.entries import encode_payload
-from hraftd.interfaces import IStorage, StorageError, Stored
+from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
 from tests.disks import (
     ALL,
@@ -42,15 +42,17 @@ def test_interface(disk: Disk) -> None:
 class TestLog:
     def test_everything_comes_back(self, disk: Disk) -> None:
         """All of it is there after a restart (PySyncObj 84, 201)."""
-        assert disk.restart() == Stored()
+        assert disk.restart() == PersistentState()
         disk.save([Entry(1, 1, MEMBERS)], HardState(1, NODE), cluster_id=CLUSTER)
         disk.save([Entry(2, 1, NoOp()), *commands(3, 2)])
         disk.save((), HardState(7, None))
         disk.save()
         entries = (Entry(1, 1, MEMBERS), Entry(2, 1, NoOp()), *commands(3, 2))
-        assert disk.restart() == Stored(CLUSTER, HardState(7), entries=entries)
+        assert disk.restart() == PersistentState(CLUSTER, HardState(7), entries=entries)
         disk.save((), HardState(7, "node2"))
-        assert disk.restart() == Stored(CLUSTER, HardState(7, "node2"), entries=entries)
+        assert disk.restart() == PersistentState(
+            CLUSTER, HardState(7, "node2"), entries=entries
+        )
 
     @pytest.mark.parametrize("first_index", [1, 3, 6])
     def test_conflicting_entries_are_replaced(
@@ -77,7 +79,7 @@ class TestLog:
             with pytest.raises(ValueError, match=what):
                 disk.save(entries, HardState(9))
         disk.save(commands(4, 1))
-        assert disk.restart() == Stored(entries=commands(1, 4))
+        assert disk.restart() == PersistentState(entries=commands(1, 4))
 
     def test_after_close(self, disk: Disk) -> None:
         """Closing twice is closing once, and a closed storage refuses everything."""
@@ -93,7 +95,7 @@ class TestLog:
         ):
             with pytest.raises(StorageError, match="closed"):
                 disk.wait_for(closed)
-        assert disk.restart() == Stored()
+        assert disk.restart() == PersistentState()
 
 
 class TestTaking:
@@ -105,7 +107,7 @@ class TestTaking:
         snapshot = snapshot_of(OWN, 6)
         assert disk.write(*OWN) == [snapshot_of(OWN[:n], 1).digest for n in (1, 2, 3)]
         assert disk.compact(snapshot) == 7
-        expected = Stored(
+        expected = PersistentState(
             CLUSTER, HardState(1, NODE), snapshot, contents(OWN), commands(7, 3)
         )
         assert disk.restart() == expected
@@ -216,7 +218,7 @@ class TestReceiving:
         disk.save(after, state, pieces=LEADERS[2:], snapshot=snapshot)
         with pytest.raises(ValueError, match="entry 32 does not follow"):
             disk.save(commands(32, 1))
-        expected = Stored(CLUSTER, state, snapshot, contents(LEADERS), after)
+        expected = PersistentState(CLUSTER, state, snapshot, contents(LEADERS), after)
         assert disk.restart() == expected
         disk.save(commands(1003, 1, term=3))
         expected = evolve(expected, entries=commands(1001, 3, term=3))
@@ -227,7 +229,7 @@ class TestReceiving:
         snapshot = snapshot_of(LEADERS, 50)
         disk.save(pieces=LEADERS, cluster_id=CLUSTER)
         disk.save(snapshot=snapshot)
-        expected = Stored(CLUSTER, HardState(), snapshot, contents(LEADERS))
+        expected = PersistentState(CLUSTER, HardState(), snapshot, contents(LEADERS))
         assert disk.restart() == expected
 
     def test_what_does_not_fit_is_refused(self, disk: Disk) -> None:
@@ -246,7 +248,7 @@ class TestReceiving:
             with pytest.raises(ValueError, match=what):
                 disk.save(entries, HardState(9), pieces=pieces, snapshot=finished)
         disk.save(pieces=last, snapshot=snapshot)
-        stored = Stored(None, HardState(), snapshot, contents(LEADERS))
+        stored = PersistentState(None, HardState(), snapshot, contents(LEADERS))
         assert disk.restart() == stored
 
     def test_beside_one_that_is_taken(self, disk: Disk) -> None:

@@ -11,7 +11,7 @@ import pytest
 from attrs import evolve
 
 from hraftd.encoding.entries import encode_payload
-from hraftd.interfaces import Stored
+from hraftd.interfaces import PersistentState
 from hraftd.raft.messages import HardState
 from hraftd.storage.database import Database
 from hraftd.storage.tables import NO_SNAPSHOT, checksum
@@ -50,7 +50,7 @@ def compacted(tmp_path: Path) -> Path:
     return directory
 
 
-INTACT = Stored(
+INTACT = PersistentState(
     CLUSTER, HardState(1, NODE), snapshot_of(OWN, 8), contents(OWN), commands(6, 7)
 )
 

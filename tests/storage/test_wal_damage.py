@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import evolve, frozen
 
-from hraftd.interfaces import StorageError, Stored
+from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage import database_file
 from hraftd.storage.database import Database
@@ -41,7 +41,7 @@ class Crash:
 
     directory: Path
     #: What it had stored after each transaction, the first being at its start.
-    states: tuple[Stored, ...]
+    states: tuple[PersistentState, ...]
     #: The size of the write-ahead log after each of them.
     sizes: tuple[int, ...]
 
@@ -74,8 +74,8 @@ SAVES: tuple[tuple[HardState | None, tuple[Entry, ...]], ...] = (
 
 
 def after(
-    stored: Stored, hard_state: HardState | None, entries: Sequence[Entry]
-) -> Stored:
+    stored: PersistentState, hard_state: HardState | None, entries: Sequence[Entry]
+) -> PersistentState:
     """Return what is stored once this has been saved."""
     kept = stored.entries[: entries[0].index - 1] if entries else stored.entries
     return evolve(

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import ClientRequests
-from hraftd.gateway.expiry import LOOK_SECONDS
+from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.expiry import POLL_SECONDS
 from hraftd.interfaces import Applied
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import TICK
@@ -48,7 +48,7 @@ class Cluster:
 
     def serve(self, name: str) -> None:
         server = self.group.servers[name]
-        requests = ClientRequests(server, self.group.stores[name], self.group.clock)
+        requests = Gateway(server, self.group.stores[name], self.group.clock)
         site = HttpSite(requests, server, self.group.clock, fast_lane=self.fast_lane)
         self.network.sites[member(name).http] = site
 
@@ -168,7 +168,7 @@ class AnywhereTests(SynchronousTestCase):
             assert cluster.ask("ac"[number % 2], *request).code == 200
             assert cluster.found("t") == {200}
             lived = cluster.ends("t", began)
-            assert 5 - 1e-6 <= lived < 5 + LOOK_SECONDS + 20 * TICK
+            assert 5 - 1e-6 <= lived < 5 + POLL_SECONDS + 20 * TICK
             assert cluster.found("t") == {404}
             assert cluster.ask("b", "GET", "/key?level=linearizable").json["keys"] == []
         cluster.be_level()
@@ -192,7 +192,7 @@ class AnywhereTests(SynchronousTestCase):
         cluster = Cluster()
         seen: list[str | None] = []
 
-        def look(answer: Answer) -> Answer:
+        def poll(answer: Answer) -> Answer:
             found = cluster.group.stores["b"].get("k")
             seen.append(None if found is None else found.value)
             return answer
@@ -200,7 +200,7 @@ class AnywhereTests(SynchronousTestCase):
         def write(value: bytes) -> float:
             began = cluster.group.clock.seconds()
             answer = cluster.start("b", "PUT", "/key/k?forward", value)
-            assert cluster.wait(answer.addCallback(look)).code == 200
+            assert cluster.wait(answer.addCallback(poll)).code == 200
             return cluster.group.clock.seconds() - began
 
         write(b"1")

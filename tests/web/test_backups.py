@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.backup_file import BackupReader
-from hraftd.gateway.backups import Restoring
+from hraftd.gateway.backups import RestoreUpload
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes.backups import STALLED_SECONDS
@@ -180,15 +180,15 @@ class RestoreTests(SynchronousTestCase):
         assert self.restored("c")
 
     def test_the_leader_goes_in_the_middle(self) -> None:
-        put, numbers = Restoring.put, []
+        put, numbers = RestoreUpload.put, []
 
-        async def put_and_cut_off(restoring: Restoring, piece: bytes) -> object:
+        async def put_and_cut_off(restoring: RestoreUpload, piece: bytes) -> object:
             numbers.append(len(piece))
             if len(numbers) == 2:
                 self.cluster.group.cut("a")
             return await put(restoring, piece)
 
-        self.patch(Restoring, "put", put_and_cut_off)
+        self.patch(RestoreUpload, "put", put_and_cut_off)
         answer = self.cluster.start("b", "POST", "/restore?forward", self.backup)
         assert not answer.called
         assert self.cluster.wait(answer).code == 200

@@ -144,7 +144,7 @@ def test_the_past_is_limited(cluster: Cluster) -> None:
     cluster.group.ticks(41)
     for number in range(KEPT + 100):
         timeline.silences = silences[number % 2]
-        timeline.look()
+        timeline.poll()
     assert len(timeline.moments) == KEPT
     times = [moment.at for moment in timeline.moments]
     assert times == sorted(times)

@@ -16,7 +16,7 @@ from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
 from hraftd.web.app import new_app
@@ -188,7 +188,7 @@ def test_requests_for_many_keys_take_turns(heavy: bytes) -> None:
         return call
 
     store.page, server.propose = slowly(store.page), slowly(server.propose)
-    site = HttpSite(ClientRequests(server, store, clock), server, clock)
+    site = HttpSite(Gateway(server, store, clock), server, clock)
     *crowd, reader = [Visitor(site) for _ in range(20)]
     for visitor in crowd:
         visitor.ask(heavy)
@@ -288,7 +288,7 @@ class WaitingTests(Wire):
 
     def test_no_timeout(self) -> None:
         """A client that waits for an answer is not idle."""
-        self.requests = ClientRequests(
+        self.requests = Gateway(
             self.server, KeyValueStore(), self.clock, write_timeout=10 * TIMEOUT
         )
         self.site = HttpSite(self.requests, self.server, self.clock)
@@ -408,7 +408,7 @@ def test_who_does_not_read_is_not_answered(fast_lane: bool, request_: bytes) -> 
     store = KeyValueStore()
     store.apply(1, set_command("foo", "x" * 30_000))
     server = ScriptedServer()
-    requests = ClientRequests(server, store, clock)
+    requests = Gateway(server, store, clock)
     site = HttpSite(requests, server, clock, fast_lane=fast_lane)
     channel = site.buildProtocol(None)
     line = Line(channel)

@@ -8,10 +8,10 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
-from hraftd.interfaces import Assurance
+from hraftd.interfaces import ReadConfirmation
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.kv.store import KeyValueStore
@@ -135,9 +135,9 @@ class ReadLevelTests(SynchronousTestCase):
 
     def test_levels(self) -> None:
         for level, assurance in (
-            ("weak", Assurance.BELIEF),
-            ("linearizable", Assurance.MAJORITY),
-            ("strong", Assurance.LOG),
+            ("weak", ReadConfirmation.NONE),
+            ("linearizable", ReadConfirmation.MAJORITY),
+            ("strong", ReadConfirmation.LOG),
         ):
             answer = self.get(f"?level={level}")
             assert (answer.code, answer.json) == (200, {"foo": "bar"})
@@ -145,7 +145,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert len(self.assurances) == 3
 
     def test_read_is_after_the_barrier(self) -> None:
-        requests = ClientRequests(self.server, self.store, self.clock)
+        requests = Gateway(self.server, self.store, self.clock)
         browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=linearizable")
         self.assertNoResult(pending)
@@ -162,13 +162,13 @@ class ReadLevelTests(SynchronousTestCase):
         self.get("", **strict)
         self.get("?level=none", **strict)
         self.get("?level=weak", **strict)
-        assert self.assurances == [Assurance.MAJORITY, Assurance.BELIEF]
+        assert self.assurances == [ReadConfirmation.MAJORITY, ReadConfirmation.NONE]
         assert self.get("?freshness=1s", **strict).code == 400
 
     def test_auto(self) -> None:
         """``auto`` asks the leader at a voter, and reads the local state elsewhere."""
         assert self.get("?level=auto").code == 200
-        assert self.assurances == [Assurance.BELIEF]
+        assert self.assurances == [ReadConfirmation.NONE]
         for suffrage in (Suffrage.NONVOTER, Suffrage.LEARNER):
             me = evolve(ME, suffrage=suffrage)
             self.server.configuration = Configuration((me, LEADER))
@@ -195,7 +195,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.assurances == []
 
     def test_client_goes_away(self) -> None:
-        requests = ClientRequests(self.server, self.store, self.clock)
+        requests = Gateway(self.server, self.store, self.clock)
         browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=strong")
         pending.cancel()
@@ -208,12 +208,12 @@ class ReadLevelTests(SynchronousTestCase):
 class FullDiskTests(AgainstOneNode):
     def test_deletes_stop_before_they_use_up_the_disk(self) -> None:
         server = self.node.server
-        server.room = 5000
+        server.free_disk_bytes = 5000
         deletes = [{"delete": f"{number:0100}"} for number in range(30)]
         body = json.dumps({"then": deletes}).encode()
         assert self.ask("POST", "/txn", body).code == 200
         assert "no room to log" in self.ask("POST", "/txn", body).json["error"]
-        server.room = 0
+        server.free_disk_bytes = 0
         assert self.ask("DELETE", "/key/a").code == 200
         assert self.ask("POST", "/snapshot").code == 200
 
@@ -221,6 +221,6 @@ class FullDiskTests(AgainstOneNode):
         for key in "abc":
             self.set(**{key: "x" * 900_000})
         taking = self.node.server.take_snapshot()
-        self.node.server.room = 0
+        self.node.server.free_disk_bytes = 0
         self.clock.pump([0.025] * 4)
         assert "filled up" in self.failureResultOf(taking).getErrorMessage()

@@ -21,7 +21,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.limits import Limits
 from hraftd.gateway.reads import ReadLevel
@@ -277,7 +277,7 @@ class Cluster:
         self.store = self.group.stores[asked]
         clock = self.group.clock
         server = self.group.servers[asked]
-        requests = ClientRequests(server, self.store, clock, limits=LIMITS, **options)
+        requests = Gateway(server, self.store, clock, limits=LIMITS, **options)
         self.site = HttpSite(requests, server, clock, fast_lane=fast_lane)
         self.lane = Lane(self.site, lambda: self.group.ticks(1))
 
@@ -297,7 +297,7 @@ class Stage:
         store = KeyValueStore()
         for index, (key, value) in enumerate(KNOWN.items(), 1):
             store.apply(index, set_command(key, value))
-        requests = ClientRequests(self.server, store, self.clock, limits=LIMITS)
+        requests = Gateway(self.server, store, self.clock, limits=LIMITS)
         self.site = HttpSite(
             requests, self.server, self.clock, fast_lane=fast_lane, **options
         )

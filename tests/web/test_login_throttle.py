@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hraftd.web.login_throttle import FIRST, MAX_ADDRESSES, PAUSE_SECONDS, Guesses
+from hraftd.web.login_throttle import FIRST, MAX_ADDRESSES, PAUSE_SECONDS, LoginThrottle
 
 
 def test_a_few_at_once_and_then_one_at_a_time() -> None:
     clock = Clock()
-    guesses = Guesses(clock)
+    guesses = LoginThrottle(clock)
     for _ in range(FIRST):
         assert guesses.wait("a") == 0
         assert not guesses.are_many
@@ -32,7 +32,7 @@ def test_a_few_at_once_and_then_one_at_a_time() -> None:
 def test_thousands_of_addresses() -> None:
     """They share a limit, and do not fill the memory."""
     clock = Clock()
-    guesses = Guesses(clock)
+    guesses = LoginThrottle(clock)
     answered = 0
     for number in range(3 * MAX_ADDRESSES):
         if not guesses.wait(str(number)):

@@ -12,7 +12,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.kv.store import KeyValueStore
 from hraftd.server.slowness import Problem, SlowPart
 from hraftd.server.status import Durations
@@ -34,7 +34,7 @@ def families() -> dict[str, Any]:
     clock = Clock()
     server = ScriptedServer(leader=ME, role="leader")
     server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
-    requests = ClientRequests(server, KeyValueStore(), clock)
+    requests = Gateway(server, KeyValueStore(), clock)
     waiting = {"node1": 1024, "node2": 0}
     site = HttpSite(requests, server, clock, unanswered_bytes=lambda: waiting)
     browser = Browser(site, clock)
@@ -101,7 +101,7 @@ def test_unanswered_bytes() -> None:
 def test_buckets_have_bounds_that_prometheus_reads() -> None:
     """Each bound is a number, in order, and the last one is infinite."""
     durations = Durations()
-    durations.note(0.002)
+    durations.record(0.002)
     family = histogram("a_seconds", "A.", ("b",), {("c",): durations})
     bounds = [one.labels["le"] for one in family.samples if "le" in one.labels]
     assert bounds[0] == "0.0001"

@@ -11,12 +11,12 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import Expiry
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
-from hraftd.web.http_metrics import OTHER, Traffic, route_template
+from hraftd.web.http_metrics import OTHER, HttpMetrics, route_template
 from hraftd.web.metrics import traffic_metrics
 from hraftd.web.root import APIS
 from hraftd.web.routes.keys import KeyAPI
@@ -235,7 +235,7 @@ class SlowTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.server = ScriptedServer()
-        requests = ClientRequests(self.server, KeyValueStore(), self.clock)
+        requests = Gateway(self.server, KeyValueStore(), self.clock)
         self.site = HttpSite(requests, self.server, self.clock)
         self.browser = Browser(self.site, self.clock)
         self.pending = self.browser.start("PUT", "/key/a", b"1")
@@ -306,7 +306,7 @@ class MembersTests(SynchronousTestCase):
 def test_every_route_is_known_to_the_figures() -> None:
     """Each route has its own label; unknown paths share one."""
     rules = [rule for api in APIS for rule in api.app.url_map.iter_rules()]
-    traffic = Traffic()
+    traffic = HttpMetrics()
     traffic.know(rules)
     for rule in rules:
         path = rule.rule.replace("<segment>", "a").encode()
@@ -319,10 +319,10 @@ def test_every_route_is_known_to_the_figures() -> None:
 def test_streams_are_not_timed() -> None:
     """Backups and watches are counted, but their duration is not measured."""
     rules = [rule for api in APIS for rule in api.app.url_map.iter_rules()]
-    traffic = Traffic()
+    traffic = HttpMetrics()
     traffic.know(rules)
     for path in (b"/watch", b"/backup", b"/restore", b"/status"):
-        traffic.note(b"GET", path, 200, 3.0)
+        traffic.record(b"GET", path, 200, 3.0)
     counted, timed = (
         {sample.labels["route"] for sample in family.samples if sample.value}
         for family in islice(traffic_metrics(traffic, 0, [], {}), 1, 3)
@@ -344,7 +344,7 @@ def test_failures_are_counted_from_zero() -> None:
     for of in (("/key/{key}", "GET"), ("/key", "POST"), ("/readyz", "HEAD")):
         for status in ("500", "503", "504"):
             assert (*of, status) in zeros
-    site._traffic.note(b"GET", b"/key/a", 500, 0.1)
+    site._traffic.record(b"GET", b"/key/a", 500, 0.1)
     [requests, *_] = http_figures(site)
     labels = {"route": "/key/{key}", "method": "GET", "status": "500"}
     [failed] = [sample for sample in requests.samples if sample.labels == labels]

@@ -15,7 +15,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import NotLeader
@@ -336,7 +336,7 @@ def test_passed_on_requests(nodes: SecureNodes) -> None:
     group.join("node1")
     group.ticks(20)
     follower, clock = group.servers["node1"], group.clock
-    requests = ClientRequests(
+    requests = Gateway(
         follower, group.stores["node1"], clock, on_follower=OnFollower.FORWARD
     )
     site = HttpSite(requests, follower, clock, security=nodes.directory)
@@ -490,9 +490,7 @@ def test_redirects(is_plain: bool, fast_lane: bool) -> None:
     """``Location`` has the scheme that the client has asked with."""
     clock = Clock()
     server = ScriptedServer(outcome=NotLeader(LEADER))
-    requests = ClientRequests(
-        server, KeyValueStore(), clock, on_follower=OnFollower.REDIRECT
-    )
+    requests = Gateway(server, KeyValueStore(), clock, on_follower=OnFollower.REDIRECT)
     site = HttpSite(requests, server, clock, fast_lane=fast_lane)
     for line in ("POST /key", "PUT /key/x?redirect"):
         connection = Connection(SimpleNamespace(site=site, clock=clock), is_plain)
@@ -558,7 +556,9 @@ def test_idempotency_keys() -> None:
 
     for owns_tokens in (False, True):
         for node in nodes.nodes:
-            node.requests.all_current = lambda owns_tokens=owns_tokens: owns_tokens
+            node.requests.all_peers_support_user_tokens = (
+                lambda owns_tokens=owns_tokens: owns_tokens
+            )
         first = put("one", "1")
         assert first.json == {"index": 3}
         assert put("two", "2").code == (200 if owns_tokens else 422)

@@ -2,7 +2,7 @@
 Requests that are not carried out, or may not have been: one table of their answers.
 
 The errors come from this node's server, or from the leader that it has asked. What they
-mean is in :data:`hraftd.server.refusals.MEANINGS`.
+mean is in :data:`hraftd.server.refusals.ERROR_MAPPINGS`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from twisted.logger import globalLogPublisher
 
 from hraftd.errors import (
     LeadershipLost,
+    LeaderUnreachable,
     NoSuchServer,
-    NotReached,
     Overloaded,
     SnapshotImpossible,
     Stopped,
@@ -41,7 +41,7 @@ from hraftd.raft.errors import (
     NotLeader,
     TransferInProgress,
 )
-from hraftd.server.refusals import MEANINGS
+from hraftd.server.refusals import ERROR_MAPPINGS
 from tests.web import LEADER, ME, OTHER, Answer, ScriptedServer, ask
 
 PAIR = Set((("foo", "bar"),))
@@ -102,7 +102,7 @@ REFUSED = [
     ),
     (Overloaded("x"), 503, "x"),
     (Stopped("x"), 503, "this node or the leader is stopping; try again"),
-    (NotReached("x"), 503, _NOT_REACHED),
+    (LeaderUnreachable("x"), 503, _NOT_REACHED),
     (MembershipConflict("node2 is the only voter"), 409, "node2 is the only voter"),
     (ChangeInProgress("another change"), 503, "another change"),
     (UnreachableServer("nobody is there"), 503, "nobody is there"),
@@ -113,7 +113,7 @@ REFUSED = [
 ]
 
 #: After these a follower asks again, as nothing has happened: there will be a leader.
-_ASKED_AGAIN = (NotLeader, NotReached, Stopped)
+_ASKED_AGAIN = (NotLeader, LeaderUnreachable, Stopped)
 
 #: With these a leader did not answer a follower. Only its answer may be lost, so it is
 #: never asked again (fluree 1839).
@@ -135,7 +135,9 @@ def check(answer: Answer, code: int, sentence: str) -> None:
 
 
 def test_the_table_is_complete() -> None:
-    sent = {error for error, meaning in MEANINGS.items() if meaning.code is not None}
+    sent = {
+        error for error, meaning in ERROR_MAPPINGS.items() if meaning.code is not None
+    }
     assert sent <= {type(error) for error, _, _ in REFUSED}
 
 
@@ -282,7 +284,7 @@ def test_results_that_refuse(result: object, code: int, sentence: str) -> None:
     [
         (NotLeader(None), _NOT_REACHED),
         (NotLeader(LEADER), _NOT_REACHED),
-        (NotReached("no link"), _NOT_REACHED),
+        (LeaderUnreachable("no link"), _NOT_REACHED),
         (LeadershipLost("x"), "the leader lost its leadership; try again"),
         (Overloaded("x"), "x"),
         (Stopped("x"), "this node or the leader is stopping; try again"),

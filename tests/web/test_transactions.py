@@ -12,7 +12,7 @@ from hraftd.gateway.limits import Limits
 from hraftd.kv.commands import Delete, Get, Set, Transaction
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue
 from hraftd.kv.records import Versioned
-from hraftd.kv.results import Ran
+from hraftd.kv.results import TransactionResult
 from hraftd.web.parsing.documents import LARGE_BYTES
 from hraftd.web.parsing.transactions import ran, transaction
 from hraftd.web.responses import Refusal
@@ -196,7 +196,7 @@ def test_answer() -> None:
         (Get("f"),),
     )
     results = (None, True, False, Versioned("x", 7), None)
-    assert ran(command, 9, Ran(True, results)) == {
+    assert ran(command, 9, TransactionResult(True, results)) == {
         "index": 9,
         "ran": "then",
         "results": [
@@ -207,7 +207,7 @@ def test_answer() -> None:
             {"get": "e", "value": None, "index": None},
         ],
     }
-    assert ran(command, 9, Ran(False, (None,))) == {
+    assert ran(command, 9, TransactionResult(False, (None,))) == {
         "index": 9,
         "ran": "else",
         "results": [{"get": "f", "value": None, "index": None}],

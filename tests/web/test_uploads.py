@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
@@ -39,7 +39,7 @@ class Follower:
     def __init__(self, **options: object) -> None:
         self.clock = Clock()
         self.server = ScriptedServer(leader=LEADER, leads=False)
-        requests = ClientRequests(self.server, KeyValueStore(), self.clock, **options)
+        requests = Gateway(self.server, KeyValueStore(), self.clock, **options)
         self.site = HttpSite(requests, self.server, self.clock)
 
 

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.limits import Limits
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, Stamped
+from hraftd.kv.commands import Set, Timestamped
 from hraftd.raft.configuration import Configuration
 from hraftd.web.site import HttpSite
 from hraftd.web.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS, STALLED_TIMES
@@ -93,11 +93,11 @@ class EventTests(Watched):
     def test_expiry(self) -> None:
         stream = self.watch("/watch?prefix=a")
         store = self.node.store
-        store.apply(100, encode_command(Stamped(1000, Set((("a", "1"),), 500))))
-        store.apply(101, encode_command(Stamped(1200, None)))
+        store.apply(100, encode_command(Timestamped(1000, Set((("a", "1"),), 500))))
+        store.apply(101, encode_command(Timestamped(1200, None)))
         self.settle()
         assert stream.changes == [("set", "a", "1")]
-        store.apply(102, encode_command(Stamped(1600, None)))
+        store.apply(102, encode_command(Timestamped(1600, None)))
         self.settle()
         assert stream.events[1:] == [
             Event("expire", 102, {"key": "a", "value": None, "index": 102})

@@ -5,7 +5,14 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from hraftd.cli.exit_codes import DONE, FAILED, NOT_MET, UNAVAILABLE, USAGE, Stop
+from hraftd.cli.exit_codes import (
+    DONE,
+    FAILED,
+    NOT_MET,
+    UNAVAILABLE,
+    USAGE,
+    CommandError,
+)
 from hraftd.client import Compacted, Refused
 from hraftd.gateway.limits import Limits
 
@@ -26,10 +33,10 @@ def prepare_import(options: Namespace) -> None:
     from hraftd.cli.config_files.reading import location, read_settings
 
     if options.prune and not options.prefix:
-        raise Stop(USAGE, "--prune needs a --prefix that is not empty")
+        raise CommandError(USAGE, "--prune needs a --prefix that is not empty")
     options.settings = read_settings(options.file, options.format, options.prefix)
     if options.prune and not options.settings:
-        raise Stop(
+        raise CommandError(
             FAILED,
             f"{location(options.file)} has no keys, so --prune would delete everything "
             f"under {options.prefix!r}; use hraftd delete --prefix for that",
@@ -44,12 +51,14 @@ async def import_keys(client: Client, options: Namespace, screen: Screen) -> int
     try:
         plan, index = await _apply(client, options)
     except InvalidFile as error:
-        raise Stop(FAILED, f"{location(options.file)}: {error}") from None
+        raise CommandError(FAILED, f"{location(options.file)}: {error}") from None
     except Refused as refusal:
         oversized = _find_oversized(options, options.settings)
         if oversized is None or refusal.status not in (400, 413, 414):
             raise
-        raise Stop(FAILED, f"{oversized}; the node says: {refusal}") from refusal
+        raise CommandError(
+            FAILED, f"{oversized}; the node says: {refusal}"
+        ) from refusal
     if options.dry_run:
         written = (change.key for change in plan.changes if change.new is not None)
         if oversized := _find_oversized(options, written):
@@ -77,7 +86,7 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
         ran = await client.transact(plan.conditions, plan.operations)
         if ran.succeeded:
             return plan, ran.index
-    raise Stop(
+    raise CommandError(
         NOT_MET, "nothing was imported: another client keeps changing these keys"
     )
 
@@ -112,7 +121,7 @@ async def export_keys(client: Client, options: Namespace, screen: Screen) -> int
         values = await read_prefix(client, prefix, options.reactor, options.timeout)
     except Compacted:
         reason = "too much was written during the export; try again"
-        raise Stop(UNAVAILABLE, reason) from None
+        raise CommandError(UNAVAILABLE, reason) from None
     if prefix and not values:
         screen.error(f"hraftd export: warning: no key begins with {prefix!r}")
     document = {key.removeprefix(prefix): values[key] for key in sorted(values)}

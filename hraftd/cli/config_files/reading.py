@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from hraftd.cli.config_files.flattening import flatten
 from hraftd.cli.config_files.options import FORMATS
 from hraftd.cli.config_files.tree import MAX_SIZE, InvalidFile
-from hraftd.cli.exit_codes import FAILED, USAGE, Stop
+from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 
 if TYPE_CHECKING:
     from hraftd.cli.config_files.flattening import Setting
@@ -39,7 +39,9 @@ def read_settings(
         return flatten(_parse(text, file_format or _format_of(file, text)), prefix)
     except InvalidFile as error:
         hint = "" if error.line is None else _hint(text, error.line)
-        raise Stop(FAILED, f"{location(file, error.line)}: {error}{hint}") from None
+        raise CommandError(
+            FAILED, f"{location(file, error.line)}: {error}{hint}"
+        ) from None
 
 
 def _hint(text: str, number: int) -> str:
@@ -60,9 +62,9 @@ def location(file: str, line: int | None = None) -> str:
 
 def _read(file: str) -> bytes:
     if not file:
-        raise Stop(USAGE, "the name of the file is empty")
+        raise CommandError(USAGE, "the name of the file is empty")
     if file == "-" and sys.stdin is None:
-        raise Stop(USAGE, "there is no standard input to read; name a file")
+        raise CommandError(USAGE, "there is no standard input to read; name a file")
     try:
         if file == "-":
             data = sys.stdin.buffer.read(MAX_SIZE + 1)
@@ -103,7 +105,9 @@ def _format_of(file: str, text: str) -> str:
     if _JSON_START.match(text) or not text.strip():
         return "json"
     choices = "|".join(FORMATS)
-    raise Stop(USAGE, f"{location(file)}: unknown format; use --format {choices}")
+    raise CommandError(
+        USAGE, f"{location(file)}: unknown format; use --format {choices}"
+    )
 
 
 def _parse(text: str, file_format: str) -> Table:

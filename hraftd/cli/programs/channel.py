@@ -39,7 +39,7 @@ def now() -> float:
     """
     Return seconds on a clock that all processes share, and that counts suspension.
 
-    This is the clock of :func:`hraftd.clock.wakeful_seconds`, which needs Twisted.
+    This is the clock of :func:`hraftd.clock.boottime_clock`, which needs Twisted.
     """
     if sys.platform == "linux":
         return time.clock_gettime(time.CLOCK_BOOTTIME)

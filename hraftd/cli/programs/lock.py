@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater
 
-from hraftd.cli.exit_codes import LOCK_LOST, NOT_ACQUIRED, Stop
+from hraftd.cli.exit_codes import LOCK_LOST, NOT_ACQUIRED, CommandError
 from hraftd.cli.programs.channel import now
 from hraftd.cli.programs.supervisor import Supervisor
 from hraftd.client import LockLost, NotAcquired
@@ -44,7 +44,7 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     try:
         await options.signals.interruptible(lock.__aenter__())
     except NotAcquired as error:
-        raise Stop(NOT_ACQUIRED, str(error)) from error
+        raise CommandError(NOT_ACQUIRED, str(error)) from error
     try:
         return await _run(lock, options)
     finally:
@@ -83,4 +83,4 @@ async def _run(lock: Lock, options: Namespace) -> int:
         lock.check()
     except LockLost as loss:
         reason = str(loss)
-    raise Stop(LOCK_LOST, f"{reason}; the command was stopped")
+    raise CommandError(LOCK_LOST, f"{reason}; the command was stopped")

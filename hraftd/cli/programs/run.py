@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from hraftd.cli.exit_codes import NOT_RUN, Stop
+from hraftd.cli.exit_codes import NOT_RUN, CommandError
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.cli.programs.supervisor import Supervisor
 from hraftd.cli.programs.variables import (
@@ -18,7 +18,7 @@ from hraftd.cli.programs.variables import (
     to_variables,
 )
 from hraftd.client import HraftdError, Unavailable
-from hraftd.common.timeouts import within
+from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -65,12 +65,14 @@ class _Runner:
         # A mirror waits for nodes that are down, and for a leader.
         await self._client.status()
         filling = Deferred.fromCoroutine(self._fill())
-        if not await within(options.reactor, options.timeout, filling, lambda: False):
+        if not await with_timeout(
+            options.reactor, options.timeout, filling, lambda: False
+        ):
             raise Unavailable(f"reading the keys timed out after {options.timeout:g} s")
         try:
             self._environment = self._current_environment()
         except UnusableKeys as error:
-            raise Stop(NOT_RUN, str(error)) from error
+            raise CommandError(NOT_RUN, str(error)) from error
         if not self._mirror:
             self._say(f"warning: there are no keys with the prefix {self._prefix!r}")
 

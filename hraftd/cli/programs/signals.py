@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from attrs import frozen
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.exit_codes import Stop
+from hraftd.cli.exit_codes import CommandError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -109,6 +109,6 @@ class Signals:
             # The client reports a cancelled request by several different errors.
             if self.ending is None:
                 raise
-            raise Stop(self.ending.status, "") from None
+            raise CommandError(self.ending.status, "") from None
         finally:
             self.listeners.remove(cancel)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import frozen
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.exit_codes import NOT_RUN, Stop
+from hraftd.cli.exit_codes import NOT_RUN, CommandError
 from hraftd.cli.programs import linux, posix_tree
 from hraftd.cli.programs.channel import Channel, share
 
@@ -42,10 +42,10 @@ class Outcome:
     error: str | None = None
 
     def exit_status(self, name: str) -> int:
-        """Return the status; raise :exc:`Stop` if the program did not run properly."""
+        """Return the status; :exc:`CommandError` if the program did not run."""
         status = NOT_RUN if self.status is None else self.status
         if self.error is not None:
-            raise Stop(status, f"{name}: {self.error}")
+            raise CommandError(status, f"{name}: {self.error}")
         return status
 
 

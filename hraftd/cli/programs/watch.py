@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.exit_codes import DONE, INTERRUPTED, NOT_EXECUTABLE, NOT_FOUND, Stop
+from hraftd.cli.exit_codes import (
+    DONE,
+    INTERRUPTED,
+    NOT_EXECUTABLE,
+    NOT_FOUND,
+    CommandError,
+)
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.cli.programs.supervisor import Supervisor
 
@@ -29,7 +35,7 @@ async def run_on_changes(client: Client, options: Namespace, screen: Screen) -> 
     try:
         await options.signals.interruptible(_connect(client, watch))
         await _react(watch, options, screen)
-    except Stop as stop:
+    except CommandError as stop:
         # Ctrl-C is the normal way to end a watch.
         if stop.status != INTERRUPTED:
             raise
@@ -43,8 +49,8 @@ def _check_executable(name: str) -> None:
     if shutil.which(name) is not None:
         return
     if os.path.dirname(name) and os.path.exists(name):
-        raise Stop(NOT_EXECUTABLE, f"{name}: not executable")
-    raise Stop(NOT_FOUND, f"{name}: command not found")
+        raise CommandError(NOT_EXECUTABLE, f"{name}: not executable")
+    raise CommandError(NOT_FOUND, f"{name}: command not found")
 
 
 async def _connect(client: Client, watch: Watch) -> None:
@@ -73,7 +79,7 @@ async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
         if failures:
             failures[0].raiseException()
         await _run_once(options, screen)
-    raise Stop(options.signals.ending.status, "")
+    raise CommandError(options.signals.ending.status, "")
 
 
 async def _run_once(options: Namespace, screen: Screen) -> None:

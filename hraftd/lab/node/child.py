@@ -25,7 +25,7 @@ from pathlib import Path
 
 from hraftd.cli.run_node import run_node, stop_node
 from hraftd.lab.children import TEMPORARY
-from hraftd.lab.node.instrumentation import Bench
+from hraftd.lab.node.instrumentation import Instrumentation
 from hraftd.lab.node.reports import Reports
 
 #: Seconds after which the process ends in any case. A node stops within two seconds,
@@ -34,7 +34,7 @@ _LAST = 10.0
 
 
 def main() -> None:
-    bench = Bench(Reports(os.dup(2)))
+    bench = Instrumentation(Reports(os.dup(2)))
     os.dup2(1, 2)
     bench.furnish()
     pipe_ended = threading.Event()
@@ -52,7 +52,7 @@ def main() -> None:
             directory.parent.rmdir()
 
 
-def _obey(bench: Bench, ended: threading.Event) -> None:
+def _obey(bench: Instrumentation, ended: threading.Event) -> None:
     """Do what the parent says, and stop the node when it says nothing more."""
     # Not sys.stdin: the interpreter would wait at exit for its lock, which read()
     # holds.

@@ -2,8 +2,8 @@
 The parts of a node that report what they do, and that reach others through wires.
 
 They are the ordinary parts with a little around them, so that what one sees is what a
-node does. :meth:`Bench.furnish` puts them in the place of the ordinary ones, before the
-node is made.
+node does. :meth:`Instrumentation.furnish` puts them in the place of the ordinary ones,
+before the node is made.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from twisted.internet.defer import succeed
 
-from hraftd.errors import NotReached, Stopped
+from hraftd.errors import LeaderUnreachable, Stopped
 from hraftd.lab.node.disk import Disk, DiskState
 from hraftd.lab.node.fault_injection import Wire, Wires
 from hraftd.lab.node.labels import (
@@ -52,7 +52,7 @@ _TICKS = 4
 _T = TypeVar("_T")
 
 
-class Bench:
+class Instrumentation:
     """What the parts of one node share: reports, wires, disk and server."""
 
     wires: Wires
@@ -113,8 +113,8 @@ class Bench:
         self._server = server
         self._commit = server.consensus.commit_index
         self._asked = server.consensus.log.last_index
-        server.on_change(self._look_at_role)
-        self._look_at_role()
+        server.on_change(self._check_role)
+        self._check_role()
 
     def message(
         self,
@@ -150,13 +150,13 @@ class Bench:
             told = {"index": entry.index, "term": entry.term, "entry": in_words(entry)}
             self.reports.detail("asked", node=core.server_id, **told)
 
-    def look_soon(self) -> None:
+    def poll_soon(self) -> None:
         """Report how far the log is committed, once the algorithm knows it."""
         if not self._looks:
             self._looks = True
-            self._clock.callLater(0, self._look)
+            self._clock.callLater(0, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._looks = False
         core = self._consensus
         # Its log may have become shorter, and then have got other entries.
@@ -167,27 +167,27 @@ class Bench:
             self.reports.detail("commit", node=core.server_id, index=index, term=term)
             if self._clock.seconds() > self._told_at + 0.01:
                 # It may be killed before the next report.
-                self.tell_state()
+                self.report_state()
 
     @property
     def _consensus(self) -> ConsensusModule:
         return self._server.consensus
 
-    def _look_at_role(self) -> None:
+    def _check_role(self) -> None:
         status = self._server.status()
         now = {"role": status.role, "term": status.term}
         if now != self._role:
             before, self._role = self._role.get("role"), now
-            self.reports.tell("role", node=status.server_id, **now, before=before)
+            self.reports.send("role", node=status.server_id, **now, before=before)
 
-    def tell_state(self) -> None:
+    def report_state(self) -> None:
         """Report what the server is and has."""
         # A server is not told when it gets a vote.
-        self._look_at_role()
+        self._check_role()
         status, core = self._server.status(), self._consensus
         left, tick = core.ticks_to_election, 1000 * TICK * self.wires.times
         self._told_at = self._clock.seconds()
-        self.reports.tell(
+        self.reports.send(
             "state",
             node=status.server_id,
             leader=status.leader and status.leader.id,
@@ -203,7 +203,7 @@ class _Links(PeerLinks):
     """Links that consist of wires."""
 
     def __init__(
-        self, bench: Bench, server_id: str, reactor: Any, **options: Any
+        self, bench: Instrumentation, server_id: str, reactor: Any, **options: Any
     ) -> None:
         super().__init__(server_id, reactor, **options)
         self._bench = bench
@@ -226,7 +226,7 @@ class _Links(PeerLinks):
         def answered(response: Response) -> Response:
             words = answer_in_words(request, response)
             self._bench.message("arrived", other, me, response.term, words)
-            self._bench.look_soon()
+            self._bench.poll_soon()
             return response
 
         answer = self._wires.carry(
@@ -241,7 +241,7 @@ class _Links(PeerLinks):
         self, server_id: str, request: LeaderRequest, seconds: float
     ) -> Deferred[Applied | int]:
         if not self._wires.seems_open(server_id):
-            error: Exception = NotReached(f"no link to {server_id} is open")
+            error: Exception = LeaderUnreachable(f"no link to {server_id} is open")
             return self._wires.lose(server_id, 0, error)
         send = partial(super().ask, server_id, request, seconds)
         error = NotConnected(f"{server_id} did not answer within {seconds:g} s")
@@ -256,7 +256,7 @@ class _Links(PeerLinks):
 class _Distances(Distances):
     """Round trips without slow motion, which lengthens the election timeout too."""
 
-    def __init__(self, bench: Bench, *arguments: Any) -> None:
+    def __init__(self, bench: Instrumentation, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._bench = bench
 
@@ -286,7 +286,11 @@ class _Storage(SqliteStorage):
     """A storage on the laboratory's disk that reports which entries it has saved."""
 
     def __init__(
-        self, bench: Bench, data_dir: Path, node_id: str, reactor: IReactorFromThreads
+        self,
+        bench: Instrumentation,
+        data_dir: Path,
+        node_id: str,
+        reactor: IReactorFromThreads,
     ) -> None:
         super().__init__(data_dir, node_id, reactor)
         self._thread = _DiskThread(bench.disk, reactor, self._database.sweep)
@@ -303,11 +307,11 @@ class _Storage(SqliteStorage):
             if entries:
                 last = {"last": entries[-1].index, "term": entries[-1].term}
                 self._bench.reports.detail("saved", node=self._node, **last)
-            self._bench.look_soon()
+            self._bench.poll_soon()
 
         return saving.addCallback(saved)
 
-    def look_for_room(self) -> Deferred[int | None]:
+    def check_free_space(self) -> Deferred[int | None]:
         """Keep no reserve: the directory may be in memory, and goes soon."""
         return succeed(None)
 
@@ -315,7 +319,7 @@ class _Storage(SqliteStorage):
 class _Server(RaftServer):
     """A server that reports what it is, and which messages reach it."""
 
-    def __init__(self, bench: Bench, *arguments: Any, **options: Any) -> None:
+    def __init__(self, bench: Instrumentation, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._bench = bench
         self._ticks = 0
@@ -333,7 +337,7 @@ class _Server(RaftServer):
             super()._tick()
         if self._ticks % _TICKS == 0:
             self._bench.reports.renew()
-            self._bench.tell_state()
+            self._bench.report_state()
 
     def handle(self, request: Request) -> Deferred[Response]:
         bench, me = self._bench, self.server_id
@@ -357,5 +361,5 @@ class _Server(RaftServer):
             bench.message("sent", me, sender, response.term, words, **why)
             return response
 
-        bench.look_soon()
+        bench.poll_soon()
         return super().handle(request).addCallback(answer)

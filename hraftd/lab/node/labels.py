@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, assert_never
 
 from hraftd.kv.codec import decode_command
-from hraftd.kv.commands import Batch, Once, Set, Stamped, Transaction
+from hraftd.kv.commands import Batch, Idempotent, Set, Timestamped, Transaction
 from hraftd.raft.leader import Leader
 from hraftd.raft.messages import (
     AppendEntries,
@@ -70,7 +70,7 @@ def in_words(entry: Entry) -> str:
 def _pairs(payload: bytes) -> Iterator[tuple[str, str]]:
     """Yield the keys that a command sets, with their values."""
     command: Command | None = decode_command(payload)
-    while isinstance(command, Stamped | Once):
+    while isinstance(command, Timestamped | Idempotent):
         command = command.command
     writes: list[Command | None] = [command]
     if isinstance(command, Batch):

@@ -37,7 +37,7 @@ class Reports:
         self._left = _DETAILS
         threading.Thread(target=self._write, daemon=True).start()
 
-    def tell(self, kind: str, **content: object) -> None:
+    def send(self, kind: str, **content: object) -> None:
         """Report something that is dropped only if the parent does not read."""
         at = round(time.monotonic() * 1000, 2)
         with suppress(Full):
@@ -47,7 +47,7 @@ class Reports:
         """Report something of which there may be thousands in a second."""
         if self._left:
             self._left -= 1
-            self.tell(kind, **content)
+            self.send(kind, **content)
 
     def renew(self) -> None:
         """Allow further details; to be called ten times a second."""

@@ -29,15 +29,15 @@ from hraftd.kv.commands import (
     Batch,
     Delete,
     Get,
-    Once,
+    Idempotent,
     Set,
-    Stamped,
+    Timestamped,
     Transaction,
     needs_time,
 )
 from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.records import INDEX_BYTES, Versioned
-from hraftd.kv.results import Ran
+from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import EXPIRED_AT_ONCE
 from hraftd.raft.invariants import InvariantViolated, require
 from hraftd.server.refusals import Refusal
@@ -108,7 +108,9 @@ class Operation:
         """The command of a write; ``None`` if this is a read."""
         if isinstance(self.request, ReadLevel):
             return None
-        return self.request if self.token is None else Once(self.token, self.request)
+        return (
+            self.request if self.token is None else Idempotent(self.token, self.request)
+        )
 
     @property
     def is_fresh_read(self) -> bool:
@@ -146,7 +148,7 @@ class _Order:
             if not isinstance(payload, bytes):
                 continue
             command = decode_command(payload)
-            if not isinstance(command, Stamped):
+            if not isinstance(command, Timestamped):
                 require(
                     not any(needs_time(write) for _, write in _writes_in(command)),
                     f"entry {index} sets a key that expires, and lacks the time",
@@ -175,7 +177,9 @@ class _Order:
                 self.seen["skipped in a batch"] += 1
                 continue
             room -= _size_of(result)
-            encoded = encode_command(write if token is None else Once(token, write))
+            encoded = encode_command(
+                write if token is None else Idempotent(token, write)
+            )
             self.times[encoded] = self.times.get(encoded, 0) + 1
             self.places.add((index, encoded))
             if not is_retry:
@@ -212,7 +216,7 @@ class _Order:
                     self._carry_out(index, one)
                     for one in (then if holds else otherwise)
                 ]
-                return Ran(holds, tuple(results))  # type: ignore[arg-type]
+                return TransactionResult(holds, tuple(results))  # type: ignore[arg-type]
             case _:
                 raise TypeError(f"no simulated client sends {command}")
 
@@ -283,7 +287,7 @@ def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
     match command:
         case Batch(writes):
             return [(each.token, each.write) for each in writes]
-        case Once(token, Set() | Delete() | Transaction() as write):
+        case Idempotent(token, Set() | Delete() | Transaction() as write):
             return [(token, write)]
         case Set(pairs, ttl):
             # A simulated client sets one key at a time.
@@ -323,7 +327,7 @@ def _named(part: Write | Part, *, changed_only: bool) -> set[str]:
 
 def _size_of(result: object) -> int:
     """Return the bytes of the values in a result; they are ASCII."""
-    found = result.results if isinstance(result, Ran) else ()
+    found = result.results if isinstance(result, TransactionResult) else ()
     return sum(
         INDEX_BYTES + len(each.value) for each in found if isinstance(each, Versioned)
     )
@@ -354,7 +358,7 @@ class Stamps:
 
         def watched(command: bytes) -> bytes | None:
             stamped = stamp(command)
-            if stamped is not None and isinstance(decode_command(stamped), Stamped):
+            if stamped is not None and isinstance(decode_command(stamped), Timestamped):
                 self._first.setdefault(stamped, self.world.now)
                 self._last[stamped] = self.world.now
             return stamped
@@ -439,7 +443,7 @@ def _check_write(operation: Operation, command: Command, order: _Order) -> None:
     times = order.times.get(encoded, 0)
     is_unique = not isinstance(command, Delete)
     require(
-        times <= 1 or isinstance(command, Delete | Once),
+        times <= 1 or isinstance(command, Delete | Idempotent),
         lambda: f"{operation} was done {times} times",
     )
     match operation.outcome:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define
 
-from hraftd.interfaces import Assurance
+from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.invariants import require
 from hraftd.server.timers import TICK
 from hraftd.simulator.world.storage import FAST
@@ -130,6 +130,6 @@ class DegradedMinority:
                 f"no write through {machine.server_id} succeeds within "
                 f"{WRITE_TIMEOUTS} election timeouts while {what}",
             )
-            write = machine.server.read_barrier(Assurance.LOG)
+            write = machine.server.read_barrier(ReadConfirmation.LOG)
             write.addCallbacks(succeeded.append, lambda _: None)
             world.run_until(world.now + _PAUSE)

@@ -191,7 +191,7 @@ class Monitor:
     def leave(self, server_id: str) -> None:
         self._watched.pop(server_id, None)
 
-    def look(self, server_id: str) -> None:
+    def poll(self, server_id: str) -> None:
         """Check a server if its state has changed."""
         watched = self._watched.get(server_id)
         if watched is None:

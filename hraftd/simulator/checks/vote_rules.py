@@ -57,13 +57,13 @@ class VoteRules:
         received, take_vote = core.response_received, core.take_vote
 
         def watched_received(call: Call, response: Response) -> None:
-            self._look()
+            self._poll()
             if call.request.term == core.current_term == response.term:
                 self._heard[call.to] = self._clock.awake()
                 self._to_have.setdefault(call.to, core.log.last_index)
             before = core.configuration
             received(call, response)
-            self._look()
+            self._poll()
             if core.led_term is not None and core.configuration is not before:
                 self._check_given(before, core.configuration)
 
@@ -91,7 +91,7 @@ class VoteRules:
             response_received=watched_received, take_vote=watched_take_vote
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if self._core.led_term != self._led_term:
             self._led_term = self._core.led_term
             self._since = self._clock.awake()

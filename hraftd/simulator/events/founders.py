@@ -2,7 +2,7 @@
 Machines without data that agree on the one that begins their cluster.
 
 Each machine asks the others over the network, with all its faults, and passes the
-answers to the real :class:`~hraftd.server.bootstrap.Founding`. That is what
+answers to the real :class:`~hraftd.server.bootstrap.Bootstrap`. That is what
 :mod:`hraftd.node.joining` does over HTTP. As soon as a cluster is there, the others ask
 a member of it to add them.
 """
@@ -21,7 +21,7 @@ from hraftd.errors import Stopped
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import require
-from hraftd.server.bootstrap import Founding
+from hraftd.server.bootstrap import Bootstrap
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.world.network import Stream
 
@@ -50,11 +50,11 @@ class Founders:
         running = machine.running
         assert running is not None
         if machine.server_id in self.names and running.server.cluster_id is None:
-            running.server.be_to_join()
+            running.server.mark_joining()
             part = Deferred.fromCoroutine(_Part(self, machine, running).agree())
             part.addErrback(lambda failure: failure.trap(Stopped))
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Check that there is one cluster at most."""
         for machine in self.cluster.running:
             server = machine.server
@@ -75,7 +75,7 @@ class _Part:
         self._rng = Random(f"{chance} {founders.cluster.world.now}")
         # Operators may have changed what it is to be later.
         me = evolve(machine.member, suffrage=Suffrage.VOTER)
-        self._founding = Founding(running.server, me, founders.expected, self._rng)
+        self._founding = Bootstrap(running.server, me, founders.expected, self._rng)
         self._seen: dict[str, str] = {}
 
     async def agree(self) -> None:

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import require
-from hraftd.server.refusals import MEANINGS, Refusal
+from hraftd.server.refusals import ERROR_MAPPINGS, Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -334,7 +334,7 @@ def _ask_to_join(running: Running, member: Server) -> None:
 
 def _move_itself(server: RaftServer, member: Server) -> None:
     def declined(failure: Failure) -> None:
-        failure.trap(*MEANINGS)
+        failure.trap(*ERROR_MAPPINGS)
 
     server.add_server(member).addErrback(declined)
 

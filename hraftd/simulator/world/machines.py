@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, evolve, field, frozen
 
 from hraftd.gateway.batching import RESULT_BYTES
-from hraftd.gateway.client_requests import ClientRequests
+from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import Expiry
 from hraftd.kv.records import MANY_KEYS
 from hraftd.raft.configuration import Configuration, Server, Suffrage
@@ -229,7 +229,7 @@ class Machine:
             votes=cluster.votes,
             leases=cluster.leases,
         )
-        requests = ClientRequests(
+        requests = Gateway(
             server,
             store,
             clock,
@@ -265,7 +265,7 @@ class Machine:
         server.startService()
         expiry.startService()
         cluster.on_start(self)
-        cluster.monitor.look(self.server_id)
+        cluster.monitor.poll(self.server_id)
 
     def new_store(self) -> MonitoredStore:
         """Return an empty state machine for the next server."""
@@ -356,7 +356,7 @@ class Running:
     store: MonitoredStore
     peers: SimulatedPeers
     server: RaftServer
-    requests: ClientRequests
+    requests: Gateway
     expiry: Expiry
     #: What its server has been asked (:func:`.record_questions`).
     unanswered: dict[Deferred[Any], str]

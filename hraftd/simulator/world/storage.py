@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from random import Random
 
-    from hraftd.interfaces import Stored
+    from hraftd.interfaces import PersistentState
     from hraftd.raft.messages import HardState, Snapshot
     from hraftd.simulator.checks.monitor import Monitor
     from hraftd.simulator.world.clock import Process, World
@@ -117,7 +117,7 @@ class SimulatedStorage:
         #: The pieces of this server's own snapshot that is being written.
         self._taken: list[Piece] = []
 
-    def load(self) -> Stored:
+    def load(self) -> PersistentState:
         stored = self._platter.load()
         entries = [
             Entry(

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from hraftd.security.users import User
     from hraftd.web.channel import Channel
     from hraftd.web.fast_lane.reading import Headers
-    from hraftd.web.http_metrics import Tally
-    from hraftd.web.responses import Dependency, Later
+    from hraftd.web.http_metrics import RouteStats
+    from hraftd.web.responses import Dependency, PendingResponse
 
 #: Seconds between two looks at the time of day. ``Date`` counts whole seconds.
 DATE_SECONDS = 0.1
@@ -45,8 +45,8 @@ class Route(msgspec.Struct, frozen=True):
     has_parameter: bool
     #: The longest body that the lane accepts, in bytes.
     max_length: int
-    handler: Callable[..., bytes | Later | Deferred[bytes]]
-    tally: Tally
+    handler: Callable[..., bytes | PendingResponse | Deferred[bytes]]
+    tally: RouteStats
 
 
 @define(eq=False)
@@ -97,7 +97,7 @@ class LightRequest(msgspec.Struct, eq=False):
     code: int = 200
     _head: bytes = b""
     #: What the answer waits for.
-    _later: Later | None = None
+    _later: PendingResponse | None = None
 
     @property
     def method(self) -> bytes:
@@ -119,10 +119,10 @@ class LightRequest(msgspec.Struct, eq=False):
     def isSecure(self) -> bool:
         return self.channel.isSecure()
 
-    def note_target(self, target: object) -> None:
+    def record_target(self, target: object) -> None:
         self.target = target
 
-    def note_outcome(self, index: int, *, ran_else: bool) -> None:
+    def record_outcome(self, index: int, *, ran_else: bool) -> None:
         self.outcome = index, ran_else
 
     def setHeader(self, name: bytes, value: bytes) -> None:
@@ -138,7 +138,7 @@ class LightRequest(msgspec.Struct, eq=False):
         now = context.seconds()
         if now >= context.date_until:
             context.update_date(now)
-        self.route.tally.note(self.code, now - self.began)
+        self.route.tally.record(self.code, now - self.began)
         if context.record is not None:
             self.answer_begins = body
             context.record(self, self.code)
@@ -146,7 +146,7 @@ class LightRequest(msgspec.Struct, eq=False):
 
     # A request that is not answered at once. Its connection reads no other meanwhile.
 
-    def wait(self, later: Later) -> bytes | None:
+    def wait(self, later: PendingResponse) -> bytes | None:
         """Return the body if it is known already; otherwise send the answer later."""
         self._later = later
         pending = later.pending
@@ -170,7 +170,7 @@ class LightRequest(msgspec.Struct, eq=False):
 
     def give_up(self) -> None:
         """Count the request as one whose client is gone, and cancel it."""
-        self.route.tally.note(None, 0.0)
+        self.route.tally.record(None, 0.0)
         if self.context.record is not None:
             self.context.record(self, None)
         later, self._later = self._later, None

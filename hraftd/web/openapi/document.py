@@ -46,7 +46,7 @@ _ERRORS = {
     "404": ("There is no such key or member.", "Error"),
     "409": ("The request contradicts the current state.", "Error"),
     "410": ("The index is too old here, or of another cluster.", "Compacted"),
-    "412": ("A precondition does not hold; what the key holds.", "NotMet"),
+    "412": ("A precondition does not hold; what the key holds.", "PreconditionFailed"),
     "413": ("The body, or something in it, is too large.", "Error"),
     "415": ("The body is compressed, or a form with a file.", "Error"),
     "421": ("This node does not lead; nothing was done.", "NotLeader"),

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
-from hraftd.web.parsing.target import shown, size_of
+from hraftd.web.parsing.target import quote_briefly, size_of
 from hraftd.web.responses import Refusal
 
 if TYPE_CHECKING:
@@ -164,7 +164,7 @@ def text_of(body: bytes, what: str = "the body") -> str:
 
 
 def _no_json(body: bytes, reason: str) -> Refusal:
-    begins = shown(body[:40].decode("utf-8", "replace"))
+    begins = quote_briefly(body[:40].decode("utf-8", "replace"))
     sentence = (
         f"the body is not one JSON object and nothing else: {reason}; it begins with "
         f"{begins}"
@@ -194,7 +194,7 @@ def _object(members: list[tuple[str, object]]) -> dict[str, object]:
         for name, _ in members:
             size_of(name, "a name in the body")
             if name in names:
-                raise Refusal(400, f"the body names {shown(name)} twice")
+                raise Refusal(400, f"the body names {quote_briefly(name)} twice")
             names.add(name)
     return found
 

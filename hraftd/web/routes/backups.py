@@ -21,7 +21,7 @@ from zope.interface import implementer
 from hraftd.errors import SnapshotImpossible
 from hraftd.gateway.backup_file import BackupDamaged, BackupReader
 from hraftd.interfaces import StorageError
-from hraftd.kv.results import PieceTaken
+from hraftd.kv.results import PieceStaged
 from hraftd.server.refusals import Refusal
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
@@ -217,7 +217,7 @@ class Upload:
         except BackupDamaged as error:
             raise self._damaged(error) from None
         applied = await self._restoring.put(b"")
-        assert isinstance(applied.result, PieceTaken)
+        assert isinstance(applied.result, PieceStaged)
         content = {"index": applied.index, "keys": applied.result.keys}
         return answer(self._request, 200, content)
 

@@ -15,14 +15,14 @@ from hraftd.common.parsing import ReadLevel, parse_whole
 from hraftd.gateway.reads import Consistency, check_caught_up, no_member
 from hraftd.server.refusals import Refusal
 from hraftd.web.app import new_app
-from hraftd.web.parsing.target import query, shown, size_of
+from hraftd.web.parsing.target import query, quote_briefly, size_of
 from hraftd.web.responses import begin_events
 from hraftd.web.watchers import MISSED, Watcher
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-    from hraftd.gateway.client_requests import ClientRequests
+    from hraftd.gateway.client_requests import Gateway
     from hraftd.server.raft_server import RaftServer
     from hraftd.web.request import Request
     from hraftd.web.watchers import Watchers
@@ -44,7 +44,7 @@ class WatchAPI:
     app = new_app()
 
     def __init__(
-        self, client_requests: ClientRequests, server: RaftServer, watchers: Watchers
+        self, client_requests: Gateway, server: RaftServer, watchers: Watchers
     ) -> None:
         """
         Watch the keys that this server changes.
@@ -122,5 +122,7 @@ def _index(name: str, number: str) -> int:
     except ValueError:
         index = _MAX_INDEX
     if index >= _MAX_INDEX:
-        raise Refusal(400, f"{name} takes the index of an entry, not {shown(number)}")
+        raise Refusal(
+            400, f"{name} takes the index of an entry, not {quote_briefly(number)}"
+        )
     return index

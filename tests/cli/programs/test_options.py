@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from hraftd.cli.exit_codes import USAGE, Stop
+from hraftd.cli.exit_codes import USAGE, CommandError
 from hraftd.cli.output import Screen
 from hraftd.cli.parsing import read_options
 from hraftd.cli.shell import _Shell
@@ -53,14 +53,14 @@ def test_valid_lines(line: str, expected: dict[str, object]) -> None:
 )
 def test_invalid_lines(line: str, message: str) -> None:
     name, *arguments = shlex.split(line)
-    with pytest.raises(Stop, match=message) as stopped:
+    with pytest.raises(CommandError, match=message) as stopped:
         read_options(name, arguments)
     assert stopped.value.status == USAGE
 
 
 @pytest.mark.parametrize("line", ["lock a -- x", "run --env a -- x", "watch a -- x"])
 def test_the_shell_runs_no_programs(line: str) -> None:
-    with pytest.raises(Stop, match="works only outside of this shell"):
+    with pytest.raises(CommandError, match="works only outside of this shell"):
         _Shell(Screen(), []).run(line.split())
 
 

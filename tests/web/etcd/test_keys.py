@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.etcd import view
 from hraftd.etcd.view import STEP
 from hraftd.gateway.version_gate import VersionGate
-from hraftd.kv.codec import encode_command, sets_nothing
+from hraftd.kv.codec import encode_command, is_delete_only
 from hraftd.kv.commands import Delete, Set
 from hraftd.server.refusals import unavailable, unknown
 from hraftd.web.parsing.long_bodies import PAUSE_SECONDS
@@ -159,7 +159,10 @@ class KeyTests(WithNode):
 
     def test_a_full_disk_still_takes_deletes(self) -> None:
         self.told("kv/put", **kv("a"))
-        self.node.server.room, self.node.server.frees = 10_000, sets_nothing
+        self.node.server.free_disk_bytes, self.node.server.allowed_when_full = (
+            10_000,
+            is_delete_only,
+        )
         assert self.told("kv/deleterange", key=A) == {"deleted": "1"}
         putting = self.begin("kv/put", **kv("a"))
         self.browser.network.settle(*[0.1] * 60)
