@@ -117,7 +117,7 @@ def _serve(replica: Replica, port: int) -> None:
 
 
 def _hraftd(me: Ports, everyone: Sequence[Ports]) -> None:
-    from hraftd.replicated import Failed, Member, Unknown, command
+    from hraftd.replicated import Failed, Member, OutcomeUnknown, command
 
     @dataclass
     class Counter:
@@ -145,7 +145,7 @@ def _hraftd(me: Ports, everyone: Sequence[Ports]) -> None:
         member.wait(lambda _: True)
         replica = Replica(
             increment=lambda: member.call(Counter.add, 1),
-            failures=(Failed, Unknown),
+            failures=(Failed, OutcomeUnknown),
             total=lambda: member.peek(lambda counter: counter.total),
             leads=lambda: member.leads,
             term=term,

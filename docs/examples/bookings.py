@@ -21,7 +21,7 @@ from typing import Annotated
 from fastapi import Depends, FastAPI, HTTPException, Request
 from fastapi.responses import JSONResponse
 
-from hraftd.replicated import AsyncMember, Failed, Unknown, command
+from hraftd.replicated import AsyncMember, Failed, OutcomeUnknown, command
 
 
 class SeatTaken(Exception):
@@ -86,6 +86,6 @@ async def failed(request: Request, error: Failed) -> JSONResponse:
     return JSONResponse({"detail": f"nothing was changed: {error}"}, 503)
 
 
-@app.exception_handler(Unknown)
-async def unknown(request: Request, error: Unknown) -> JSONResponse:
+@app.exception_handler(OutcomeUnknown)
+async def unknown(request: Request, error: OutcomeUnknown) -> JSONResponse:
     return JSONResponse({"detail": "the seat may be booked; repeat the request"}, 504)

@@ -17,7 +17,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from hraftd.replicated import AsyncMember, Unavailable, Unknown, command
+from hraftd.replicated import AsyncMember, OutcomeUnknown, Unavailable, command
 
 CLAIM_SECONDS = 5
 
@@ -30,7 +30,7 @@ class Claim:
 
 @dataclass
 class Queue:
-    """Each command is safe to repeat, which is the easiest way to handle Unknown."""
+    """Each command is safe to repeat, the easiest way to handle OutcomeUnknown."""
 
     pending: dict[str, Claim | None] = field(default_factory=dict)
     results: dict[str, str] = field(default_factory=dict)
@@ -66,9 +66,9 @@ class Queue:
 
 
 async def call_until_answered(member, method, *args):
-    """Repeat a call. After Unknown it may run twice, so that has to be harmless."""
+    """Repeat a call. It may then run twice, so that has to be harmless."""
     while True:
-        with suppress(Unavailable, Unknown):
+        with suppress(Unavailable, OutcomeUnknown):
             return await member.call(method, *args)
 
 

@@ -20,7 +20,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from hraftd.replicated import Failed, Member, Unknown, command
+from hraftd.replicated import Failed, Member, OutcomeUnknown, command
 
 
 @dataclass
@@ -58,7 +58,7 @@ class Handler(BaseHTTPRequestHandler):
             status, content = 400, {"error": str(error)}
         except Failed as error:
             status, content = 503, {"error": f"nothing was changed: {error}"}
-        except Unknown as error:
+        except OutcomeUnknown as error:
             status, content = 504, {"error": f"the outcome is unknown: {error}"}
         self.send_response(status)
         self.send_header("Content-Type", "application/json")

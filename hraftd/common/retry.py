@@ -25,7 +25,7 @@ class Retrier:
     """
     Retries what fails while there is no leader, for some seconds.
 
-    Only errors that say that nothing has happened may be retried.
+    Retry only errors that guarantee that nothing has happened.
     """
 
     def __init__(self, clock: IReactorTime, seconds: float) -> None:
@@ -34,7 +34,7 @@ class Retrier:
         self._ended = False
 
     def end(self) -> None:
-        """Retry nothing from now on."""
+        """Stop retrying from now on."""
         self._ended = True
 
     def call(
@@ -46,8 +46,8 @@ class Retrier:
         Make attempts until one succeeds, or fails for good.
 
         :param retry_on: the errors after which there is another attempt.
-        :return: fires or fails as the last attempt. Cancelling it cancels the attempt
-            in progress.
+        :return: a Deferred with the outcome of the last attempt. Cancelling it cancels
+            the attempt in progress.
         """
         last = self._clock.seconds() + self._seconds - RETRY_SECONDS
         return self._attempt(function, retry_on, last)

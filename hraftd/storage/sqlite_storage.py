@@ -130,6 +130,8 @@ class SqliteStorage:
     read_entries = _on_thread(Database.read_entries)
     note_committed = _on_thread(Database.note_committed)
     check_free_space = _on_thread(Database.check_free_space)
+    #: Its name in earlier releases.
+    look_for_room = check_free_space
 
     @property
     def reserve(self) -> int | None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from socketserver import ThreadingMixIn
 from xmlrpc.server import SimpleXMLRPCServer
 
-from hraftd.replicated import Failed, Member, Unknown, command
+from hraftd.replicated import Failed, Member, OutcomeUnknown, command
 
 
 @dataclass
@@ -52,7 +52,7 @@ class Controls:
             return "answered", getattr(self, name)(*arguments)
         except Failed as error:
             return "failed", str(error)
-        except Unknown as error:
+        except OutcomeUnknown as error:
             return "unknown", str(error)
 
     def append(self, tag):
