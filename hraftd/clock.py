@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 
 def use_monotonic_time(reactor: ReactorBase) -> None:
     """
-    Let a reactor measure time with the monotonic clock, for all that it runs.
+    Make a reactor use the monotonic clock for everything that it schedules.
 
-    Calls that are scheduled already keep what is left of their delay. From now on
-    ``reactor.seconds`` is no time of day.
+    Calls that are already scheduled keep their remaining delay. Afterwards,
+    ``reactor.seconds`` no longer returns the time of day.
     """
     if reactor.seconds is time.monotonic:
         return
@@ -39,10 +39,10 @@ def use_monotonic_time(reactor: ReactorBase) -> None:
 
 def steady_seconds(reactor: IReactorTime) -> Callable[[], float]:
     """
-    Return a function that tells the time in seconds, also of a suspended machine.
+    Return a clock that keeps counting while the machine is suspended.
 
-    For a client, which must not change the reactor of the program that it runs in. The
-    clock of a test, which is no real reactor, is used as it is.
+    This is for clients, which must not modify the reactor of their host program. A test
+    clock, which is not a real reactor, is used unchanged.
     """
     if isinstance(reactor, ReactorBase):
         return boottime_clock()
@@ -52,9 +52,9 @@ def steady_seconds(reactor: IReactorTime) -> Callable[[], float]:
 
 def boottime_clock() -> Callable[[], float]:
     """
-    Return a function that tells the time in seconds, also of a suspended machine.
+    Return a system clock that keeps counting while the machine is suspended.
 
-    ``time.monotonic`` stands still then on Linux and macOS.
+    On Linux and macOS, ``time.monotonic`` stops during a suspension.
     """
     if sys.platform == "linux":
         return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
@@ -67,9 +67,9 @@ async def sleep_until(
     reactor: IReactorTime, seconds: Callable[[], float], time: float
 ) -> None:
     """
-    Wait for a time.
+    Wait until the clock ``seconds`` reaches ``time``.
 
-    A timer stands still while the machine is suspended, so this looks every second.
+    Timers stop while the machine is suspended, so this checks the clock every second.
     """
     while (left := time - seconds()) > 0:
         await deferLater(reactor, min(left, 1.0))

@@ -1,4 +1,4 @@
-"""The former home and name of :class:`hraftd.common.retry.Retrier`."""
+"""An alias for :class:`hraftd.common.retry.Retrier`, under its former name."""
 
 from hraftd.common.retry import Retrier as Patience
 

@@ -1,10 +1,12 @@
 """
-Why a server does not do what it was asked, or does not know whether it did.
+Errors for requests that a server refuses, or whose outcome it does not know.
 
 :mod:`hraftd.server.raft_server` raises these errors, :mod:`hraftd.peers` sends them
 from the leader to the server that asked on a client's behalf, and
 :mod:`hraftd.server.refusals` says what each means for the client. The errors of the
 algorithm itself are in :mod:`hraftd.raft.errors`.
+
+The messages of these errors are written to be shown to users.
 """
 
 from __future__ import annotations
@@ -28,15 +30,15 @@ __all__ = [
 
 
 class LeadershipLost(Exception):
-    """A command was proposed, and nobody here knows whether it will be applied."""
+    """A command was proposed, but this server cannot tell if it will be applied."""
 
 
 class Overloaded(Exception):
     """
     A request cannot be accepted for now. Nothing was proposed.
 
-    Usually there is no room for it, in memory or on disk; or a member is too old for
-    it.
+    Usually memory or disk space is short, or a member's version is too old for the
+    request.
     """
 
     def __init__(
@@ -50,27 +52,27 @@ class Stopped(Exception):
 
 
 class DiskStalled(Exception):
-    """The server declines a request because its disk hangs. The text is a sentence."""
+    """The server declines a request because its disk is hung."""
 
 
 class WrongCluster(Exception):
-    """The peer belongs to another cluster than this server. The text is a sentence."""
+    """The peer belongs to a different cluster from this server."""
 
 
 class UnreachableServer(Exception):
-    """No server with this id answers at this address. The text is a sentence."""
+    """No server with this id responds at this address."""
 
 
 class OutdatedServer(Exception):
-    """A server speaks an older wire version than the cluster requires. A sentence."""
+    """A server speaks an older wire version than the cluster requires."""
 
 
 class NoSuchServer(Exception):
-    """No member has this id. The text is a sentence."""
+    """No member has this id."""
 
 
 class TransferFailed(Exception):
-    """The requested server did not take over the leadership. The text is a sentence."""
+    """The requested server did not take over the leadership."""
 
 
 class LeaderUnreachable(Exception):
@@ -82,7 +84,7 @@ class NoResponse(Exception):
 
 
 class SnapshotImpossible(Exception):
-    """No snapshot can be taken at the moment. The text is a sentence."""
+    """No snapshot can be taken at the moment."""
 
 
 # Names from earlier releases; docs/reference.rst lists them.

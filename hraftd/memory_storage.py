@@ -1,4 +1,4 @@
-"""The documented place of :class:`hraftd.storage.memory_storage.MemoryStorage`."""
+"""An alias for :class:`hraftd.storage.memory_storage.MemoryStorage`."""
 
 from hraftd.storage.memory_storage import MemoryStorage
 

@@ -1,4 +1,4 @@
-"""The documented place of ``Applied``; see :mod:`hraftd.interfaces`."""
+"""An alias for :class:`hraftd.interfaces.Applied`."""
 
 from hraftd.interfaces import Applied
 

@@ -1,4 +1,4 @@
-"""The documented place of ``SnapshotPolicy``; see :mod:`hraftd.server.snapshots`."""
+"""An alias for :class:`hraftd.server.snapshots.SnapshotPolicy`."""
 
 from hraftd.server.snapshots import SnapshotPolicy
 

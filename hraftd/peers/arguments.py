@@ -1,9 +1,9 @@
 """
-The types of arguments and results of the Commands between servers.
+The argument and result types of the Commands between servers.
 
-AMP's own types accept numbers of any size and names of any content. These are strict,
-because any program may have sent the bytes: each raises a :exc:`ValueError` for a value
-that no hraftd server writes.
+AMP's own types accept numbers of any size and names with any content. The types here
+are strict, because the bytes could come from any program: each raises :exc:`ValueError`
+for a value that an hraftd server would never write.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 #: The largest term or index: the largest integer that SQLite can store.
 MAX_COUNT = 2**63 - 1
-#: Bytes of the id of a server or cluster.
+#: The maximum length of a server or cluster id, in bytes.
 MAX_NAME = 255
-#: Bytes of packed entries, or of a piece of a snapshot, in one request. The whole
-#: request, with all keys and its other arguments, stays below
+#: The maximum size of the packed entries, or of the snapshot piece, in one request. It
+#: keeps the whole request, with all its keys and other arguments, below
 #: :data:`hraftd.peers.boxes.MAX_BOX`.
 MAX_PACKED = 31 << 20
 
@@ -33,11 +33,11 @@ class Count(StrictArgument):
 
     def fromString(self, inString: bytes) -> int:
         """Read digits only: no sign, space, underscore or leading zero."""
-        # Check the length first: to convert many digits would take long.
+        # Check the length first, since converting a very long number is slow.
         if len(inString) > 19 or not inString.isdigit():
-            raise ValueError("a number is not 1 to 19 digits")
+            raise ValueError("a number must have 1 to 19 digits")
         if inString[0] == b"0"[0] and inString != b"0":
-            raise ValueError("a number begins with a zero")
+            raise ValueError("a number must not have a leading zero")
         count = int(inString)
         if count > MAX_COUNT:
             raise ValueError(f"{count} is not between 0 and {MAX_COUNT}")
@@ -50,11 +50,11 @@ class Count(StrictArgument):
 
 
 class Flag(StrictArgument):
-    """Yes or no."""
+    """A boolean, sent as ``0`` or ``1``."""
 
     def fromString(self, inString: bytes) -> bool:
         if inString not in (b"0", b"1"):
-            raise ValueError("a flag is neither 0 nor 1")
+            raise ValueError("a flag must be 0 or 1")
         return inString == b"1"
 
     def toString(self, inObject: bool) -> bytes:
@@ -72,7 +72,7 @@ class OneOf(StrictArgument):
     def fromString(self, inString: bytes) -> Enum:
         choice = self._choices.get(inString)
         if choice is None:
-            raise ValueError(f"no {self._name} that this version knows")
+            raise ValueError(f"unknown {self._name} value")
         return choice
 
     def toString(self, inObject: Enum) -> bytes:
@@ -84,7 +84,7 @@ class Digest(StrictArgument):
 
     def fromString(self, inString: bytes) -> bytes:
         if len(inString) != DIGEST_BYTES:
-            raise ValueError(f"a digest is not {DIGEST_BYTES} bytes long")
+            raise ValueError(f"a digest must be {DIGEST_BYTES} bytes long")
         return inString
 
     def toString(self, inObject: bytes) -> bytes:
@@ -95,8 +95,8 @@ class Name(StrictArgument):
     """
     The id of a server or a cluster: printable, 1 to ``MAX_NAME`` bytes of UTF-8.
 
-    Names are logged and quoted in error messages, so they must not contain a line break
-    that would fake a line.
+    Names are logged and quoted in error messages, so they must not contain line breaks,
+    which could forge a log line.
     """
 
     def fromString(self, inString: bytes) -> str:
@@ -111,9 +111,9 @@ class Name(StrictArgument):
 
     def _check(self, encoded: bytes, name: str) -> None:
         if not 1 <= len(encoded) <= MAX_NAME:
-            raise ValueError(f"a name is not 1 to {MAX_NAME} bytes long")
+            raise ValueError(f"a name must be 1 to {MAX_NAME} bytes long")
         if not name.isprintable() or "\N{REPLACEMENT CHARACTER}" in name:
-            raise ValueError("a name is not printable UTF-8")
+            raise ValueError("a name must be printable UTF-8")
 
 
 class NewServerId(Name):
@@ -124,7 +124,7 @@ class NewServerId(Name):
 
 
 class DialledAddress(Name):
-    """``host:port``, at which other servers connect; may be empty where allowed."""
+    """A ``host:port`` address to connect to; empty only if ``may_be_empty``."""
 
     def __init__(self, *, may_be_empty: bool = False) -> None:
         Name.__init__(self)
@@ -145,7 +145,7 @@ class LongBytes(StrictArgument):
     def fromString(self, inString: bytes) -> bytes:
         if len(inString) > self._limit:
             raise ValueError(
-                f"{len(inString)} bytes are more than the {self._limit} of a request"
+                f"{len(inString)} bytes exceed the limit of {self._limit} per request"
             )
         return inString
 

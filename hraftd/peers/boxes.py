@@ -1,12 +1,11 @@
 """
 AMP boxes on a connection, with a limit on the memory that a peer can make us use.
 
-AMP limits the size of a key and of a value, but neither how many of them a box has nor
-how many boxes wait for an answer. :class:`BoxStream` limits both. If a peer sends too
-large a box, or bytes that are no AMP, its connection is aborted, which frees the
-memory.
+AMP limits the size of keys and values, but not how many of them a box has or how many
+boxes are waiting for a response. :class:`BoxStream` limits both. If a peer sends an
+oversized box or invalid AMP, its connection is aborted, which frees the memory.
 
-What they mean is up to its subclasses, in :mod:`hraftd.peers.inbound` and
+Interpreting the boxes is left to the subclasses in :mod:`hraftd.peers.inbound` and
 :mod:`hraftd.peers.outbound`.
 """
 
@@ -23,34 +22,34 @@ from hraftd.common.reactor_patches import send_at_once
 if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
-#: Bytes of a box from a peer whose Hello is not accepted yet.
+#: The maximum size of a box, in bytes, until the peer's Hello is accepted.
 MAX_FIRST_BOX = 64 << 10
 
-#: Bytes of a box from a peer whose Hello is accepted, and bytes of all its boxes that
-#: wait for an answer.
+#: The maximum size of a box, in bytes, once the peer's Hello is accepted. It also
+#: limits the total size of that peer's unanswered boxes.
 MAX_BOX = 32 << 20
 
-#: Bytes that each pair of key and value counts in addition to its own: about what
-#: Python's objects for them need. Otherwise a box of many empty values would need far
-#: more memory than it counts.
+#: The overhead charged for each key-value pair, in bytes: roughly the size of its
+#: Python objects. Without it, a box of many empty values would use far more memory than
+#: is counted.
 PAIR_COST = 256
 
-#: The same without the four bytes on the wire for the lengths of key and value.
-_BESIDES_PAIR = PAIR_COST - 4
+#: ``PAIR_COST`` minus the four length bytes, which are already counted on the wire.
+_PAIR_OVERHEAD = PAIR_COST - 4
 
-#: Bytes that each box waiting for its answer counts in addition: about what Python's
-#: objects for the request need.
+#: The overhead charged for each unanswered box, in bytes: roughly the size of the
+#: request's Python objects.
 QUESTION_COST = 4 << 10
 
-#: The first bytes of a connection with TLS.
+#: The first bytes of a TLS connection.
 _TLS = b"\x16\x03"
 
-#: Seconds without an acknowledgement of TCP after which a connection is lost. Timeouts
-#: of requests cover only connections with requests: a follower may send the leader none
-#: for days, until a firewall has dropped the idle connection.
+#: A connection is dropped after this many seconds without a TCP acknowledgement.
+#: Request timeouts do not cover idle connections: a follower may send the leader
+#: nothing for days, by which time a firewall may have dropped the connection.
 SILENT_SECONDS = 10
 
-#: The socket options for that and their values; not every system has all of them.
+#: The socket options that enforce this. Not every system supports all of them.
 _TCP_OPTIONS = (
     ("TCP_KEEPIDLE", SILENT_SECONDS),
     ("TCP_KEEPINTVL", 2),
@@ -61,52 +60,61 @@ _TCP_OPTIONS = (
 
 class BoxStream(Protocol):
     """
-    A connection that reads and writes boxes; refuses boxes beyond a limit.
+    A connection that reads and writes boxes, and refuses oversized boxes.
 
-    On an inbound connection it is the transport's streaming producer: it stops reading
-    while the peer does not read our answers.
+    Subclasses implement :meth:`received` and :meth:`drop`, and :meth:`drop` must call
+    :meth:`abort`.
 
-    :ivar limit: bytes that a box may have, with ``PAIR_COST`` for each pair.
-    :ivar box_size: bytes of the box that is being received.
+    On an inbound connection, this is also the transport's streaming producer: it stops
+    reading while the peer is not reading our responses.
+
+    :ivar limit: the maximum size of a box in bytes, including ``PAIR_COST`` for each
+        pair.
+    :ivar box_size: the size so far of the box that is being received.
     """
 
-    #: ITCPTransport and also IConsumer; no interface of Twisted is both.
+    #: Both an ITCPTransport and an IConsumer; no Twisted interface combines the two.
     transport: Any
 
     limit = MAX_FIRST_BOX
     box_size = 0
 
-    #: Received bytes that are no whole pair yet, and the pairs of the current box.
+    #: Received bytes that do not form a whole pair yet, and the pairs of the current
+    #: box.
     _unread = b""
     _box: dict[bytes, bytes]
 
     _is_producer = False
-    #: Whether the peer does not read fast enough what we have written.
+    #: Whether the peer is reading our output too slowly.
     _congested = False
-    #: Bytes of received boxes that are not answered.
+    #: The total size of the received boxes that are still unanswered.
     _unanswered = 0
-    #: Whether one of these two is the reason that nothing is read.
+    #: Whether reading is paused for either of these two reasons.
     _paused = False
-    _over = False
+    _has_ended = False
 
     def __init__(self) -> None:
         self._box = {}
 
     def received(self, box: dict[bytes, bytes]) -> None:
-        """Take a box."""
+        """Handle a complete box. Subclasses must implement this."""
         raise NotImplementedError
 
     def drop(self, what: str, details: str = "") -> None:
         """
-        Abort the connection because of something that the peer did.
+        Abort the connection because the peer misbehaved.
 
-        :param what: a predicate, such as "sent bytes that are no AMP".
-        :param details: added to it; may quote what the peer sent.
+        This is called when the bytes are not valid AMP or a box is too large.
+        Subclasses must implement it, and must call :meth:`abort`, or parsing would
+        continue.
+
+        :param what: a verb phrase, such as "sent invalid AMP".
+        :param details: appended to ``what``; may quote what the peer sent.
         """
         raise NotImplementedError
 
     def connectionMade(self) -> None:
-        """Turn off Nagle's algorithm, and turn on checks that the peer is there."""
+        """Turn off Nagle's algorithm, and turn on TCP keepalive."""
         if ITCPTransport.providedBy(self.transport):
             self.transport.setTcpNoDelay(True)
             self.transport.setTcpKeepAlive(True)
@@ -121,27 +129,32 @@ class BoxStream(Protocol):
         send_at_once(self.transport, written)
 
     def dataReceived(self, data: bytes) -> None:
-        """Pass on each complete box, unless reading is paused or all is over."""
+        """Pass on each complete box, unless reading is paused or has ended."""
         self._unread += data
-        while self._unread and not (self._paused or self._over) and self._read_pairs():
+        while (
+            self._unread
+            and not (self._paused or self._has_ended)
+            and self._read_pairs()
+        ):
             box, self._box = self._box, {}
             self.received(box)
             self.box_size = 0
 
     def _read_pairs(self) -> bool:
-        """Read keys and values, while they are allowed; return whether the box ends."""
+        """Parse pairs up to the size limit; return whether the box is complete."""
         data, box, limit = self._unread, self._box, self.limit
         position, end = 0, len(data)
-        # What the box counts in addition to the bytes before ``position``.
-        besides = self.box_size
+        # The size charged to the box in addition to the bytes before ``position``.
+        overhead = self.box_size
         is_complete = False
         while position + 2 <= end:
-            # A key's length has two bytes; the first is 0, as a key has at most 255.
+            # A key's length takes two bytes. The first must be 0, since a key is at
+            # most 255 bytes long.
             if data[position]:
                 if data[:2] == _TLS:
                     self.drop("speaks TLS; start this node with --secure too")
                 else:
-                    self.drop("sent bytes that are no AMP")
+                    self.drop("sent invalid AMP")
                 break
             key_at = position + 2
             key_end = key_at + data[position + 1]
@@ -153,27 +166,28 @@ class BoxStream(Protocol):
             if value_at > end:
                 break
             value_end = value_at + (data[key_end] << 8 | data[key_end + 1])
-            if besides + _BESIDES_PAIR + value_end > limit:
+            if overhead + _PAIR_OVERHEAD + value_end > limit:
                 self.drop(f"sent a box of more than {limit} bytes")
                 break
             if value_end > end:
                 break
             box[data[key_at:key_end]] = data[value_at:value_end]
-            besides += _BESIDES_PAIR
+            overhead += _PAIR_OVERHEAD
             position = value_end
         self._unread = data[position:]
-        self.box_size = besides + position - 2 * is_complete
+        terminator_size = 2 if is_complete else 0
+        self.box_size = overhead + position - terminator_size
         return is_complete
 
     def abort(self) -> None:
         """Close the connection at once, and drop everything in its buffers."""
-        if not self._over:
-            self._over = True
+        if not self._has_ended:
+            self._has_ended = True
             self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Drop the received bytes that are no complete box."""
-        self._over = True
+        """Discard any partially received box."""
+        self._has_ended = True
         self._unread, self._box = b"", {}
 
     def limit_unanswered(self) -> None:
@@ -191,17 +205,17 @@ class BoxStream(Protocol):
 
     def asked(self, size: int) -> None:
         """
-        Count a box that waits for its answer; stop reading if there are too many bytes.
+        Count an unanswered box, and stop reading if the limit is exceeded.
 
-        To be called after the box has been handled: an answer during that could resume
-        the parser within itself.
+        Call this only after the box has been handled. Otherwise a response sent while
+        handling it could re-enter the parser.
         """
         self._unanswered += size + QUESTION_COST
         if self._unanswered > MAX_BOX:
             self._pause_or_resume()
 
     def answered(self, size: int) -> None:
-        """Count a box no more, since it is answered."""
+        """Stop counting a box that has been answered."""
         self._unanswered -= size + QUESTION_COST
         if self._paused:
             self._pause_or_resume()
@@ -212,7 +226,7 @@ class BoxStream(Protocol):
         self._pause_or_resume()
 
     def resumeProducing(self) -> None:
-        """Continue to read, since the transport's write buffer is empty."""
+        """Resume reading, since the transport's write buffer is empty."""
         self._congested = False
         self._pause_or_resume()
 
@@ -220,11 +234,11 @@ class BoxStream(Protocol):
         """Do nothing: the connection is lost."""
 
     def _pause_or_resume(self) -> None:
-        pauses = self._congested or self._unanswered > MAX_BOX
-        if self._over or pauses == self._paused:
+        should_pause = self._congested or self._unanswered > MAX_BOX
+        if self._has_ended or should_pause == self._paused:
             return
-        self._paused = pauses
-        if pauses:
+        self._paused = should_pause
+        if should_pause:
             self.transport.pauseProducing()
         else:
             self.transport.resumeProducing()

@@ -1,4 +1,4 @@
-"""The documented place of ``PeerFactory``; see :mod:`hraftd.peers.inbound`."""
+"""An alias for :class:`hraftd.peers.inbound.PeerFactory`."""
 
 from hraftd.peers.inbound import PeerFactory
 

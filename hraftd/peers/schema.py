@@ -1,9 +1,9 @@
 """
-A faster writer and reader of AMP boxes than Twisted's; hraftd would work with either.
+A faster encoder and decoder for AMP boxes. hraftd would also work with Twisted's.
 
-The bytes on the wire are the same. A write waits mostly for function calls in Python,
-and Twisted makes about half a dozen for each value of a box, on both servers. What that
-costs is in :mod:`hraftd.peers`.
+The bytes on the wire are the same. The latency of a write is dominated by Python
+function calls, and Twisted makes about half a dozen for each value in a box, on both
+servers.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _END = (b"\0\0",)
 
 
 class StrictArgument(amp.Argument):
-    """A type of arguments that reads only bytes which it would write."""
+    """An argument type that decodes only bytes that it could have encoded."""
 
     def __init__(self, *, optional: bool = False) -> None:
         amp.Argument.__init__(self, optional)
@@ -54,25 +54,26 @@ class _Field:
     #: Its name in Python.
     name: str
     argument: amp.Argument
-    #: The value that was written last, and its key and value on the wire.
+    #: The value that was written last, and its encoded key and value.
     value: Any = None
     written: tuple[bytes, ...] = ()
-    #: The bytes that were read last, and the value that they are.
+    #: The bytes that were read last, and their decoded value.
     string: bytes | None = None
     read: Any = None
 
 
 class Schema:
     """
-    Writes objects of one kind as boxes, and reads them.
+    Encodes objects of one kind as boxes, and decodes them.
 
-    Each key of a box is an attribute of the object; one that is ``None`` is left out. A
-    value in AMP has at most 65,535 bytes. A longer one is split over several keys of
-    the same box: ``name``, ``name.1``, ``name.2`` and so on, all full but the last.
+    Each key of a box is an attribute of the object. Attributes that are ``None`` are
+    omitted. An AMP value has at most 65,535 bytes, so a longer value is split over
+    several keys of the same box: ``name``, ``name.1``, ``name.2`` and so on. All parts
+    but the last are full.
 
-    Most values are the same as in the box before: a leader sends its followers the same
-    arguments, and most results stay the same during a term. So the latest value of each
-    field and its bytes are cached, unless it is split, and only changed values are
+    Most values are the same as in the previous box: a leader sends its followers the
+    same arguments, and most results stay the same during a term. So each field caches
+    its latest value and bytes, unless the value was split, and only changed values are
     encoded or decoded.
     """
 
@@ -87,8 +88,10 @@ class Schema:
         """
         Describe boxes with these keys.
 
-        :param make: returns the object that has these attributes.
-        :param flat: returns what has these attributes of an object, if not itself.
+        :param make: builds the object from these attributes, passed as keyword
+            arguments.
+        :param flat: converts an object to one with these attributes, or ``None`` if it
+            already has them.
         :param kind: the key of the tag: ``ASK`` or ``ANSWER``.
         :param rest: further strings at the beginning of each box.
         """
@@ -118,7 +121,7 @@ class Schema:
             string = field.argument.toString(value)
             size = len(string)
             if size > MAX_VALUE_LENGTH:
-                parts += _cut(field.key, string)
+                parts += _split_value(field.key, string)
             else:
                 field.written = (field.written_key, _written_length(size), string)
                 field.value = value
@@ -132,13 +135,13 @@ class Schema:
 
         Keys that a later version may have added are ignored.
 
-        :param box: without its tag and the name of the Command.
+        :param box: the box without its tag and Command name.
         :raises KeyError: if a value is missing.
         :raises ValueError: if a value cannot be decoded.
         """
         may_be_long = len(box) > len(self._fields)
         if may_be_long:
-            box = self._unite(box)
+            box = self._join_parts(box)
         attributes = {}
         for field in self._fields:
             key = field.key
@@ -155,32 +158,32 @@ class Schema:
             attributes[field.name] = value
         return self._make(**attributes)
 
-    def _unite(self, box: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-        """Join the parts of long values. None may be missing or too short."""
-        united = dict(box)
+    def _join_parts(self, box: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+        """Join the parts of split values, checking that none is missing or short."""
+        joined = dict(box)
         for field in self._fields:
             key = field.key
-            parts = [united.get(key, b"")]
-            while (part := united.pop(b"%b.%d" % (key, len(parts)), None)) is not None:
+            parts = [joined.get(key, b"")]
+            while (part := joined.pop(b"%b.%d" % (key, len(parts)), None)) is not None:
                 if len(parts[-1]) != MAX_VALUE_LENGTH or not part:
                     raise ValueError(f"a part of {key.decode()} is too short")
                 parts.append(part)
             if len(parts) > 1:
-                united[key] = b"".join(parts)
-            if any(other.startswith(key + b".") for other in united):
+                joined[key] = b"".join(parts)
+            if any(other.startswith(key + b".") for other in joined):
                 raise ValueError(f"a part of {key.decode()} is missing")
-        return united
+        return joined
 
 
-def _cut(key: bytes, string: bytes) -> list[bytes | memoryview]:
+def _split_value(key: bytes, string: bytes) -> list[bytes | memoryview]:
     """Return the bytes of a long value in parts, sorted by key."""
     view = memoryview(string)
-    cut = {
+    offsets = {
         b"%b.%d" % (key, start // MAX_VALUE_LENGTH) if start else key: start
         for start in range(0, len(string), MAX_VALUE_LENGTH)
     }
     parts: list[bytes | memoryview] = []
-    for part_key, start in sorted(cut.items()):
+    for part_key, start in sorted(offsets.items()):
         part = view[start : start + MAX_VALUE_LENGTH]
         parts += (_written(part_key), _written_length(len(part)), part)
     return parts
@@ -188,24 +191,26 @@ def _cut(key: bytes, string: bytes) -> list[bytes | memoryview]:
 
 class PeerCommand(amp.Command):
     """
-    A Command between servers of hraftd, whose name is that of its class.
+    A Command between hraftd servers, named after its class.
 
-    Its arguments make a request, and its results the outcome of that.
+    Its arguments are decoded into a *request*, and its results into an *outcome*.
     """
 
-    #: Make them of their attributes. Mostly these are the classes themselves.
+    #: Build the request and the outcome from their attributes. These are usually just
+    #: the classes.
     request: ClassVar[Any] = SimpleNamespace
     outcome: ClassVar[Any] = SimpleNamespace
-    #: Return what has these attributes, where that is not the request or the outcome.
+    #: Convert a request or an outcome to an object with the Command's attributes, if it
+    #: does not have them itself.
     flat_request: ClassVar[Any] = None
     flat_outcome: ClassVar[Any] = None
 
-    #: Made by Twisted of ``errors`` and ``fatalErrors``: the code of each class, and
-    #: the class of each code.
+    #: Derived by Twisted from ``errors`` and ``fatalErrors``: the code for each class,
+    #: and the class for each code.
     allErrors: ClassVar[dict[type, bytes]]
     reverseErrors: ClassVar[dict[bytes, type[Exception]]]
 
-    #: Write and read the requests and their outcomes.
+    #: The schemas that encode and decode requests and outcomes.
     question: ClassVar[Schema]
     answer: ClassVar[Schema]
 

@@ -19,9 +19,9 @@ dictionary, and a *log*: a list of numbered entries, each with a command for the
 machine. State machines that begin equal and apply the same commands in the same order
 stay equal. So the servers have to agree on one thing only: which entry has which index.
 
-An entry on which they agree for ever is *committed*. That takes a majority of the
-servers: two of three, three of five. The others may be down or out of reach. Any two
-majorities have a server in common, and almost every rule of Raft rests on that.
+An entry on which they have agreed permanently is *committed*. That takes a majority of
+the servers: two of three, three of five. The others may be down or out of reach. Any
+two majorities have a server in common, and almost every rule of Raft rests on that.
 
 
 Terms and elections
@@ -42,12 +42,12 @@ package ask whether they would get the votes, so that a server that was cut off 
 interrupt a working leader when it returns (dissertation 9.6). Two rules make elections
 safe:
 
-- A server gives one vote in each term, and writes it to disk before it answers.
+- A server casts one vote in each term, and writes it to disk before it answers.
   Otherwise it could vote a second time after a restart, and a term could have two
   leaders.
-- A server gives no vote to a candidate whose log is behind its own. A committed entry
-  is in the logs of a majority, and a candidate needs a vote of at least one server of
-  that majority: so every new leader has all committed entries (Raft 5.4.1).
+- A server does not vote for a candidate whose log is behind its own. A committed entry
+  is in the logs of a majority, and a candidate needs a vote from at least one server in
+  that majority, so every new leader has all committed entries (Raft 5.4.1).
 
 
 Replication
@@ -71,28 +71,29 @@ The trap: this is true only of entries of the leader's *own* term. An entry of a
 earlier term can be on a majority of disks and still be lost, because a server whose
 last entry has a higher term may win the next election and replace it. Figure 8 of the
 paper shows how. So a leader never counts the copies of an older entry. It commits an
-entry of its own term, and with that all entries before it. To have one at once, each
-leader begins its term with an empty entry, a *no-op* (Raft 5.4.2, 8).
+entry of its own term, and with it all earlier entries. So that it has such an entry at
+once, each leader begins its term with an empty entry, a *no-op* (Raft 5.4.2, 8).
 
 
 Members, reads, snapshots
 -------------------------
 
-*Members.* The list of servers is an entry of the log too, a *configuration*, and each
+*Members.* The list of servers is also a log entry, called a *configuration*, and each
 server uses the latest one in its log, committed or not. One server is added or removed
-at a time, and only when the change before is committed: then each majority of the old
-members has a server in common with each majority of the new ones. A new server receives
-the log as a *learner*, without a vote, until it has caught up (dissertation 4).
+at a time, and only when the previous change is committed. That way, every majority of
+the old members has a server in common with every majority of the new members. A new
+server receives the log as a *learner*, without a vote, until it has caught up
+(dissertation 4).
 
-*Reads.* A leader that was cut off may not know that another one leads by now, and that
-its own data is out of date. So before it answers a read it notes its commit index,
-which has to include the no-op of its term. Then it lets a majority confirm that it
-still leads, and waits until it has applied that index. A read adds nothing to the log
+*Reads.* A leader that was cut off may not know that it has been replaced and that its
+own data is out of date. So before it answers a read, it records its commit index, which
+has to include the no-op of its term. Then it asks a majority to confirm that it still
+leads, and waits until it has applied that index. A read adds nothing to the log
 (dissertation 6.4).
 
-*Snapshots.* A log must not grow for ever. From time to time each server writes its
-state machine to disk, and deletes the entries that led to that state. A follower that
-still needs them receives the leader's snapshot instead (Raft 7).
+*Snapshots.* A log must not grow forever. From time to time each server writes its state
+machine to disk, and deletes the entries that led to that state. A follower that still
+needs them receives the leader's snapshot instead (Raft 7).
 
 
 Which module to read first
@@ -110,7 +111,7 @@ Each builds on those before it:
    the passing of time.
 5. :mod:`~hraftd.raft.leader`: the rules for leaders. Replication and commitment.
 6. :mod:`~hraftd.raft.ready` and :mod:`~hraftd.raft.outbox`: what has to be on disk
-   before what is sent.
+   before each message is sent.
 7. When you need them: :mod:`~hraftd.raft.configuration` (members),
    :mod:`~hraftd.raft.read_index` (reads), :mod:`~hraftd.raft.progress` (what a leader
    knows of one follower), :mod:`~hraftd.raft.lag` (how far behind it is),
@@ -164,8 +165,8 @@ the driver is the package :mod:`hraftd.server`; here it is one function, ``turn`
         # 3. Send what has to wait for the disk. A candidate whose own vote is not on
         #    disk could restart and vote again, for another candidate of the same term.
         network.extend((server, call) for call in ready.calls)
-        # 4. Apply what is committed, in the order of the log. Members and no-ops are no
-        #    commands, and mean nothing to the state machine.
+        # 4. Apply what is committed, in the order of the log. Members and no-ops are
+        #    not commands, and mean nothing to the state machine.
         for entry in ready.committed:
             if isinstance(entry.payload, bytes):
                 key, value = entry.payload.decode().split("=")
@@ -203,7 +204,6 @@ It prints:
     b leads term 2
     {'a': {'x': '1'}, 'b': {'x': '1'}, 'c': {'x': '1'}}
 
-A driver for real use has to do more: to answer clients, to take and send snapshots, and
-to report requests that fail. :class:`~hraftd.raft.ready.Ready` says what, field by
-field.
+A production driver has to do more: answer clients, take and send snapshots, and report
+failed requests. :class:`~hraftd.raft.ready.Ready` describes its duties, field by field.
 """

@@ -25,14 +25,14 @@ _SERVER_ID = re.compile(r"[\w.:\[\]-]{1,128}")
 
 
 class MembershipConflict(Exception):
-    """The change is not possible with the present members. The text says why."""
+    """The change is not possible with the current members. The message says why."""
 
 
 def check_server_id(server_id: str) -> None:
     """
-    Make sure that a server may have this id: it is used in URLs, log lines and paths.
+    Check that a server id is valid, since it is used in URLs, logs and paths.
 
-    :raises ValueError: if not; the text is a sentence for users.
+    :raises ValueError: if it is not. The message is suitable for users.
     """
     if not _SERVER_ID.fullmatch(server_id) or not server_id.strip("."):
         raise ValueError(
@@ -48,7 +48,8 @@ class Suffrage(Enum):
     #: Receives entries and does not count yet. The leader makes it a voter when it has
     #: caught up (dissertation 4.2.1).
     LEARNER = "learner"
-    #: Receives entries and never counts: a copy for reads, or in a distant place.
+    #: Receives entries but never counts: a read replica, or a copy in a distant
+    #: location.
     NONVOTER = "nonvoter"
 
 
@@ -105,12 +106,12 @@ class Configuration:
         return MappingProxyType({server.id: server for server in self.servers})
 
     def get(self, server_id: str) -> Server | None:
-        """Return the member of that id, or ``None``."""
+        """Return the member with that id, or ``None``."""
         return self.by_id.get(server_id)
 
     @property
     def learners(self) -> tuple[Server, ...]:
-        """The members without a vote, for now or for ever."""
+        """The members without a vote: both learners and nonvoters."""
         return tuple(server for server in self.servers if not server.is_voter)
 
     def is_voter(self, server_id: str) -> bool:
@@ -121,7 +122,7 @@ class Configuration:
         """
         Whether these servers include a majority of the voters.
 
-        Ids of other members, or of no member, do not count.
+        Ids of members without a vote, and unknown ids, do not count.
         """
         return len(self.voter_ids & server_ids) >= self.majority
 
@@ -129,9 +130,9 @@ class Configuration:
         """
         Return the configuration after a server was added or changed.
 
-        A new voter begins as a learner, and so does a nonvoter that is to vote. A
-        member with a new address keeps its vote. Without a new HTTP address it keeps
-        the old one.
+        A new voter begins as a learner, and so does a nonvoter that is being promoted.
+        A member whose address changes keeps its vote. If no new HTTP address is given,
+        it keeps the old one.
 
         :return: this configuration if there is nothing to change.
         :raises MembershipConflict: if one of the addresses belongs to another member,

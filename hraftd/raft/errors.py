@@ -38,7 +38,7 @@ class TransferInProgress(Exception):
 
 
 class CannotTransfer(Exception):
-    """That server cannot be the next leader. The text is a sentence."""
+    """That server cannot be the next leader. The message says why."""
 
 
 class ProtocolViolation(Exception):

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class InvariantViolated(Exception):
-    """The servers are in a state that no correct servers reach; the text says which."""
+    """The servers are in a state that correct servers never reach."""
 
 
 def require(holds: bool, sentence: str | Callable[[], str]) -> None:
@@ -40,7 +40,7 @@ def require(holds: bool, sentence: str | Callable[[], str]) -> None:
 
 
 def name(entry: Entry) -> str:
-    """Return the words for an entry in the text of an error."""
+    """Describe an entry for an error message."""
     return f"entry {entry.index} of term {entry.term}"
 
 
@@ -63,7 +63,7 @@ def election_safety(servers: Sequence[ConsensusModule]) -> None:
     """
     Check that no two servers lead the same term (Raft 5.2).
 
-    :raises InvariantViolated: if two do now.
+    :raises InvariantViolated: if two servers currently do.
     """
     leaders = [server for server in servers if server.led_term is not None]
     for one, other in combinations(leaders, 2):

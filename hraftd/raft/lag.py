@@ -2,9 +2,9 @@
 How far a replica is behind, measured in time.
 
 A member that answers heartbeats is alive, but not necessarily up to date: its disk may
-hang, or its link may be too slow for the entries. A count of missing entries says
-little, since a busy cluster appends thousands in a moment. So a :class:`Lag` keeps the
-last moment for which the replica has everything. The paper has no such measure.
+be hung, or its link may be too slow for the entries. A count of missing entries says
+little, since a busy cluster appends thousands in a moment. So a :class:`Lag` tracks the
+latest moment up to which the replica has everything. The paper has no such measure.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections import deque
 
 from attrs import Factory, define
 
-#: How many marks are kept. Beyond that a lag is overestimated while it shrinks.
+#: The maximum number of marks. Beyond it, a shrinking lag is overestimated.
 MAX_MARKS = 1024
 
 
@@ -24,12 +24,12 @@ class Lag:
     #: The latest tick at which the source had nothing that the replica lacks now;
     #: ``None`` if no such tick is known.
     _current_at: int | None = None
-    #: The indexes that the replica has not reached, each with the last tick at which
-    #: the source ended there.
+    #: The indexes that the replica has not reached yet, each with the last tick at
+    #: which it was the source's last index.
     _marks: deque[tuple[int, int]] = Factory(deque)
 
     def expect(self, index: int, tick: int) -> None:
-        """Record that the source ended at this index at this tick."""
+        """Record that this was the source's last index at this tick."""
         marks = self._marks
         if marks and (marks[-1][0] == index or len(marks) == MAX_MARKS):
             marks.pop()
@@ -37,7 +37,7 @@ class Lag:
 
     def ticks(self, index: int, now: int) -> int | None:
         """
-        Return how many ticks behind a replica is that has reached this index.
+        Return the lag, in ticks, of a replica that has reached this index.
 
         :return: ``None`` if it has never been up to date.
         """

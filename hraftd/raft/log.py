@@ -1,9 +1,9 @@
 """
 The replicated log, as far as one server has it in memory.
 
-A :class:`Log` knows the terms of the entries and the configurations among them. Of the
-entries themselves it has the latest in memory: those that this server still needs, and
-some more for followers that are a little behind. Older entries are only on disk, and a
+A :class:`Log` knows the terms of the entries and the configurations among them. It
+keeps only the latest entries in memory: those that this server still needs, and some
+more for followers that are slightly behind. Older entries are only on disk, and a
 snapshot has replaced the oldest. The rules for appending are in
 :mod:`hraftd.raft.consensus`; the storage writes the log to disk.
 
@@ -13,7 +13,7 @@ Each index is in one of four ranges::
     ...............|.....................|..............|..............
              first_index - 1       memory_index     last_index
 
-Raft 5.3 (consistency check, Log Matching), 5.4.1 (up-to-date), 7 (the log behind a
+Raft 5.3 (consistency check, Log Matching), 5.4.1 (up-to-date), 7 (the log after a
 snapshot); dissertation 4.1 (a configuration is in force when it is appended), 5.1 (what
 a snapshot replaces).
 """
@@ -48,8 +48,8 @@ class Log:
     """
     Consecutive entries, of which the first may be compacted and others only on disk.
 
-    The term of a compacted entry is not known. :exc:`Compacted` is raised then; a
-    made-up term could match by chance (etcd 76f1249).
+    The term of a compacted entry is unknown, and asking for it raises :exc:`Compacted`.
+    A made-up term could match by chance (etcd 76f1249).
 
     :ivar snapshot: the latest snapshot of this server; ``None`` before the first.
     :ivar snapshot_index: the last index that the snapshot covers; 0 before the first.
@@ -57,7 +57,8 @@ class Log:
     :ivar first_index: the first entry that a leader can send: it is not compacted, and
         the term of the entry before it is known.
     :ivar memory_index: the last index whose entry is not in memory.
-    :ivar configuration: the latest in the log, committed or not: the one in force.
+    :ivar configuration: the configuration in force, which is the latest in the log,
+        committed or not.
     :ivar configuration_index: the index of the entry with that configuration.
     """
 
@@ -74,7 +75,7 @@ class Log:
         self._begin(entries, snapshot)
 
     def _begin(self, entries: Sequence[Entry], snapshot: Snapshot | None) -> None:
-        """Put these entries and this snapshot in place of everything."""
+        """Replace the log's contents with these entries and this snapshot."""
         self.snapshot = snapshot
         self.snapshot_index = 0 if snapshot is None else snapshot.last_index
         self.snapshot_term = 0 if snapshot is None else snapshot.last_term
@@ -90,8 +91,8 @@ class Log:
         self.memory_index = self.last_index = self._terms[0][0]
         self.first_index = self.memory_index + 1
         self._entries: list[Entry] = []
-        #: For each of these, the size of all entries up to its end; and the size of all
-        #: entries before the first one. So the size of any range is one subtraction.
+        #: The cumulative size of the log at the end of each entry in memory, and before
+        #: the first of them. So the size of any range takes one subtraction.
         self._ends: list[int] = []
         self._start = 0
         self.append(entries)
@@ -103,7 +104,7 @@ class Log:
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry; without entries the snapshot's, or 0."""
+        """The term of the last entry, or of the snapshot if there is none, or 0."""
         return self._terms[-1][1]
 
     def _put_latest_in_force(self) -> None:
@@ -216,7 +217,7 @@ class Log:
         """
         if last is None:
             last = self.last_index
-        # A single entry always fits, and mostly there is only one.
+        # A single entry always fits, and usually there is only one.
         if first < last:
             limit = self._bytes_before(first) + max_bytes
             fitting = self.memory_index + bisect_right(self._ends, limit)
@@ -228,7 +229,7 @@ class Log:
         return self._bytes_before(last + 1) - self._bytes_before(first)
 
     def _bytes_before(self, index: int) -> int:
-        """Return the size of all entries before an index, also the next one."""
+        """Return the size of all entries before an index, up to ``last_index + 1``."""
         before = index - self.memory_index - 1
         return self._ends[before - 1] if before > 0 else self._start
 
@@ -280,14 +281,15 @@ class Log:
         """
         Remove entries up to that one from memory, oldest first, until the limits hold.
 
-        Entries after ``index`` stay in memory whatever the limits say. The others stay
-        too while they are less than a sixteenth of all entries in memory.
+        Entries after ``index`` stay in memory regardless of the limits. The earlier
+        entries also stay while they make up less than a sixteenth of the entries in
+        memory.
 
         :param max_entries: the limit for the number of entries in memory.
         :param max_bytes: the limit for their size.
         """
-        # To remove entries from the front of a list moves all others. Without this
-        # condition that would happen a thousand times after a start with a million
+        # Removing entries from the front of a list moves all the others. Without this
+        # condition, that would happen a thousand times after starting with a million
         # entries.
         if index - self.memory_index < len(self._entries) // 16:
             return
@@ -335,7 +337,7 @@ class Log:
 
     def install(self, snapshot: Snapshot) -> None:
         """
-        Replace this log by another server's snapshot.
+        Replace this log with another server's snapshot.
 
         If this log has the snapshot's last entry, with the same term, the entries after
         it stay. If not, no entry stays (figure 13, steps 6 and 7).
@@ -349,7 +351,7 @@ class Log:
         self._begin(kept, snapshot)
 
     def _begin_after(self, index: int) -> None:
-        """Forget everything before that entry, and of the entry all but its term."""
+        """Forget everything before that entry, and keep only the entry's term."""
         position = self._run_of(index)
         self._terms[: position + 1] = [(index, self._terms[position][1])]
         self.first_index = index + 1

@@ -1,5 +1,5 @@
 """
-The work that a server has for its driver, and what of it is done.
+The work that a server has for its driver, and how much of it is done.
 
 The rules of Raft decide what a server wants to save, send and apply. An :class:`Outbox`
 collects that into a :class:`~hraftd.raft.ready.Ready`, and keeps track of what is on
@@ -39,7 +39,7 @@ MAX_COMMITTED_BYTES = 1 << 20
 
 
 class Outbox(ServerState):
-    """A server's state, and what of it is not yet saved, sent or applied."""
+    """A server's state, and the parts of it that are not yet saved, sent or applied."""
 
     def __init__(
         self, server_id: str, hard_state: HardState, log: Log, timing: Timing
@@ -84,8 +84,8 @@ class Outbox(ServerState):
         """
         Whether a response promises only what is on disk already.
 
-        It need not wait for a save then. So a leader whose followers are writing much
-        still gets answers to its heartbeats, and does not step down.
+        Such a response need not wait for a save. So a leader whose followers are busy
+        writing still gets responses to its heartbeats, and does not step down.
         """
         return (
             isinstance(request, AppendEntries)
@@ -176,7 +176,7 @@ class Outbox(ServerState):
             if not self.is_vote_saved:
                 hard_state = self.hard_state
             snapshot, self.installed = self.installed, None
-            # To save a snapshot replaces the whole log on disk, so all entries after it
+            # Saving a snapshot replaces the whole log on disk, so all entries after it
             # are written again.
             saved = self.stable_index if snapshot is None else self.log.snapshot_index
             if saved < self.log.last_index:
@@ -207,7 +207,7 @@ class Outbox(ServerState):
         """
         Record that everything that this Ready asked to save is on disk.
 
-        :raises ValueError: if another save is under way, or none.
+        :raises ValueError: if this is not the Ready that is being saved.
         """
         if ready is not self._saving:
             raise ValueError("this is not the Ready that is being saved")

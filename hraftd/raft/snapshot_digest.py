@@ -1,8 +1,8 @@
 """
-The digest that names the content of a snapshot.
+The digest that identifies the content of a snapshot.
 
-The storage computes it while it writes a snapshot, a follower while it receives one,
-and whoever reads a snapshot back compares it with
+The storage computes the digest while writing a snapshot, and a follower while receiving
+one. Code that reads a snapshot back compares it with
 :attr:`hraftd.raft.messages.Snapshot.digest`.
 """
 
@@ -25,7 +25,7 @@ class SnapshotDigest:
     The digest is BLAKE2b over the bytes of all pieces in order, so it does not depend
     on where one piece ends and the next begins.
 
-    :ivar size: bytes so far.
+    :ivar size: the number of bytes so far.
     """
 
     __slots__ = ("_hash", "size")

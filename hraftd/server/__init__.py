@@ -1,5 +1,5 @@
 """
-One server of a cluster: the algorithm, driven by real time, disks, peers and clients.
+One server of a cluster: Raft, connected to a clock, a disk, peers and clients.
 
 :mod:`hraftd.server.driver` is the place to start reading.
 """

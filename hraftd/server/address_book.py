@@ -1,11 +1,11 @@
 """
-Dials members at the addresses where they were found, rather than the configured ones.
+Temporary addresses for members that have moved.
 
-A leader normally updates the address of a member that has moved, one at a time. But if
-so many have moved at once that no majority can connect, there is no leader to do that.
-A member that asks to join is then dialled at the address that it names, for the time
-being. The members elect a leader, which updates the configuration as usual. The
-algorithm notices none of this, since it knows members only by their ids.
+The leader normally updates the addresses of members that have moved, one at a time. But
+if so many move at once that no majority can connect, there is no leader to do that. In
+that case, a member that asks to join is temporarily dialled at the address it gives.
+The members can then elect a leader, which updates the configuration as usual. The
+algorithm is unaware of all this, since it knows members only by their ids.
 """
 
 from __future__ import annotations
@@ -23,28 +23,29 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
 
 
-#: So many looks in a row may find no connection to a member where that was.
+#: A temporary address is dropped after more than this many consecutive polls find no
+#: connection to it.
 MISSED_POLLS = 8
 
 
 @define
-class _Found:
-    """Where a member was found."""
+class _TemporaryAddress:
+    """The temporary address of a member that has moved."""
 
-    #: Its address in the configuration, and the one where it is.
+    #: The address in the configuration, and the address where the member was found.
     known: str
     address: str
-    #: How many looks in a row have found no connection.
+    #: The number of consecutive polls that found no connection.
     missed: int = 0
 
 
 @implementer(IPeers)
 class PeerAddressBook:
-    """Connections to the other servers, to each at the address where it was found."""
+    """Wraps an ``IPeers`` to dial moved members at their temporary addresses."""
 
     def __init__(self, peers: IPeers) -> None:
         self._peers = peers
-        # These need no address, and are called often.
+        # These take no address and are called often, so they are bound directly.
         self.is_linked = peers.is_linked
         self.call = peers.call
         self.ask = peers.ask
@@ -53,44 +54,45 @@ class PeerAddressBook:
             peers, "honours_leases", lambda _: False
         )
         self._latest: tuple[str, Sequence[Server]] | None = None
-        #: By id of each member that was found elsewhere.
-        self.elsewhere: dict[str, _Found] = {}
+        #: The temporary addresses, by member id.
+        self.elsewhere: dict[str, _TemporaryAddress] = {}
 
     def configure(self, cluster_id: str, servers: Sequence[Server]) -> None:
+        """Configure the wrapped peers, substituting any temporary addresses."""
         self._latest = cluster_id, servers
         if self.elsewhere:
             servers = tuple(map(self.where_found, servers))
         self._peers.configure(cluster_id, servers)
 
     def where_found(self, server: Server) -> Server:
-        """Return a member of the configuration with the address that is dialled."""
+        """Return the member with the address that is actually dialled."""
         found = self.elsewhere.get(server.id)
-        # If the configuration has another address by now, that one counts.
+        # A new address in the configuration overrides the temporary one.
         if found is None or found.known != server.raft:
             return server
         return evolve(server, raft=found.address)
 
     def found(self, known: Server, address: str) -> None:
         """
-        Dial a member at another address, until the configuration has a new one.
+        Dial a member at a temporary address until its configured address changes.
 
-        :param known: the member as the configuration has it.
+        :param known: the member as it appears in the configuration.
         """
-        self.elsewhere[known.id] = _Found(known.raft, address)
-        self._configure_again()
+        self.elsewhere[known.id] = _TemporaryAddress(known.raft, address)
+        self._reconfigure()
 
-    def _configure_again(self) -> None:
+    def _reconfigure(self) -> None:
         if self._latest is not None:
             self.configure(*self._latest)
 
     def poll(self) -> None:
         """
-        Dial a member at its old address again if it has left the one where it was.
+        Revert to the configured address of members that stay unreachable.
 
-        This is to be called now and then.
+        Call this periodically.
         """
         for server_id, found in list(self.elsewhere.items()):
             found.missed = 0 if self.is_linked(server_id) else found.missed + 1
             if found.missed > MISSED_POLLS:
                 del self.elsewhere[server_id]
-                self._configure_again()
+                self._reconfigure()

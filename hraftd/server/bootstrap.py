@@ -1,32 +1,35 @@
 """
-How nodes without data agree on the one that begins their cluster.
+How nodes without data agree on which of them starts the cluster.
 
-All are started with the same command, which says how many there are. Each asks the
-others again and again whom they have *promised* to follow, and these rules decide:
+All nodes are started with the same command, which gives the expected number of nodes.
+Each node repeatedly asks the others which node they have *promised* to follow, and
+applies these rules:
 
 1. A node that sees the expected number of nodes, itself included, and has the lowest id
-   of them, *stands*: it promises itself.
-2. A node that sees one that stands promises that one, the lowest if there are several.
-3. A node that stands, and has the promises of the expected number of nodes, its own
-   included, *begins the cluster*. The others join it as they would join any other.
-4. A node that stands, and sees a lower one that stands, promises that one instead. Then
-   it will never stand again, so those that have promised it follow to the same one.
+   among them *stands* as founder: it promises to follow itself.
+2. A node that sees a standing node promises to follow it, or the lowest if there are
+   several.
+3. A standing node that has promises from the expected number of nodes, its own
+   included, *starts the cluster*. The others join it as they would join any cluster.
+4. A standing node that sees a standing node with a lower id promises to follow that
+   node instead. It never stands again, so its followers move to that node too.
 
-A node says whom it has promised only when that is on its disk. So there cannot be two
-clusters as long as fewer than twice the expected number of nodes start: two nodes that
-begin one would need a promise of the same node. That node has left the first of them
-only after that one had given up, and who has given up begins no cluster.
+A node reveals its promise only after writing it to disk. So two clusters cannot form as
+long as fewer than twice the expected number of nodes are started: two founders would
+both need a promise from the same node. That node leaves the first founder only after
+the founder has withdrawn, and a node that has withdrawn never starts a cluster.
 
-It always ends, since each promise after the first is to a lower node. But if a node is
-lost after others have promised it, and before they have joined its cluster, they wait
-for it. They must not choose another one by themselves: it may have begun the cluster,
-and come back. Only people know that it is lost for good. Then they can start a node
-without data that has its id. It stands, whatever its id is, because others have
-promised one of that name, and these follow it (:func:`advice`).
+The process always terminates, since each promise after the first goes to a lower id.
+But if a node is lost after others have promised to follow it and before they have
+joined its cluster, they wait for it. They must not choose another founder on their own,
+because it may have started the cluster and may come back. Only an operator can know
+that it is permanently lost. The operator can then start a node with the same id and no
+data. Because the others have promised to follow that id, the new node stands even if
+its id is not the lowest, and they follow it (:func:`advice`).
 
-A promise names a node by its id and a number that it has drawn when it stood. So the
-promises to two nodes that have the same id, one after the other or by mistake, are
-never counted together.
+A promise identifies a node by its id and by a random number that it chose when it
+stood. So promises to two nodes with the same id, whether a replacement or a mistake,
+are never counted together.
 """
 
 from __future__ import annotations
@@ -40,44 +43,46 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
 
-#: The promise of a node that takes part and has promised nobody yet.
+#: The promise of a participating node that has not chosen a founder yet.
 UNDECIDED = ""
 
 
 def node_of(promise: str) -> str:
-    """Return the id of the node that was promised."""
+    """Return the id of the node that a promise refers to."""
     return promise.partition("/")[0]
 
 
 def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -> str:
     """
-    Return whom a node promises next; its present promise if nothing changes.
+    Return a node's next promise, or its current promise if nothing changes.
 
-    :param name: the promise to itself that it makes if it stands: its id, a slash, and
-        the number that it has drawn.
-    :param mine: whom it has promised, or :data:`UNDECIDED`.
-    :param seen: by the id of each other node that takes part, whom that has promised.
+    :param name: the promise that the node makes to itself if it stands: its id, a slash
+        and its random number.
+    :param mine: its current promise, or :data:`UNDECIDED`.
+    :param seen: the promises of the other participating nodes, by node id.
     """
     me = node_of(name)
     standing = [promise for node, promise in seen.items() if node_of(promise) == node]
     if mine == UNDECIDED:
         if standing:
             return min(standing)
-        # Others may have promised a node of this id whose data was lost.
-        is_due = me == min([me, *seen]) or me in map(node_of, seen.values())
-        return name if is_due and len(seen) + 1 >= expected else UNDECIDED
+        # Others may have promised to follow an earlier node with this id, whose data
+        # was lost.
+        should_stand = me == min([me, *seen]) or me in map(node_of, seen.values())
+        return name if should_stand and len(seen) + 1 >= expected else UNDECIDED
     if node_of(mine) == me:
         return min([mine, *standing])
-    next_one = seen.get(node_of(mine)) or mine
-    # It would take a promise to another node of its own id for one to itself.
-    return mine if node_of(next_one) == me else next_one
+    founders_promise = seen.get(node_of(mine)) or mine
+    # Never adopt a promise to another node with our id: we would mistake it for a
+    # promise to ourselves.
+    return mine if node_of(founders_promise) == me else founders_promise
 
 
 def advice(founder: str) -> str:
     """
-    Return what people can do if nodes wait for a founder that does not answer.
+    Return advice for an operator whose nodes wait for an unreachable founder.
 
-    :param founder: its id.
+    :param founder: the founder's id.
     """
     return (
         f"start {founder} again; if its data is lost for good, start it with an empty "
@@ -93,10 +98,10 @@ class Bootstrap:
         self, server: RaftServer, me: Server, expected: int, rng: Random
     ) -> None:
         """
-        Take part from now on, with the promise that is on disk.
+        Start participating, resuming from the promise on disk.
 
         :param expected: how many nodes have to take part.
-        :param rng: draws the number of this node.
+        :param rng: chooses this node's random number.
         """
         self._server = server
         self._me = me
@@ -106,10 +111,10 @@ class Bootstrap:
 
     async def consider(self, seen: Mapping[str, str]) -> bool:
         """
-        Do what follows from the answers of the others.
+        Apply the rules to the other nodes' latest responses.
 
         :param seen: as for :func:`next_promise`.
-        :return: whether this node has begun the cluster.
+        :return: whether this node has started the cluster.
         """
         mine = self._server.founder
         if mine is None:

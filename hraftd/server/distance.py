@@ -1,14 +1,14 @@
 """
 How far away the other servers are, and how a server paces its requests to them.
 
-On a local network a response arrives sooner than a request can be prepared. There it
-pays to wait for the response, and to send all that has arrived meanwhile as one batch.
-Between zones or regions that wait would add up to a round trip to every request, so
-requests follow each other without it (dissertation 10.2.2).
+On a local network, a response arrives faster than the next request can be prepared. It
+then pays to wait for the response and send everything that arrived in the meantime as
+one batch. Between zones or regions, waiting would add as much as a round trip to every
+request, so requests are pipelined instead (dissertation 10.2.2).
 
-A round trip is measured with requests that need no disk: heartbeats at a leader, and
-questions for a read index at a follower. Only the shortest recent one counts, because
-a busy processor makes round trips longer but never shorter.
+Round trips are measured with requests that do not touch the disk: heartbeats on a
+leader, and read index requests on a follower. Only the shortest recent round trip
+counts, because a busy processor makes round trips longer but never shorter.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ if TYPE_CHECKING:
 #: A server is distant if a round trip to it takes at least this many seconds.
 DISTANT_SECONDS = 0.001
 
-#: Batches of writes or reads for a distant server are spread over the round trip: this
-#: many at most, but never more than ``MAX_GAP_SECONDS`` apart.
+#: Batches of writes or reads for a distant server are spread evenly over the round
+#: trip. This is the number of batches per round trip, unless that would put them more
+#: than ``MAX_GAP_SECONDS`` apart.
 BATCHES_PER_ROUND_TRIP = 40
 MAX_GAP_SECONDS = 0.005
 
-#: Below this round trip, in seconds, batches do not wait at all, because the reactor's
-#: timers count whole milliseconds.
+#: If the round trip is shorter than this many seconds, batches are not delayed at all,
+#: because the reactor's timers have a resolution of one millisecond.
 GAP_FROM_SECONDS = 0.01
 
 #: A round trip is forgotten after one or two periods of this many polls, so that a
@@ -49,11 +50,11 @@ class Distances:
 
     _core: ConsensusModule
     _clock: IReactorTime
-    #: If the majority (at a follower: the leader) is distant, the seconds after which
-    #: a batch follows one that is still in flight. Otherwise ``None``.
+    #: If the majority (on a follower, the leader) is distant, how many seconds to wait
+    #: before sending a batch while the previous batch is in flight. Otherwise ``None``.
     gap: float | None = field(default=None, init=False)
-    #: By server id: the shortest round trip of this period, and of the latest earlier
-    #: period that had any.
+    #: By server id: the shortest round trip in this period, and the shortest in the
+    #: most recent earlier period that had a measurement.
     _current: dict[str, float] = field(factory=dict, init=False)
     _previous: dict[str, float] = field(factory=dict, init=False)
     _polls: int = field(default=0, init=False)
@@ -69,23 +70,25 @@ class Distances:
         return result
 
     def round_trip(self, server_id: str) -> float | None:
-        """Return the seconds of a round trip to a server; ``None`` if not measured."""
+        """Return the round-trip time in seconds, or ``None`` if not measured."""
         seconds = min(
             self._current.get(server_id, inf), self._previous.get(server_id, inf)
         )
         return None if seconds == inf else seconds
 
     def poll(self) -> None:
-        """Decide who is distant. This is to be called about twice a second."""
+        """Decide which servers are distant. Call this about twice a second."""
         core = self._core
         members = core.configuration.by_id
         self._polls += 1
         if self._polls % _POLLS_PER_PERIOD == 0:
             latest = self._previous | self._current
-            self._previous = {one: latest[one] for one in latest if one in members}
+            self._previous = {peer: latest[peer] for peer in latest if peer in members}
             self._current = {}
         core.distant = frozenset(
-            one for one in members if (self.round_trip(one) or 0.0) >= DISTANT_SECONDS
+            peer
+            for peer in members
+            if (self.round_trip(peer) or 0.0) >= DISTANT_SECONDS
         )
         seconds = self._round_trip_of_batches()
         if seconds < DISTANT_SECONDS:

@@ -1,19 +1,19 @@
 """
-When a leader that is alive makes way for another, because it is what holds writes up.
+Makes a leader step aside when its own disk or links are blocking writes.
 
 Raft replaces a leader only when its heartbeats stop. A leader with a bad disk or bad
-links keeps sending them, so it has to notice by itself:
+links keeps sending heartbeats, so it has to detect the problem itself:
 
-- *A slow disk* is no reason to move. Entries that a majority of the others has stored
-  are committed and applied without it (``max_unsynced_bytes``).
-- *A hung disk* is: the leader can take no snapshot, cannot read old entries for a
-  follower, and keeps the unsaved ones in memory. It hands over after a stall timeout,
-  or sooner if clients are already waiting for it.
-- *Links that carry heartbeats but no entries* are too. The leader steps down.
+- With *a slow disk*, it keeps leading. Entries that the other servers have stored on a
+  majority of disks are committed and applied without it (``max_unsynced_bytes``).
+- With *a hung disk*, it cannot take a snapshot or read old entries for a follower, and
+  unsaved entries pile up in memory. It hands over after a stall timeout, or sooner if
+  clients are already waiting for the disk.
+- With *links that carry heartbeats but no entries*, it steps down.
 
-The leader only moves if the other voters are a majority without it, so disks that are
-all equally slow change nothing. All of this is liveness: a leader may step down at any
-time without harming safety.
+The leader steps aside only if the other voters form a majority without it, so nothing
+happens when all disks are equally slow. All of this affects only liveness: a leader may
+step down at any time without harming safety.
 """
 
 from __future__ import annotations
@@ -48,40 +48,49 @@ class Failover:
 
     def poll(self) -> bool:
         """
-        Hand over or step down if that is due. This is to be called at every tick.
+        Hand over or step down if necessary. Call this at every tick.
 
-        :return: whether the server has to take a turn for that.
+        :return: whether the server needs to take a turn as a result.
         """
         core = self._core
         if core.led_term is None or self._transfers.current is not None:
             return False
         leader = core.check_leader()
-        return self._leave_hung_disk(leader) or self._leave_bad_links(leader)
+        return self._check_disk(leader) or self._check_links(leader)
 
-    def _others(self, leader: Leader) -> set[str]:
-        """Return the ids of the other voters that answer."""
+    def _responsive_voters(self, leader: Leader) -> set[str]:
+        """Return the ids of the other voters that are responding."""
         others = self._core.configuration.voter_ids - {self._core.server_id}
         return set(filter(leader.has_contact, others))
 
-    def _leave_hung_disk(self, leader: Leader) -> bool:
+    def _check_disk(self, leader: Leader) -> bool:
         core = self._core
         if core.ticks_saving < 2 * core.timing.election_timeout:
             return False
-        able = self._others(leader)
+        healthy = self._responsive_voters(leader)
         if not core.is_stalled:
-            # This may be one slow sync. Move early only if that helps clients: faster
-            # disks have entries that cannot be applied here.
-            able = {one for one in able if leader.progress[one].sync_ms is None}
-            stored = max((leader.progress[one].match_index for one in able), default=0)
-            if stored <= core.handed_out or not self._is_held_up(leader, able):
+            # This may be just one slow sync. Hand over early only if that helps
+            # clients, that is, if faster disks have entries that cannot be applied
+            # here.
+            healthy = {
+                peer for peer in healthy if leader.progress[peer].sync_ms is None
+            }
+            stored = max(
+                (leader.progress[peer].match_index for peer in healthy), default=0
+            )
+            if stored <= core.handed_out or not self._is_blocked_by_disk(
+                leader, healthy
+            ):
                 return False
-        if not core.configuration.is_majority(able):
+        if not core.configuration.is_majority(healthy):
             return False
         if self._failed_in == core.led_term:
             self._log.warn("{id} could not hand over and steps down", id=core.server_id)
             core.step_down()
             return True
-        successor = max(able, key=lambda one: (leader.progress[one].match_index, one))
+        successor = max(
+            healthy, key=lambda peer: (leader.progress[peer].match_index, peer)
+        )
         self._counts.leaderships_given_up += 1
         self._log.warn(
             "the disk of {id} has not finished a sync for {seconds:.1f} s, so {id} "
@@ -93,26 +102,26 @@ class Failover:
         self._transfers.begin(successor).addErrback(self._failed, core.current_term)
         return True
 
-    def _is_held_up(self, leader: Leader, able: set[str]) -> bool:
-        """Whether writes wait for this disk, rather than being on their way."""
+    def _is_blocked_by_disk(self, leader: Leader, healthy: set[str]) -> bool:
+        """Whether writes are blocked by this disk rather than merely in flight."""
         core = self._core
         if core.handed_out < core.commit_index:
             return not core.has_committed
-        return any(leader.progress[one].is_fetching for one in able)
+        return any(leader.progress[peer].is_fetching for peer in healthy)
 
     def _failed(self, _: Failure, term: int) -> None:
         self._failed_in = term
 
-    def _leave_bad_links(self, leader: Leader) -> bool:
+    def _check_links(self, leader: Leader) -> bool:
         core, configuration = self._core, self._core.configuration
         if not any(progress.is_stuck for progress in leader.progress.values()):
             return False
-        others = self._others(leader)
+        others = self._responsive_voters(leader)
         # If a follower reports a slow disk, its link is not to blame.
         stuck = {
-            one
-            for one in others
-            if leader.progress[one].is_stuck and leader.progress[one].sync_ms is None
+            peer
+            for peer in others
+            if leader.progress[peer].is_stuck and leader.progress[peer].sync_ms is None
         }
         can_commit = configuration.is_majority(others - stuck | {core.server_id})
         if can_commit or not configuration.is_majority(others):

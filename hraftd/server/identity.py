@@ -1,9 +1,9 @@
 """
 Which cluster a server belongs to, and therefore which peers it accepts.
 
-A server with a log belongs to that log's cluster for ever. A server without a log joins
-the cluster that it expects when a peer from that cluster connects, and saves that
-before it answers.
+A server with a log belongs to that log's cluster permanently. A server without a log
+joins the cluster it expects as soon as a peer from that cluster connects, and saves the
+cluster id before it responds.
 """
 
 from __future__ import annotations
@@ -12,26 +12,27 @@ from hraftd.errors import (
     WrongCluster,
 )
 
-#: On disk in place of a cluster id, while a server has not yet joined the cluster that
-#: it was told to join.
+#: Stored in place of a cluster id while a server has been told to join a cluster but
+#: has not joined it yet.
 TO_JOIN = ""
 
-#: On disk in place of a cluster id, before the node that this one has promised to
-#: follow into a new cluster. Version 0.1.0 takes it for the id of a cluster: it refuses
-#: to start without ``--join``, and to join another cluster with it.
+#: Stored in place of a cluster id, followed by the founder that this node has promised
+#: to follow. Version 0.1.0 treats the value as a cluster id, so it refuses to start
+#: without ``--join``, and with ``--join`` refuses to join another cluster.
 _FOUNDED_BY = "one founded by "
 
 
 class ClusterIdentity:
     """
-    The cluster of one server.
+    Tracks which cluster a server belongs to.
 
     :ivar cluster_id: the cluster it belongs to; ``None`` before it has joined one.
-    :ivar unsaved: what the next save has to store, and sets to ``None``.
+    :ivar unsaved: the value that the next save must store. That save resets it to
+        ``None``.
     :ivar is_joining: whether it was told to join a cluster and has not done so yet.
     :ivar expected: the cluster that it may join.
-    :ivar promised: whom this server has promised on its disk to follow into a new
-        cluster, see :mod:`hraftd.server.bootstrap`; empty if nobody.
+    :ivar promised: the founder that this server has promised to follow, as saved on
+        disk, or an empty string. See :mod:`hraftd.server.bootstrap`.
     """
 
     def __init__(self, server_id: str, cluster_id: str | None) -> None:
@@ -46,7 +47,7 @@ class ClusterIdentity:
         self.expected: str | None = None
 
     def mark_joining(self) -> None:
-        """Remember that this server is to join a cluster, unless it belongs to one."""
+        """Mark this server as joining, unless it already belongs to a cluster."""
         if self.cluster_id is None and not self.is_joining:
             self.is_joining = True
             self.unsaved = TO_JOIN
@@ -55,17 +56,18 @@ class ClusterIdentity:
         """
         Promise to follow a node into a new cluster.
 
-        The next save has to store that. :attr:`promised` is for the caller to set then.
+        The next save stores the promise, after which the caller must set
+        :attr:`promised`.
         """
         self.unsaved = _FOUNDED_BY + founder
 
     def belong_to(self, cluster_id: str) -> None:
-        """Join a cluster. The next save has to store that."""
+        """Join a cluster. The next save stores its id."""
         self.is_joining = False
         self.cluster_id = self.unsaved = cluster_id
 
     def is_known(self, cluster_id: str) -> bool:
-        """Whether this server belongs to that cluster, and a save of it has begun."""
+        """Whether this is the server's cluster and its id is saved or being saved."""
         return cluster_id == self.cluster_id and self.unsaved is None
 
     def join(self, cluster_id: str, *, has_log: bool) -> None:

@@ -1,27 +1,27 @@
 """
-Reads by lease: a leader that knows without asking that it still leads.
+Lease reads: how a leader knows that it still leads without asking its followers.
 
-A server that has heard from its leader gives no other server its vote for an election
-timeout (dissertation 4.2.3). So once a majority has answered, nobody else can win an
-election until an election timeout after the leader *sent* what they answered. Until
-then the leader holds a *lease* (6.4.1): what it has applied is fresh. Heartbeats renew
-the lease all the time.
+A server that has heard from its leader refuses to vote for any other server for an
+election timeout (dissertation 4.2.3). So once a majority has responded to a request, no
+other server can win an election until an election timeout after the leader *sent* that
+request. Until then the leader holds a *lease* (6.4.1), and its applied state is fresh.
+Heartbeats renew the lease continuously.
 
 This is the only part of hraftd whose safety depends on clocks:
 
-- The clocks of two servers may run at rates that differ by :attr:`LeasePolicy.drift`,
-  and the lease is shorter by that.
-- The leader's clock has to go on while its machine is suspended. The followers count
-  ticks, which stand still then, so they only wait longer.
+- The clock rates of two servers may differ by :attr:`LeasePolicy.drift`, and the lease
+  is shortened accordingly.
+- The leader's clock must keep counting while its machine is suspended. Followers count
+  ticks, which stop during a suspension, so they only wait longer.
 
-Servers may have different election timeouts, and may restart with another one. So a
-lease never relies on more than :data:`LEASE_TICKS`, the timeout of every released
-version and the shortest that a node accepts. A program that embeds servers with a
-shorter timeout has to give all of them the same one.
+Servers may have different election timeouts, and may restart with a new timeout. So a
+lease never relies on more than :data:`LEASE_TICKS`, which is the timeout of every
+released version and the shortest that a node accepts. A program that embeds servers
+with a shorter timeout must give all of them the same timeout.
 
-The lease also ends when the leader tells another server to campaign: the followers vote
-for that server at once. Servers of earlier versions forget in a restart that they have
-heard from a leader, so their answers do not count.
+The lease also ends when the leader tells another server to campaign, because the
+followers vote for that server at once. Servers running earlier versions forget on
+restart that they have heard from a leader, so their responses do not count.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 
     from hraftd.raft.consensus import ConsensusModule
 
-#: The longest time, in ticks, for which a leader relies on a follower's loyalty.
+#: The longest time, in ticks, for which a leader relies on a follower to withhold its
+#: vote.
 LEASE_TICKS = 20
 
 
@@ -57,13 +58,13 @@ class LeasePolicy:
     #: By how much the rates of two servers' clocks may differ: 0.05 if one of them may
     #: count 105 seconds while the other one counts 100.
     drift: float = field(default=0.05, validator=_check_drift)
-    #: Returns the time in seconds, also of a machine that was suspended. ``None`` for
-    #: the server's own clock.
+    #: Returns the time in seconds, and keeps counting while the machine is suspended.
+    #: ``None`` means the server's own clock.
     seconds: Callable[[], float] | None = None
 
 
 class Lease:
-    """The time until which this server leads, as far as it knows by itself."""
+    """Tracks how long this server is certain to remain the leader."""
 
     def __init__(
         self,
@@ -76,19 +77,19 @@ class Lease:
         self._core = core
         self._seconds = seconds
         self._honours = honours
-        # A follower waits for an election timeout in whole ticks. Its next tick may be
-        # due at once, and the one after a late tick follows sooner.
+        # A follower counts the election timeout in whole ticks. Allow for two: its next
+        # tick may be due immediately, and the tick after a late one comes early.
         loyalty = min(core.timing.election_timeout, LEASE_TICKS)
         self._length = (loyalty - 2) * TICK / (1 + drift)
         #: The term and the end of the latest lease.
         self._term = 0
         self._until = -inf
-        #: For each of the latest ticks: the time, and the latest round of requests that
-        #: had begun by then. Later rounds were sent after that time.
+        #: For each recent tick, its time and the latest round of requests that had
+        #: begun by then. Later rounds were sent after that time.
         self._ticks: deque[tuple[float, int]] = deque(maxlen=loyalty)
 
     def tick(self) -> None:
-        """Note the time. To be called before each tick of the algorithm."""
+        """Record the time. Call this before each tick of the algorithm."""
         core = self._core
         if core.led_term is None:
             return
@@ -99,9 +100,9 @@ class Lease:
 
     def holds(self) -> bool:
         """
-        Whether no server can lead a later term at this moment.
+        Whether it is certain that no other server leads a later term right now.
 
-        If so, everything that is committed is known here: see ``commit_index``.
+        If so, this server's ``commit_index`` covers everything that is committed.
         """
         core = self._core
         if core.led_term != self._term or core.told_to_campaign:
@@ -110,10 +111,11 @@ class Lease:
         return now < self._until or now < self._renew()
 
     def _renew(self) -> float:
-        """Find out until when the lease lasts by now."""
+        """Extend the lease from the latest responses, and return when it ends."""
         core = self._core
         assert core.term_start is not None
-        # Only then does the leader know of everything that was committed before it led.
+        # Until its no-op is committed, the leader may not know everything that earlier
+        # leaders committed.
         if core.commit_index >= core.term_start:
             answered = core.answered_round(self._honours)
             sent = (time for time, latest in reversed(self._ticks) if latest < answered)

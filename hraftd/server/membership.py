@@ -1,9 +1,9 @@
 """
 Membership changes that a client waits for.
 
-The algorithm (:mod:`hraftd.raft.leader`) knows what a change is and when one may start.
-This module first checks that the servers involved are reachable, and answers the client
-when the change is committed, or when it is clear that it will not be.
+The algorithm (:mod:`hraftd.raft.leader`) defines what a change is and when it may
+start. This module first checks that the servers involved are reachable, and responds to
+the client when the change is committed, or when it is clear that it will not be.
 
 Dissertation 4.
 """
@@ -40,43 +40,44 @@ if TYPE_CHECKING:
 
 @frozen(eq=False)
 class Change:
-    """A change of the members that a client waits for."""
+    """A membership change that a client is waiting for."""
 
     server_id: str
-    #: What that server is to be; ``None`` if it is to be removed.
+    #: The requested addresses and suffrage, or ``None`` to remove the server.
     wanted: Server | None
-    #: The index of the latest configuration when the client asked. Older ones, which
-    #: may still be applied, say nothing about the change.
+    #: The index of the latest configuration when the request arrived. Older
+    #: configurations may still be applied, but say nothing about this change.
     since: int = 0
 
     def is_done(self, configuration: Configuration) -> bool:
         """
-        Whether the server is what it is to be.
+        Whether this configuration completes the change.
 
-        A server that is to vote must be a voter: a learner is not there yet.
+        If a voter was requested, a learner is not enough.
         """
         member, wanted = configuration.get(self.server_id), self.wanted
         if member is None or wanted is None:
             return member is wanted
         is_nonvoter = wanted.suffrage is Suffrage.NONVOTER
-        return _is_at(member, wanted) and is_nonvoter != member.is_voter
+        return _has_addresses_of(member, wanted) and is_nonvoter != member.is_voter
 
     def is_overtaken(self, configuration: Configuration) -> bool:
         """
-        Whether another change has removed or altered the server, if this is not done.
+        Whether another change has removed or altered the server in the meantime.
 
-        It is then no longer a learner that catches up to become the voter wanted.
+        This is meaningful only while the change is not done. It is true if the server
+        is no longer a learner catching up to become the requested voter.
         """
         member, wanted = configuration.get(self.server_id), self.wanted
         return wanted is not None and (
             member is None
-            or not _is_at(member, wanted)
+            or not _has_addresses_of(member, wanted)
             or member.suffrage is not Suffrage.LEARNER
             or wanted.suffrage is Suffrage.NONVOTER
         )
 
 
-def _is_at(member: Server, wanted: Server) -> bool:
+def _has_addresses_of(member: Server, wanted: Server) -> bool:
     return member.raft == wanted.raft and wanted.http in ("", member.http)
 
 
@@ -88,12 +89,13 @@ class MembershipChanges:
     _peers: PeerAddressBook
     #: Returns the index of the last entry that is applied.
     _applied: Callable[[], int]
-    #: Has the server take a turn.
+    #: Schedules a turn.
     _wake: Callable[[], object]
     _changes: Waiters[int, Change] = field(factory=Waiters, init=False)
     _stopped: bool = field(default=False, init=False)
 
     async def add(self, server: Server) -> int:
+        """See :meth:`hraftd.server.raft_server.RaftServer.add_server`."""
         core = self._core
         known = core.configuration.get(server.id)
         if core.leader_id is None and known is not None:
@@ -113,7 +115,7 @@ class MembershipChanges:
                 raise Stopped("this server is not running")
             if core.configuration.get(server.id) != known:
                 raise ChangeInProgress(
-                    f"{server.id} has become another member meanwhile; try again"
+                    f"{server.id} was changed by another request; try again"
                 )
             core.add_server(server)
             self._wake()
@@ -121,9 +123,9 @@ class MembershipChanges:
 
     async def _probe_moved(self, known: Server, server: Server) -> None:
         """
-        Connect to a member that asks to be moved while nobody leads.
+        Connect to a member that reports a new address while there is no leader.
 
-        It may be needed to elect the leader that moves it.
+        Its vote may be needed to elect the leader that will update its address.
         """
         if self._peers.is_linked(server.id) or (
             self._peers.where_found(known).raft == server.raft
@@ -140,7 +142,7 @@ class MembershipChanges:
             # The client has given up. That says nothing about the server.
             raise
         except OutdatedServer as error:
-            # Unlike an unreachable server, this one should not try again.
+            # Unlike an unreachable server, an outdated server should not retry.
             raise MembershipConflict(str(error)) from error
         except Exception as error:
             if self._stopped:
@@ -148,33 +150,34 @@ class MembershipChanges:
             raise UnreachableServer(str(error)) from error
 
     async def _check_gone(self, member: Server) -> None:
-        """Check that a member which is to move no longer answers at its old address."""
+        """Check that a moving member no longer responds at its old address."""
         try:
             await self._probe(member)
         except UnreachableServer:
             return
         raise MembershipConflict(
-            f"{member.id} is a member already and answers at {member.raft}; stop it "
+            f"{member.id} is already a member and responds at {member.raft}; stop it "
             "there before it moves, or choose another id"
         )
 
     def _check_majority(self, server_id: str, after: Configuration) -> None:
         """
-        Check that the cluster goes on without the vote of a member.
+        Check that the cluster still has a majority without a member's vote.
 
-        Otherwise nothing could be committed any more, this change included.
+        Otherwise nothing more could be committed, not even this change.
 
         :param after: the configuration without that vote.
         """
         silent = silent_voters(self._core)
         if not after.is_majority(after.voter_ids.difference(silent)):
-            insist = "" if after.get(server_id) else "; force removes it all the same"
+            hint = "" if after.get(server_id) else "; use force to remove it anyway"
             raise MembershipConflict(
-                f"without the vote of {server_id} the cluster would stop, as "
-                f"{', '.join(silent)} must be started or removed first{insist}"
+                f"without the vote of {server_id} the cluster would stop; "
+                f"{', '.join(silent)} must be started or removed first{hint}"
             )
 
     async def remove(self, server_id: str, force: bool) -> int:
+        """See :meth:`hraftd.server.raft_server.RaftServer.remove_server`."""
         core = self._core
         leader = core.check_leader()
         if core.configuration.get(server_id) is not None:
@@ -191,7 +194,7 @@ class MembershipChanges:
         return await self._until_committed(server_id, None)
 
     def _until_committed(self, server_id: str, wanted: Server | None) -> Deferred[int]:
-        """Return a Deferred that fires when a configuration as wanted is applied."""
+        """Return a Deferred that fires when the requested change is applied."""
         log = self._core.log
         change = Change(server_id, wanted, log.configuration_index)
         if change.since <= self._applied() and change.is_done(log.configuration):
@@ -199,7 +202,7 @@ class MembershipChanges:
         return self._changes.add(change)
 
     def committed(self, index: int, configuration: Configuration) -> None:
-        """Answer the clients that a committed configuration concerns."""
+        """Answer the clients whose changes a configuration completes or overrides."""
         self._changes.answer(
             index,
             lambda change: change.since <= index and change.is_done(configuration),
@@ -218,4 +221,5 @@ class MembershipChanges:
         self.fail(reason)
 
     def fail(self, reason: str) -> None:
+        """Fail all pending changes with :exc:`~hraftd.errors.LeadershipLost`."""
         self._changes.answer(LeadershipLost(reason))

@@ -1,11 +1,12 @@
 """
-How a request is refused: one kind of error, and one table.
+How a server's errors are reported to other servers and to clients.
 
-A server refuses with the errors of :mod:`hraftd.errors` and :mod:`hraftd.raft.errors`.
-They travel in two steps. The leader sends one to the follower that asked on behalf of a
-client, as a code on the wire (:mod:`hraftd.peers.client_commands`). That node, or the
-leader itself, raises a :exc:`Refusal` for its client. :data:`ERROR_MAPPINGS` says both
-for each error, so a new error is a class and a line there.
+A server refuses requests with the errors in :mod:`hraftd.errors` and
+:mod:`hraftd.raft.errors`. An error travels in two steps. First the leader sends it, as
+a code on the wire, to the follower that forwarded the request
+(:mod:`hraftd.peers.client_commands`). Then that follower, or the leader itself, raises
+a :exc:`Refusal` for its client. :data:`ERROR_MAPPINGS` defines both steps, so a new
+error needs only a class and an entry in that table.
 """
 
 from __future__ import annotations
@@ -40,17 +41,18 @@ if TYPE_CHECKING:
 
 class Refusal(Exception):
     """
-    A client's request was not done, or may not have been.
+    A client's request was not carried out, or may not have been.
 
-    The most important difference is between the two. After :func:`unknown` the request
-    may have happened, may still happen, or may never. After any other refusal nothing
-    has happened.
+    The distinction matters. After :func:`unknown`, the request may have taken effect,
+    may do so later, or may never do so. After any other refusal, nothing has changed.
 
-    :ivar code: the status in HTTP.
-    :ivar sentence: why.
-    :ivar leader: who can do it instead; ``None`` if that is not the reason.
-    :ivar retry_after: seconds after which the client should try again, if it should.
-    :ivar more: further fields of the answer.
+    :ivar code: the HTTP status.
+    :ivar sentence: the error message.
+    :ivar leader: the leader to send the request to instead, or ``None`` if it was
+        refused for another reason.
+    :ivar retry_after: how many seconds the client should wait before retrying, or
+        ``None``.
+    :ivar more: additional fields for the response.
     """
 
     def __init__(
@@ -71,35 +73,36 @@ class Refusal(Exception):
 
     @property
     def is_unknown(self) -> bool:
-        """Whether the request may have happened."""
+        """Whether the request may have taken effect."""
         return "outcome" in self.more
 
 
 def unavailable(sentence: str) -> Refusal:
-    """Return the refusal of what cannot be done now; the client should try again."""
+    """Return a 503 refusal: nothing was done, and the client should retry."""
     return Refusal(503, sentence, retry_after=1)
 
 
 def unknown(sentence: str) -> Refusal:
-    """Return the refusal of what may have happened, may still happen, or may never."""
+    """Return a 504 refusal: the request may or may not take effect."""
     return Refusal(504, sentence, outcome="unknown")
 
 
 class ErrorMapping(msgspec.Struct, frozen=True):
-    """What an error is on the wire, and what it is for a client."""
+    """How an error is represented on the wire and to clients."""
 
-    #: Between servers. ``None`` for an error that no leader sends.
+    #: The code sent between servers, or ``None`` if a leader never sends this error.
     code: bytes | None
-    #: For the client, in HTTP.
+    #: The HTTP status for the client.
     status: int
-    #: For the client; ``None`` for the error's own text, which is a sentence.
+    #: The message for the client, or ``None`` to use the error's own message.
     sentence: str | None = None
 
 
-#: By the class of an error. The codes are part of the protocol between servers, and so
-#: are never changed.
+#: The mapping for each error class. The codes are part of the protocol between servers,
+#: so they must never change.
 ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
-    # For a client only where no leader is known: otherwise it is sent there.
+    # Clients see this only if no leader is known; otherwise they are sent to the
+    # leader.
     NotLeader: ErrorMapping(
         b"NOT_LEADER", 503, "there is no leader at the moment; try again"
     ),
@@ -126,7 +129,7 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
         "the leader is handing its leadership over; try again",
     ),
     LeaderUnreachable: ErrorMapping(
-        None, 503, "this node can reach no leader at the moment; try again"
+        None, 503, "this node cannot reach a leader at the moment; try again"
     ),
     NoResponse: ErrorMapping(
         None, 504, "the leader did not answer; it may or may not happen"
@@ -136,12 +139,12 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
 
 
 def refusal_of(error: BaseException | None) -> Refusal | None:
-    """Return what an error means for a client; ``None`` if no server raises it."""
+    """Return the refusal for an error, or ``None`` if it has no mapping."""
     for kind in type(error).__mro__:
-        meaning = ERROR_MAPPINGS.get(kind)
-        if meaning is not None:
-            sentence = meaning.sentence or str(error)
-            match meaning.status:
+        mapping = ERROR_MAPPINGS.get(kind)
+        if mapping is not None:
+            sentence = mapping.sentence or str(error)
+            match mapping.status:
                 case 503:
                     return unavailable(sentence)
                 case 504:

@@ -1,10 +1,10 @@
 """
-Which disks and links are slow, as one server sees it, for the status and the log.
+Detects slow disks and links, and reports them in the status and the log.
 
-Every server times its own disk, and knows whether it can reach the leader. The leader
-also knows the others' disks, which they report in their responses to heartbeats, and
-its links to them. Nothing here changes what the cluster does: see
-:mod:`hraftd.server.failover` for that.
+Every server times its own disk and knows whether it can reach the leader. The leader
+also knows about its links to the followers, and about their disks, which they report in
+their responses to heartbeats. Nothing here changes what the cluster does; for that, see
+:mod:`hraftd.server.failover`.
 """
 
 from __future__ import annotations
@@ -27,29 +27,30 @@ if TYPE_CHECKING:
     from hraftd.raft.ready import Ready
     from hraftd.server.distance import Distances
 
-#: A disk is slow if ``SLOW_SYNCS`` syncs in a row take this many seconds, or if the
-#: running one has taken ``LONG_SYNC_SECONDS``.
+#: A disk is slow if ``SLOW_SYNCS`` consecutive syncs each take this many seconds, or if
+#: the running sync has taken ``LONG_SYNC_SECONDS``.
 SLOW_SYNC_SECONDS = 0.1
 SLOW_SYNCS = 3
 LONG_SYNC_SECONDS = 1.0
 
-#: A large save may take longer: a second more for this many bytes.
+#: Large saves are allowed one extra second per this many bytes.
 _BYTES_PER_SECOND = 5_000_000
 
-#: Seconds after which the syncs of an idle disk say nothing about it any more.
+#: The slow syncs of an idle disk are forgotten after this many seconds.
 _REMEMBERED_SECONDS = 60.0
 
 #: A link is reported when it has held a member back for this many seconds.
 LINK_SECONDS = 3.0
 
-#: A leader counts as heard if its last request is at most this many seconds old.
+#: A server is in contact with the leader if the leader's last request is at most this
+#: many seconds old.
 _HEARD_SECONDS = 1.0
 
-#: A round trip should take less than this share of the election timeout.
+#: A round trip should take less than this fraction of the election timeout.
 _ROUND_TRIP_SHARE = 0.25
 
-#: A part has to be healthy for this many seconds before the log says so. One that comes
-#: and goes is then logged only once.
+#: A disk or link must be healthy for this many seconds before its recovery is logged,
+#: so that an intermittent problem is logged only once.
 RECOVERED_SECONDS = 10.0
 
 
@@ -82,13 +83,13 @@ class SlowPart:
     server_id: str
     #: The duration of a sync or a round trip, the lag, or how long this has lasted.
     seconds: float
-    #: For people: which part, how slow, and what follows from it.
+    #: A human-readable description: what is slow, how slow, and the consequences.
     message: str
 
 
 @frozen
 class _Backlog:
-    """The moment at which a member that answers was first found to lack entries."""
+    """The moment when a responsive member was first seen to be missing entries."""
 
     tick: int
     #: What the member had confirmed by then.
@@ -98,7 +99,7 @@ class _Backlog:
 
 @define(eq=False)
 class SlowParts:
-    """Finds and logs the slow parts that one server can see."""
+    """Detects and logs the slow disks and links that one server can observe."""
 
     _log = Logger()
 
@@ -107,7 +108,8 @@ class SlowParts:
     _is_linked: Callable[[str], bool]
     #: The result of the latest :meth:`poll`.
     found: tuple[SlowPart, ...] = field(default=(), init=False)
-    #: The durations of the latest syncs if all were slow, and when the last one ended.
+    #: The durations of the latest consecutive slow syncs, and when the last of them
+    #: ended.
     _slow_syncs: deque[float] = field(
         factory=lambda: deque(maxlen=SLOW_SYNCS), init=False
     )
@@ -116,7 +118,8 @@ class SlowParts:
     _declined: dict[str, tuple[int, int]] = field(factory=dict, init=False)
     _backlogs: dict[str, _Backlog] = field(factory=dict, init=False)
     _unlinked_since: int | None = field(default=None, init=False)
-    #: By part and server id: the problems that were logged, and when one was last seen.
+    #: By part and server id: the problems that were logged, and the tick at which any
+    #: of them was last seen.
     _logged: dict[tuple[str, str], tuple[set[Problem], int]] = field(
         factory=dict, init=False
     )
@@ -133,14 +136,14 @@ class SlowParts:
             self._synced_at = self._core.now
 
     def record_hung(self, server_id: str) -> None:
-        """Record that another server has declined a request because its disk hangs."""
+        """Record that another server declined a request because its disk is hung."""
         now = self._core.now
         first, _ = self._declined.get(server_id, (now, now))
         self._declined[server_id] = first, now
 
     @property
     def sync_seconds(self) -> float | None:
-        """How long a sync takes on this server's disk; ``None`` unless that is slow."""
+        """The duration of a sync on this server's disk, or ``None`` if not slow."""
         running = self._core.ticks_saving * TICK
         if (
             len(self._slow_syncs) == SLOW_SYNCS
@@ -151,14 +154,14 @@ class SlowParts:
 
     @property
     def hung(self) -> set[str]:
-        """The ids of the servers that have lately declined requests for a hung disk."""
+        """The ids of the servers that recently declined requests due to a hung disk."""
         return set(self._declined)
 
     def _since(self, tick: int) -> float:
         return (self._core.now - tick) * TICK
 
     def poll(self) -> None:
-        """Update :attr:`found`, and log changes. To be called about twice a second."""
+        """Update :attr:`found` and log changes. Call this about twice a second."""
         core = self._core
         self._declined = {
             server_id: (first, last)
@@ -303,16 +306,18 @@ class SlowParts:
                 "here; check for a firewall",
             )
 
-    # The log.
+    # Logging.
 
     def _log_changes(self) -> None:
         core = self._core
         for slow in self.found:
-            which = slow.problem.part, slow.server_id
-            problems, _ = self._logged.get(which, (set(), 0))
-            self._logged[which] = problems | {slow.problem}, core.now
+            key = slow.problem.part, slow.server_id
+            problems, _ = self._logged.get(key, (set(), 0))
+            self._logged[key] = problems | {slow.problem}, core.now
             if slow.problem not in problems:
-                self._log.warn("slow {part}: {what}", part=which[0], what=slow.message)
+                self._log.warn(
+                    "slow {part}: {what}", part=slow.problem.part, what=slow.message
+                )
         for (part, server_id), (problems, seen_at) in list(self._logged.items()):
             if self._since(seen_at) >= RECOVERED_SECONDS:
                 del self._logged[part, server_id]
@@ -326,14 +331,14 @@ class SlowParts:
             server_id, index = core.rolled_back.popitem()
             self._log.warn(
                 "{id} has lost entries that it had confirmed up to {index}; was its "
-                "data directory restored from an old copy? It is sent them again, and "
+                "data directory restored from an old copy? It will get them again, and "
                 "does not count for fault tolerance until it has caught up",
                 id=server_id,
                 index=index,
             )
 
     def _can_see(self, server_id: str, problems: set[Problem]) -> bool:
-        """Whether these problems would be found if they were still there."""
+        """Whether this server could still detect these problems if they persisted."""
         core = self._core
         if server_id == core.server_id:
             return True

@@ -1,15 +1,14 @@
 """
-What a server is and has done, for operators and for the log.
+A server's status and statistics, for operators and for the log.
 
-:class:`Status` is what one server knows about itself and its cluster at a moment, and
-:class:`Backlog` is what waits at it. :class:`StatusLog` logs and counts changes of the
-role, the term, the leader and the membership, and how many more members may fail
-before the cluster stops.
+:class:`Status` is what one server currently knows about itself and its cluster, and
+:class:`Backlog` is its pending work. :class:`StatusLog` logs and counts changes of
+role, term, leader and membership, and logs how many more members may fail before the
+cluster stops.
 
-:class:`ServerStats` has counters and timings, plain numbers that only grow. Counting
-costs an addition, timing a few hundred nanoseconds. Only the reactor's thread changes
-them, so there are no locks. :mod:`hraftd.web.metrics` puts all of this into the format
-of a monitoring system.
+:class:`ServerStats` holds counters and timings: plain numbers that only grow and are
+cheap to update. Only the reactor thread changes them, so there are no locks.
+:mod:`hraftd.web.metrics` exports all of this to monitoring systems.
 """
 
 from __future__ import annotations
@@ -34,11 +33,12 @@ if TYPE_CHECKING:
 
 @frozen
 class Leaderless:
-    """Why a server has no leader, as other members have told it."""
+    """Why a server has no leader, according to the other members."""
 
-    #: A sentence for people, with what they can do.
+    #: A human-readable explanation, including what to do about it.
     reason: str
-    #: Whether it was removed while it was away, so that its log does not say so.
+    #: Whether the server was removed while it was offline, so that its own log does not
+    #: show the removal.
     is_removed: bool = False
     #: Whether the others have a leader.
     others_lead: bool = False
@@ -46,16 +46,16 @@ class Leaderless:
 
 def removed(server_id: str, members: Iterable[Server]) -> Leaderless:
     """
-    Return what a server is told that was removed.
+    Return the explanation for a server that was removed from its cluster.
 
-    :param members: of the cluster, as far as they are known.
+    :param members: the known members of the cluster.
     """
-    through = next(
-        (one.http for one in members if one.http and one.id != server_id), ""
+    join_address = next(
+        (peer.http for peer in members if peer.http and peer.id != server_id), ""
     )
     return Leaderless(
-        "this node was removed from the cluster and is not a member any more; to let "
-        f"it in again, start it with --join {through or 'ADDRESS'}",
+        "this node was removed from the cluster and is not a member any more; to "
+        f"rejoin, start it with --join {join_address or 'ADDRESS'}",
         is_removed=True,
         others_lead=True,
     )
@@ -72,11 +72,11 @@ class MemberStatus:
     linked: bool | None
     #: The last entry known to be on its disk; ``None`` unless this server leads.
     match_index: int | None
-    #: Seconds since it last answered; ``None`` if it never did, and unless this server
-    #: leads.
+    #: Seconds since it last responded; ``None`` if it never has, or if this server does
+    #: not lead.
     last_contact: float | None
-    #: The voter whose vote this member waits for: it has caught up, and that voter does
-    #: not answer. ``None`` unless this server leads.
+    #: The unresponsive voter whose vote this member, having caught up, is waiting to
+    #: take over. ``None`` unless this server leads.
     waits_for: str | None = None
     #: Seconds since this member last had the leader's whole log; ``None`` unless
     #: this server leads and knows that.
@@ -93,7 +93,8 @@ class Status:
     server_id: str
     cluster_id: str | None
     #: ``leader``, ``follower``, ``pre-candidate``, ``candidate``, ``learner``,
-    #: ``nonvoter``, or ``removed``: it has a log whose configuration does not name it.
+    #: ``nonvoter`` or ``removed``. A removed server has a log whose configuration does
+    #: not include it.
     role: str
     term: int
     leader: Server | None
@@ -111,14 +112,14 @@ class Status:
     #: Seconds since this server last heard from the leader; 0.0 at the leader, ``None``
     #: if it never did.
     last_contact: float | None
-    #: How many more voters may fail with a majority left; ``None`` unless this server
-    #: leads, and knows by now who answers.
+    #: How many more voters may fail without losing the majority; ``None`` unless this
+    #: server leads and already knows which voters respond.
     failures_tolerated: int | None = None
     #: See :attr:`hraftd.server.raft_server.RaftServer.founder`.
     founder: str | None = None
-    #: Why this server has no leader, if it knows that.
+    #: Why this server has no leader, if the reason is known.
     leaderless: str | None = None
-    #: What this server waits for before it begins or joins a cluster with others.
+    #: What this server is waiting for before it starts or joins a cluster.
     waits_for: str | None = None
     #: The disks and links that this server finds slow.
     slow: tuple[SlowPart, ...] = ()
@@ -130,16 +131,16 @@ def seconds_of(ticks: int | None) -> float | None:
 
 def role_of(core: ConsensusModule) -> str:
     """Return a server's role, as :class:`Status` names it."""
-    return _in_words(core)[0]
+    return _role_and_description(core)[0]
 
 
 def describe(core: ConsensusModule) -> str:
-    """Return what a server is, as the second half of a sentence: "leads term 3"."""
-    return _in_words(core)[1]
+    """Describe a server's role as a verb phrase, such as "leads term 3"."""
+    return _role_and_description(core)[1]
 
 
-def _in_words(core: ConsensusModule) -> tuple[str, str]:
-    """Return what :func:`role_of` and :func:`describe` say."""
+def _role_and_description(core: ConsensusModule) -> tuple[str, str]:
+    """Return the results of both :func:`role_of` and :func:`describe`."""
     term = core.current_term
     match core.role:
         case Leader():
@@ -165,13 +166,14 @@ def _in_words(core: ConsensusModule) -> tuple[str, str]:
 
 
 def member_role(core: ConsensusModule, server: Server) -> str:
+    """Return a member's role, as :class:`MemberStatus` names it."""
     if server.id == core.leader_id:
         return "leader"
     return "follower" if server.is_voter else str(server.suffrage.value)
 
 
 class StatusLog:
-    """Logs and counts what becomes of one server."""
+    """Logs and counts the changes in one server's state."""
 
     _log = Logger()
 
@@ -184,8 +186,8 @@ class StatusLog:
         self._was_member = core.configuration.get(core.server_id) is not None
         #: Term, role and leader of the last log line.
         self._logged = core.current_term, core.role.__class__, core.leader_id
-        #: The voters, and those that were silent or behind, when that was logged last.
-        #: What a cluster of one tolerates need not be said.
+        #: The voters, the silent voters and the lagging voters, as last logged. The
+        #: initial value keeps a single-node cluster from logging its fault tolerance.
         self._voters: tuple[list[str], ...] = ([core.server_id], [], [])
         #: Called by :meth:`notify`.
         self.listeners: list[Callable[[], object]] = []
@@ -224,11 +226,11 @@ class StatusLog:
         return True
 
     def _lost_majority(self) -> bool:
-        """Whether the leader of the last update has ended for lack of answers."""
+        """Whether the previous leadership ended because no majority responded."""
         return self._leader is not None and not self._leader.has_majority()
 
     def notify(self) -> None:
-        """Call the listeners: role, term, leader or another member may differ."""
+        """Tell listeners that the role, term, leader or members may have changed."""
         for listener in self.listeners:
             listener()
 
@@ -236,7 +238,8 @@ class StatusLog:
         """
         Log how many more failures the cluster tolerates, if that has changed.
 
-        :param hung: the members that decline requests, so that they are not silent.
+        :param hung: the members that decline requests due to a hung disk. They count as
+            lagging rather than silent.
         """
         core = self._core
         tolerated = failures_tolerated(core)
@@ -278,16 +281,15 @@ class StatusLog:
         is_member = configuration.get(core.server_id) is not None
         if self._was_member and not is_member:
             self._log.warn(
-                "{id} was removed from the cluster by entry {index}: it takes no part "
-                "in it any more and can be stopped; to let it in again, start it with "
-                "--join",
+                "{id} was removed from the cluster by entry {index}: it is no longer "
+                "a member and can be stopped; to rejoin, start it with --join",
                 id=core.server_id,
                 index=index,
             )
         self._was_member = is_member
 
 
-# How many more members may fail.
+# Fault tolerance.
 
 
 def silent_voters(core: ConsensusModule) -> list[str]:
@@ -306,7 +308,7 @@ def silent_voters(core: ConsensusModule) -> list[str]:
 
 def lagging_voters(core: ConsensusModule) -> list[str]:
     """
-    Return the ids of the voters that answer, but have long lacked entries on disk.
+    Return the ids of the voters that respond but have been behind for too long.
 
     :raises NotLeader: if this server does not lead.
     """
@@ -322,12 +324,13 @@ def lagging_voters(core: ConsensusModule) -> list[str]:
 
 def failures_tolerated(core: ConsensusModule) -> int | None:
     """
-    Return how many more voters may fail, whichever they are, with a majority left.
+    Return how many more voters, in the worst case, may fail with a majority left.
 
     Only voters that answer and keep up with the log count.
 
-    :return: ``None`` if this server does not lead. A new leader knows it once each
-        voter has answered in its term, or was silent for an election timeout.
+    :return: ``None`` if this server does not lead. A new leader also returns ``None``
+        until each voter has either responded in its term or been silent for an election
+        timeout.
     """
     if core.led_term is None:
         return None
@@ -343,8 +346,8 @@ def failures_tolerated(core: ConsensusModule) -> int | None:
 
 # Counters and timings.
 
-#: The upper bounds of the histogram's buckets, in seconds: from a sync on a good disk
-#: to one that makes clients time out.
+#: The upper bounds of the histogram buckets, in seconds. They range from a sync on a
+#: fast disk to a sync that makes clients time out.
 BOUNDS = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025),
     *(0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
@@ -357,8 +360,8 @@ class Durations:
 
     #: The sum of all durations, in seconds.
     total: float = 0.0
-    #: How many durations are in each bucket, which ends at its bound and begins behind
-    #: the bound before. The last bucket has no upper bound.
+    #: The number of durations in each bucket. A bucket starts just above the previous
+    #: bound and includes its own bound. The last bucket has no upper bound.
     counts: list[int] = field(factory=lambda: [0] * (len(BOUNDS) + 1))
 
     def record(self, seconds: float) -> None:
@@ -370,7 +373,7 @@ class Durations:
         self.counts[0] += count
 
     def cumulated(self) -> list[tuple[float, int]]:
-        """Return each bound, the last one infinite, with the durations up to it."""
+        """Return each bound with its cumulative count. The last bound is infinite."""
         count = 0
         cumulated = []
         for bound, more in zip((*BOUNDS, float("inf")), self.counts, strict=True):
@@ -388,18 +391,17 @@ class ServerStats:
     elections_won: int = 0
     #: How often it learned of a new leader, itself included.
     leader_changes: int = 0
-    #: How long each batch took from the reactor's thread to a synced disk, including
-    #: the wait for the disk's thread; and how many entries there were in all batches.
+    #: How long each batch took from leaving the reactor thread to being synced,
+    #: including the wait for the disk thread; and the total number of entries synced.
     sync: Durations = field(factory=Durations)
     entries_synced: int = 0
-    #: How long each batch of committed entries took to apply, and how many entries
-    #: there were in all batches.
+    #: How long each batch of committed entries took to apply, and the total number of
+    #: entries applied.
     apply: Durations = field(factory=Durations)
     entries_applied: int = 0
-    #: How many snapshots of a leader were restored into the state machine.
+    #: How many snapshots from a leader were restored into the state machine.
     snapshots_restored: int = 0
-    #: How many votes it took from members that did not answer, as the leader; and how
-    #: many such members it removed.
+    #: How many unresponsive members it demoted as leader, and how many it removed.
     votes_taken: int = 0
     members_forgotten: int = 0
     #: How often it gave up leading because its own disk or links had failed.
@@ -408,7 +410,7 @@ class ServerStats:
 
 @frozen
 class Backlog:
-    """What waits at a server at one moment."""
+    """The work that is pending on a server at one moment."""
 
     #: Proposals whose clients still wait, and the bytes of their commands.
     proposals: int

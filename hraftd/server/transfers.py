@@ -35,15 +35,15 @@ class Transfers:
     """The leadership transfer of one server."""
 
     _core: ConsensusModule
-    #: From its start until a next leader is known; ``None`` if there is none.
+    #: The transfer in progress, until the next leader is known; otherwise ``None``.
     current: _Transfer | None = None
 
     def begin(self, server_id: str | None) -> Deferred[int]:
         """
         See :meth:`hraftd.server.raft_server.RaftServer.transfer_leadership`.
 
-        Raises the errors that say that nothing has changed. The result comes within two
-        election timeouts.
+        Errors that mean nothing has changed are raised synchronously. The result
+        arrives within two election timeouts.
         """
         core = self._core
         leader = core.check_leader()
@@ -52,13 +52,14 @@ class Transfers:
         if server_id is None:
             server_id = leader.successor
         if server_id is None:
-            raise CannotTransfer("no other voter answers; nobody can take over")
+            raise CannotTransfer("no other voter is responding, so none can take over")
         if core.configuration.get(server_id) is None:
             raise NoSuchServer(f"no member of this cluster is called {server_id}")
         if server_id in leader.progress and not leader.has_contact(server_id):
             raise TransferFailed(f"{server_id} does not answer and cannot take over")
         if self.current is not None:
-            # The algorithm has ended that one; the next turn will tell its outcome.
+            # The algorithm has ended the previous transfer, but its outcome is not
+            # reported until the next turn.
             raise TransferInProgress(
                 f"leadership is being handed over to {self.current.to}; try again"
             )
@@ -91,6 +92,7 @@ class Transfers:
             )
 
     def fail(self, error: Exception) -> None:
+        """Fail the transfer in progress, if any, with this error."""
         transfer, self.current = self.current, None
         if transfer is not None:
             transfer.answer.errback(error)

@@ -1,26 +1,27 @@
 """
-Who has a vote: those members that answer.
+Moves votes from unresponsive members to responsive ones.
 
-The vote of a member that has ended for good still counts for the size of a majority. So
-each newcomer beside it would make the cluster depend on more servers than before.
-:class:`VoterManager` has the leader follow three rules:
+A voter that is permanently gone still counts towards the size of a majority. So adding
+voters alongside it would make the cluster depend on more servers than before.
+:class:`VoterManager` makes the leader follow three rules:
 
-1. *A newcomer gets an additional vote* if the voters that answer are a majority without
-   it: then it may fail at once, and the cluster continues. (If all voters answer, it
-   always gets one. Otherwise no second voter could ever join the first.)
-2. *Otherwise it waits for the vote of a silent voter.* When that has not answered for
-   :attr:`VotePolicy.dead_after` seconds, it becomes a learner, and then the newcomer a
-   voter.
-3. *With an even number of voters, a dead one loses its vote even if nobody waits for
-   it.* Whichever servers were a majority with it, are one without it too.
+1. *A newcomer gets an additional vote* if the responsive voters form a majority without
+   it, so that the cluster continues even if the newcomer fails at once. (If all voters
+   respond, it always gets a vote. Otherwise a second voter could never join the first.)
+2. *Otherwise it waits for the vote of a silent voter.* Once that voter has been silent
+   for :attr:`VotePolicy.dead_after` seconds, it becomes a learner, and then the
+   newcomer becomes a voter.
+3. *With an even number of voters, a dead voter loses its vote even if no newcomer is
+   waiting.* Any live servers that formed a majority before still do afterwards.
 
-Each step is an ordinary change of one member (dissertation 4.1), and each configuration
-on the way works with the same live servers as the one before. If the leader fails
-between two steps, the next one continues by the same rules: it needs no memory.
+Each step is an ordinary single-server change (dissertation 4.1), and each intermediate
+configuration works with the same live servers as the previous one. If the leader fails
+between two steps, the next leader continues by the same rules, with no need for saved
+state.
 
-A leader counts the ticks since a member's last answer. It steps down when no majority
-answers, and a process that was suspended gets no ticks for that time. So silence counts
-only while a majority answers this leader. What the algorithm does with learners is in
+A leader counts the ticks since a member's last response. It steps down when no majority
+responds, and a suspended process gets no ticks. So silence counts only while a majority
+is responding to this leader. For how the algorithm treats learners, see
 :mod:`hraftd.raft.leader`.
 """
 
@@ -43,32 +44,34 @@ if TYPE_CHECKING:
     from hraftd.raft.leader import Leader
     from hraftd.server.status import ServerStats
 
-#: No member may be taken for dead sooner, in seconds: it may have been restarted.
+#: The shortest silence, in seconds, after which a member may be presumed dead. A
+#: shorter silence may be just a restart.
 SHORTEST_SILENCE = 1.0
 
 
 def _check_seconds(_: object, attribute: Attribute[float], value: float) -> None:
     if value != 0 and not value >= SHORTEST_SILENCE:
         raise ValueError(
-            f"{attribute.name} is {value:g}; it has to be 0 for never, or at least "
+            f"{attribute.name} is {value:g}; it must be 0 (never), or at least "
             f"{SHORTEST_SILENCE:g} second"
         )
 
 
 @frozen
 class VotePolicy:
-    """After how much silence members lose their vote, and their place."""
+    """How long members may be silent before they are demoted or removed."""
 
-    #: After so many seconds without an answer, another member may take over a voter's
-    #: vote. 0 for never; then each newcomer gets an additional vote at once.
+    #: After this many seconds without a response, a voter's vote may be given to
+    #: another member. 0 means never, in which case each newcomer gets an additional
+    #: vote at once.
     dead_after: float = field(default=0.0, validator=_check_seconds)
-    #: After so many seconds without an answer, a member that is to vote but has no vote
-    #: is removed. 0 for never.
+    #: After this many seconds without a response, a learner (but not a nonvoter) is
+    #: removed. 0 means never.
     forget_after: float = field(default=0.0, validator=_check_seconds)
 
 
 class VoterManager:
-    """Moves votes from members that do not answer to members that do, at the leader."""
+    """Demotes and removes unresponsive members while this server leads."""
 
     _log = Logger()
 
@@ -83,11 +86,11 @@ class VoterManager:
 
     def _may_add_voter(self) -> bool:
         voters = self._core.configuration.voters
-        answering = sum(map(self._answers, voters))
+        answering = sum(map(self._is_responsive, voters))
         majority = (len(voters) + 1) // 2 + 1
         return answering >= min(majority, len(voters))
 
-    def _answers(self, member: Server) -> bool:
+    def _is_responsive(self, member: Server) -> bool:
         """Whether a member has answered this leader within an election timeout."""
         core = self._core
         if member.id == core.server_id:
@@ -97,9 +100,9 @@ class VoterManager:
 
     def poll(self) -> bool:
         """
-        Begin a change of the members if one is due.
+        Start a membership change if one is due.
 
-        :return: whether the server has to take a turn for that.
+        :return: whether the server needs to take a turn as a result.
         """
         if self._core.led_term is None:
             return False
@@ -130,13 +133,14 @@ class VoterManager:
         voters = configuration.voters
         dead = self._silent(leader, voters, self._policy.dead_after)
         waiting = self._waiting(leader)
-        # With an even number somebody who waits gets a vote without this.
+        # With an odd number of voters, demote only if a learner is waiting. With an
+        # even number, a waiting learner gets a vote anyway, so demote only if none is.
         if dead is None or (len(voters) % 2 == 1) != bool(waiting):
             return False
         self._core.take_vote(dead.id)
         self._counts.votes_taken += 1
         self._log.warn(
-            "{id} has not answered for {seconds:g} s and loses its vote; it gets one "
+            "{id} has not answered for {seconds:g} s and loses its vote; it can vote "
             "again when it is back",
             id=dead.id,
             seconds=self._policy.dead_after,
@@ -145,14 +149,18 @@ class VoterManager:
 
     def waiting(self) -> dict[str, str]:
         """
-        Return which silent voter's vote each member waits for, by their ids.
+        Map each waiting member's id to the silent voter whose vote it is waiting for.
 
-        :return: nothing unless this server leads.
+        :return: an empty dictionary unless this server leads.
         """
         core = self._core
         if core.led_term is None or core.may_add_voter():
             return {}
-        silent = [one for one in core.configuration.voters if not self._answers(one)]
+        silent = [
+            voter
+            for voter in core.configuration.voters
+            if not self._is_responsive(voter)
+        ]
         waiting = self._waiting(core.check_leader())
         return {member.id: silent[0].id for member in waiting}
 
@@ -161,12 +169,12 @@ class VoterManager:
         return [
             member
             for member in self._learners
-            if leader.progress[member.id].caught_up and self._answers(member)
+            if leader.progress[member.id].caught_up and self._is_responsive(member)
         ]
 
     @property
     def _learners(self) -> tuple[Server, ...]:
-        """The other members that are to vote, but have no vote yet or any more."""
+        """The other members that are meant to vote but currently have no vote."""
         return tuple(
             member
             for member in self._core.configuration.learners

@@ -20,7 +20,7 @@ _Key = TypeVar("_Key")
 
 class Waiters(dict["Deferred[_Answer]", _Key]):
     """
-    Callers that wait, by their Deferreds, each with the key of what it waits for.
+    Maps each waiting caller's Deferred to a key that says what it is waiting for.
 
     A caller that cancels its Deferred is forgotten.
     """
@@ -29,7 +29,8 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         """
         Return a Deferred that fires when this key is answered.
 
-        It fails with :exc:`~hraftd.errors.Overloaded` at once if too many wait.
+        It fails immediately with :exc:`~hraftd.errors.Overloaded` if too many callers
+        are waiting.
         """
         if len(self) >= MAX_WAITING:
             return fail(Overloaded())
@@ -45,10 +46,10 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         result: _Answer | BaseException,
         concerns: Callable[[_Key], bool] = lambda _: True,
     ) -> None:
-        """Answer the callers whose keys this concerns, and forget them."""
+        """Fire and remove the Deferreds whose keys satisfy ``concerns``."""
         answered = [answer for answer, key in self.items() if concerns(key)]
         for answer in answered:
-            # An answer before this one may have led to its cancellation.
+            # An earlier callback may have cancelled this Deferred.
             if answer in self:
                 del self[answer]
                 if isinstance(result, BaseException):

@@ -55,7 +55,7 @@ def test_values(argument: amp.Argument) -> None:
         (argument.toString, bad_objects),
     ):
         for value in wrong:
-            with pytest.raises(ValueError, match=r"^\S.* (is not|begins|is neither)"):
+            with pytest.raises(ValueError, match=r"^\S.* (is not|must)"):
                 convert(value)
 
 
@@ -98,7 +98,7 @@ def test_largest_entries_fit_in_a_box() -> None:
     used = sum(len(k) + len(v) + PAIR_COST for k, v in strings.items())
     others = 20 * (255 + 255 + PAIR_COST)
     assert used + others < MAX_BOX
-    with pytest.raises(ValueError, match="more than"):
+    with pytest.raises(ValueError, match="exceed the limit"):
         pieces(bytes(MAX_PACKED + 1))
 
 
@@ -106,7 +106,7 @@ def test_too_long_to_be_read() -> None:
     """An argument has a limit of its own, though the box has room for more."""
     fits = pieces(bytes(99_999))
     assert Carrying.question.read(fits).entries == bytes(99_999)
-    with pytest.raises(ValueError, match="more than the 99999"):
+    with pytest.raises(ValueError, match="exceed the limit of 99999"):
         Carrying.question.read(pieces(bytes(100_000)))
 
 

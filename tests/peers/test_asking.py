@@ -133,7 +133,7 @@ class OutcomeTests(AskingTestCase):
             self.wire.server.write(amp.AmpBox(box).serialize())
             self.network.settle()
             failure = self.failureResultOf(outcome, NotConnected)
-            assert "gave a wrong answer" in str(failure.value)
+            assert "sent an invalid response" in str(failure.value)
             [line] = self.logged()
             assert len(line) < 400
             self.network.advance(1.1)

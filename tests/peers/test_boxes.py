@@ -66,7 +66,7 @@ class BoxStreamTests(SynchronousTestCase):
     def test_after_the_abort(self) -> None:
         """Bytes that arrive after the connection was given up are not looked at."""
         self.stream.dataReceived(b"GET / HTTP/1.1")
-        assert self.stream.complaints == ["sent bytes that are no AMP"]
+        assert self.stream.complaints == ["sent invalid AMP"]
         for _ in range(3):
             self.stream.dataReceived(AmpBox(a=b"b").serialize())
         assert self.stream.boxes == []

@@ -88,7 +88,9 @@ class EncryptionTests(PeersTestCase):
             lines = self.dial(caller, called)
             assert self.is_linked, (caller, called, lines)
             assert self.encrypted == [encrypted]
-            told = any("without TLS, which it does not speak" in line for line in lines)
+            told = any(
+                "without TLS, which it has not enabled" in line for line in lines
+            )
             assert told == (called is None)
 
     def test_one_without(self) -> None:
@@ -97,7 +99,7 @@ class EncryptionTests(PeersTestCase):
         assert not self.is_linked
         assert (
             "no link to n2: the server at 127.0.0.1:12002 does not answer with TLS; if "
-            "it runs without --secure, start it with that" in lines
+            "it runs without --secure, restart it with that option" in lines
         )
         assert any(
             "speaks TLS; start this node with --secure too" in line for line in lines
@@ -108,7 +110,7 @@ class EncryptionTests(PeersTestCase):
             "no link to n2: the server at 127.0.0.1:12002 says: this port speaks TLS; "
             "start your node with --secure" in lines
         )
-        assert any("handshake of TLS: it speaks without TLS" in line for line in lines)
+        assert any("TLS handshake: it speaks without TLS" in line for line in lines)
 
     def test_wrong_certificates(self) -> None:
         """A certificate has to be valid, of the same authority, and of a node."""
@@ -132,7 +134,7 @@ class EncryptionTests(PeersTestCase):
         ):
             lines = self.dial(node, Security(pem, own.pem))
             assert not self.is_linked
-            assert any("no TLS with" in line and reason in line for line in lines)
+            assert any("TLS failed with" in line and reason in line for line in lines)
         for pem, reason in (
             (stranger.issue(), "certificate verify failed: "),
             (own.issue(days=-1), "certificate has expired"),
@@ -147,7 +149,7 @@ class EncryptionTests(PeersTestCase):
             )
             assert not self.is_linked
             assert any(
-                "did not get through" in line and reason in line for line in lines
+                "failed the TLS handshake" in line and reason in line for line in lines
             )
 
     def test_silence(self) -> None:
@@ -159,7 +161,7 @@ class EncryptionTests(PeersTestCase):
         self.network.advance(HELLO_SECONDS + 0.1, 0.5)
         assert wire.closed
         (line,) = self.logged()
-        assert "said no Hello within 10 s" in line
+        assert "sent no Hello within 10 s" in line
         assert not factory._peers
 
         links = self.links(security=Security(insecure_too=True))
@@ -167,5 +169,5 @@ class EncryptionTests(PeersTestCase):
         links.configure(CLUSTER, servers(n3=12003))
         self.network.advance(HANDSHAKE_SECONDS + 0.1)
         (line,) = self.logged(LogLevel.warn)
-        assert "no server answers at 127.0.0.1:12003 (no answer in time)" in line
+        assert "no server answers at 127.0.0.1:12003 (timed out)" in line
         self.end(links)

@@ -385,18 +385,18 @@ class ReconnectTests(LinksTestCase):
         hello = answer_box(**GOOD_HELLO)
         endless = b"".join(b"\x00\x02k%c\x01\x00" % n + bytes(256) for n in range(256))
         for data, reason in (
-            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "sent bytes that are no AMP"),
+            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "sent invalid AMP"),
             (endless, f"sent a box of more than {MAX_FIRST_BOX} bytes"),
-            (answer_box(), "gave a wrong answer"),
-            (answer_box(**GOOD_HELLO | {"version": b"x"}), "gave a wrong answer"),
+            (answer_box(), "sent an invalid response"),
+            (answer_box(**GOOD_HELLO | {"version": b"x"}), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"server": b"n3"}), "is n3, not n2"),
             (answer_box(**GOOD_HELLO | {"version": b"6", "oldest": b"5"}), "n1 speaks"),
-            (hello + hello, "answered what was not asked"),
-            ({amp.ANSWER: b"2"}, "answered what was not asked"),
-            ({amp.ERROR: b"1"}, "a box that is no answer"),
-            ({}, "sent a box that is no answer"),
-            (question, "sent a box that is no answer"),
-            (error, "gave a wrong answer"),
+            (hello + hello, "responded to an unknown request"),
+            ({amp.ANSWER: b"2"}, "responded to an unknown request"),
+            ({amp.ERROR: b"1"}, "a box that is not a response"),
+            ({}, "sent a box that is not a response"),
+            (question, "sent a box that is not a response"),
+            (error, "sent an invalid response"),
         ):
             if isinstance(data, dict):
                 data = amp.AmpBox(data).serialize()
@@ -620,7 +620,7 @@ class ProbeTests(LinksTestCase):
         for server_id, raft, sentence in (
             ("n4", "127.0.0.1:12003", "at 127.0.0.1:12003 says: this is n3, not n4"),
             ("n5", "127.0.0.1:12005", "at 127.0.0.1:12005 says: n5 is in cluster-2"),
-            ("n1", "127.0.0.1:12001", "takes no messages from a server of its own id"),
+            ("n1", "127.0.0.1:12001", "does not accept a peer with its own id"),
             ("n3", "127.0.0.1:1", "answers at 127.0.0.1:1 (Connection refused)"),
             ("n3", "[::1:2", "'[::1:2' is"),
         ):

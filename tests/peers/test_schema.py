@@ -48,7 +48,7 @@ def test_written_as_twisted_writes_it(said: list[dict[str, object]]) -> None:
         [box] = amp.parseString(written)
         assert vars(Greeting.question.read(box)) == arguments
         for wrong in ({b"times": b"01"}, {b"name": b"n\n"}):
-            with pytest.raises(ValueError, match=r"begins with|printable"):
+            with pytest.raises(ValueError, match=r"leading zero|printable"):
                 Greeting.question.read(box | wrong)
 
 

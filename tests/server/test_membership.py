@@ -263,7 +263,7 @@ class HandingOverTests(ChangesTestCase):
         with capturedLogs() as logged:
             self.group.ticks(2)
         assert self.successResultOf(handed_over) is None
-        assert formatEvent(logged[-1]).endswith("has taken it within 0.2 s")
+        assert formatEvent(logged[-1]).endswith("took over within 0.2 s")
         # What comes of it later is answered to nobody, and hurts nobody.
         self.group.ticks(30)
         self.write(self.a)

@@ -33,7 +33,7 @@ class OneServerTests(SynchronousTestCase):
 
     def test_too_large_a_command(self) -> None:
         """A command that no peer would take is refused at once."""
-        with pytest.raises(ValueError, match="at most"):
+        with pytest.raises(ValueError, match="cannot exceed"):
             self.server.propose(bytes(MAX_COMMAND_BYTES + 1))
 
     def test_overload(self) -> None:

@@ -149,7 +149,7 @@ class EntryThresholdTests(AloneTestCase):
         assert self.disk.compacted == []
         taken = self.a.take_snapshot()
         self.group.ticks(5)
-        assert "no room" in str(self.failureResultOf(taken, SnapshotImpossible).value)
+        assert "has only" in str(self.failureResultOf(taken, SnapshotImpossible).value)
         self.a.free_disk_bytes = 10_000
         assert self.take().last_index + 1 == self.a.status().first_log_index
 
@@ -579,7 +579,7 @@ class OvertakenTests(BehindTestCase):
     def check(self, snapshot: Snapshot) -> None:
         failure = self.failureResultOf(self.taken, SnapshotImpossible)
         assert self.group.failures == []
-        assert "later snapshot" in str(failure.value)
+        assert "newer snapshot" in str(failure.value)
         assert self.group.stores["c"].being_read == 0
         self.be_level()
         assert self.group.servers["c"].status().snapshot_index == snapshot.last_index

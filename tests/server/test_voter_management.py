@@ -168,7 +168,7 @@ class LogTests(VoteCase):
         lines = [str(formatEvent(event)) for event in events]
         assert [line for line in lines if "tolerates" in line or "vote" in line] == [
             "without an answer from c the cluster tolerates no failure",
-            "c has not answered for 2 s and loses its vote; it gets one again when it "
+            "c has not answered for 2 s and loses its vote; it can vote again when it "
             "is back",
             "with the voters a, b, d the cluster tolerates one more failure",
             "without an answer from d the cluster tolerates no failure",
