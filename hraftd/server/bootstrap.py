@@ -72,10 +72,10 @@ def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -
         return name if should_stand and len(seen) + 1 >= expected else UNDECIDED
     if node_of(mine) == me:
         return min([mine, *standing])
-    founders_promise = seen.get(node_of(mine)) or mine
+    next_one = seen.get(node_of(mine)) or mine
     # Never adopt a promise to another node with our id: we would mistake it for a
     # promise to ourselves.
-    return mine if node_of(founders_promise) == me else founders_promise
+    return mine if node_of(next_one) == me else next_one
 
 
 def advice(founder: str) -> str:
