@@ -64,7 +64,7 @@ def no_words_touch(page: Any) -> None:
     assert page.evaluate(_TOUCHING) == []
 
 
-def query_node(page: Any, name: str) -> None:
+def check_appearance(page: Any, name: str) -> None:
     """Make sure that the page looks well at all sizes, in the light and in the dark."""
     from axe_playwright_python.sync_playwright import Axe
 

@@ -12,7 +12,7 @@ from tests.nodes import Processes
 from tests.processes import command, until
 from tests.security.authority import Authority
 
-from .conftest import query_node
+from .conftest import check_appearance
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -97,13 +97,13 @@ def test_keys_by_keyboard(new_page: Callable[..., Any], node: Node) -> None:
     page.get_by_role("button", name="Delete …").focus()
     keys.press("Enter")
     keys.press("Enter")
-    outcome = page.locator("#editor .outcome", has_text="Not deleted: somebody else")
+    outcome = page.locator("#editor .outcome", has_text="Not deleted: someone else")
     outcome.wait_for()
     assert node.get("colour") == "red"
     # Both values are there, and whoever has seen them can save the one that was typed.
     assert typed.input_value() == "yellow"
-    assert page.get_by_label("The value at the nodes now").input_value() == "red"
-    query_node(page, "node-newer-value")
+    assert page.get_by_label("The value that is stored now").input_value() == "red"
+    check_appearance(page, "node-newer-value")
     page.get_by_role("button", name="Save …").click()
     page.get_by_role("button", name="Yes, save it").click()
     row.filter(has_text="yellow").wait_for()
@@ -120,7 +120,7 @@ def test_ttl_is_shown_and_kept(new_page: Callable[..., Any], node: Node) -> None
     assert node.ask("POST", "/txn", {"then": [operation]}).status == 200
     row = page.locator("#keys tbody tr", has_text="30 min")
     row.wait_for()
-    query_node(page, "node-ttl")
+    check_appearance(page, "node-ttl")
     page.get_by_role("button", name="session/7").click()
     page.get_by_label("Value", exact=True).fill("bob")
     page.get_by_role("button", name="Save …").click()
@@ -143,7 +143,7 @@ def test_a_long_value_hides_no_key(new_page: Callable[..., Any], node: Node) -> 
         rows.filter(has_text="longer").wait_for()
         rows.filter(has_text="other").wait_for(state="detached")
         assert rows.count() == 2
-    query_node(page, "node-long-value")
+    check_appearance(page, "node-long-value")
 
 
 def test_an_open_node(new_page: Callable[..., Any], processes: Processes) -> None:
@@ -241,7 +241,7 @@ def test_the_node_is_killed(new_page: Callable[..., Any], node: Node) -> None:
     say(page, "node0 does not answer")
     assert "What you see is from" in page.locator("#verdict").inner_text()
     assert "leader" not in page.locator("#members").inner_text()
-    query_node(page, "node-killed")
+    check_appearance(page, "node-killed")
     node.start()
     say(page, "node0 leads term")
     # The browser itself says which requests have failed.
@@ -263,18 +263,18 @@ def test_a_secure_cluster(
     page = new_page(f"https://{node.http}/", ignore_https_errors=True)
     say(page, "Sign in to localhost")
     assert page.evaluate("document.activeElement.name") == "name"
-    query_node(page, "node-sign-in")
+    check_appearance(page, "node-sign-in")
     [right] = (secure / "admin.password").read_text().split()
     for password in ("ö", right):
         page.get_by_label("Name").fill("admin")
         page.get_by_label("Password").fill(password)
         page.keyboard.press("Enter")
         if password != right:
-            page.locator("#sign-in", has_text="not known here").wait_for()
+            page.locator("#sign-in", has_text="name or password is wrong").wait_for()
     say(page, "secure leads term")
     say(page, "The node cannot use all of")
     page.locator("#keys", has_text="There are no keys yet").wait_for()
-    query_node(page, "node-signed-in")
+    check_appearance(page, "node-signed-in")
     assert page.get_by_label("Password").input_value() == ""
     assert page.evaluate("[localStorage.length, document.cookie]") == [0, ""]
     page.get_by_role("button", name="Sign out").click()

@@ -10,7 +10,7 @@ from hraftd.simulator.page import write_page
 from hraftd.simulator.recording import Recording
 from hraftd.simulator.schedule import Schedule
 
-from .conftest import no_words_touch, query_node
+from .conftest import check_appearance, no_words_touch
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,7 +94,7 @@ def test_looks(new_page: Callable[..., Any], tmp_path: Path, servers: int) -> No
     for moment, presses in (("begin", 0), ("middle", 9)):
         for _ in range(presses):
             page.locator("canvas").press("PageDown")
-        query_node(page, f"stage-{servers}-{moment}")
+        check_appearance(page, f"stage-{servers}-{moment}")
 
 
 def test_a_question(new_page: Callable[..., Any], tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 from hraftd.web.page_files import DIRECTORY, KINDS
 from hraftd.web.routes.page import POLICY
 
-from .conftest import query_node
+from .conftest import check_appearance
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -64,10 +64,10 @@ STATES = {
     "one": (status(1, tolerates=0), "can lose no more nodes."),
     "nine": (status(9), "can lose 4 more nodes."),
     "fragile": (status(lost=(LONG,), tolerates=0), "can lose no more nodes."),
-    "not-told": (status(tolerates=None), "can lose is not known."),
-    "no-leader": (status(leader=None), "node0 knows no leader"),
-    "removed": (status(me="gone"), "gone is in no cluster"),
-    "alone": (status(0), "It waits to join one"),
+    "not-told": (status(tolerates=None), "It is not known how many"),
+    "no-leader": (status(leader=None), "node0 has no leader"),
+    "removed": (status(me="gone"), "gone is not in a cluster"),
+    "alone": (status(0), "It is waiting to join one"),
 }
 
 
@@ -105,14 +105,14 @@ def test_states(show: Callable[..., Any], state: str) -> None:
     long = {"key": LONG * 9, "value": "x" * 900, "index": 9}
     page = show(*past("node0"), report, keys=[long])
     page.locator("#verdict", has_text=words).wait_for()
-    query_node(page, f"node-{state}")
+    check_appearance(page, f"node-{state}")
 
 
 def test_no_answer(show: Callable[..., Any]) -> None:
     """Before the first report nothing is known."""
     page = show()
     page.locator("#verdict", has_text="made-up.test does not answer").wait_for()
-    query_node(page, "node-lost")
+    check_appearance(page, "node-lost")
     # It asks again every second, of which the browser complains.
     page.close()
     page.complaints.clear()
@@ -124,3 +124,23 @@ def test_it_does_not_know_yet(show: Callable[..., Any]) -> None:
     page.locator("#keys", has_text="does not know yet").wait_for()
     assert "still reading its log" in page.locator("tr[data-node=node0]").inner_text()
     assert "no keys" not in page.locator("#keys").inner_text()
+
+
+def test_a_removed_node_warns_that_its_keys_may_be_old(show):
+    page = show(status(me="gone"), keys=[{"key": "k", "value": "v", "index": 9}])
+    page.locator("#keys .note", has_text="may be out of date").wait_for()
+
+
+def test_events_are_listed_newest_first_even_if_they_arrive_late(show):
+    *_, campaigns, leads, lost = past("node0")
+    page = show(lost, campaigns, leads, status())
+    items = page.locator("#story li")
+    items.nth(2).wait_for()
+    texts = " ".join(items.all_inner_texts())
+    assert texts.index("not answer") < texts.index("leads") < texts.index("asks for")
+
+
+def test_an_intact_wire_does_not_claim_that_its_other_end_is_up(show):
+    wires = {"kind": "wires", "at": 1.0, "node": "node0", "state": "whole"}
+    page = show(wires | {"others": ["node1", "node2"]}, status())
+    page.locator("#story", has_text="wires to node1 and node2 are intact").wait_for()

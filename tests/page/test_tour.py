@@ -13,7 +13,7 @@ import pytest
 
 from tests.cli.real import Process, free_base, until
 
-from .conftest import query_node
+from .conftest import check_appearance
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -90,7 +90,7 @@ class Nodes:
         more = leader["failures_tolerated"]
         leads = f"{leader['name']} leads term {leader['term']}. "
         if more is None:
-            return f"{leads}How many nodes the cluster can lose is not known."
+            return f"{leads}It is not known how many nodes the cluster can lose."
         nodes = f"{more or 'no'} more node{'' if more == 1 else 's'}"
         return f"{leads}It reports that the cluster can lose {nodes}."
 
@@ -170,6 +170,7 @@ def test_the_tour(
             until(lambda: headline.inner_text() == nodes.headline(), "the same")
             until(lambda: page.evaluate(SEEN) == nodes.seen(), "the same of each")
             buttons.first.click()
+        page.locator("#caption", has_text="the end of the tour").wait_for()
         # After the last question, the others have to be started again.
         for name in nodes.http:
             page.locator(".node", has_text=name).click()
@@ -178,6 +179,7 @@ def test_the_tour(
                 start_it.click()
             page.keyboard.press("Escape")
             page.locator("#deeds").wait_for(state="hidden")
+        page.get_by_role("button", name="Start again").click()
     # Before its server is gone, of which the browser would complain.
     page.close()
 
@@ -268,7 +270,7 @@ def test_what_one_can_do(
     page.keyboard.press("Enter")
     page.locator("#headline", has_text="Nobody leads").wait_for()
     with page.expect_download() as download:
-        page.get_by_role("button", name="Save this").click()
+        page.get_by_role("button", name="Save", exact=True).click()
     file = tmp_path / "raft.html"
     download.value.save_as(file)
     # Whoever drags the diagram looks back.
@@ -281,7 +283,7 @@ def test_what_one_can_do(
     lowest = max(one.bounding_box()["y"] for one in page.locator(".node").all())
     stroke(page, ring["x"] + 9, ring["x"] + ring["width"] - 9, lowest - 60)
     page.locator("#ring .cut").nth(1).wait_for(state="attached")
-    query_node(page, "stage-real")
+    check_appearance(page, "stage-real")
     page.close()
     saved = new_page(file.as_uri(), reduced_motion="reduce")
     saved.locator("canvas").press("End")
@@ -310,7 +312,7 @@ def test_disks_are_shown_and_healed(
         page.locator(f"#ring svg .{state}-disk").wait_for()
     page.get_by_role("button", name="Write").click()
     page.locator("#logs tr", has_text=follower).locator(".unsaved").first.wait_for()
-    query_node(page, "stage-disks")
+    check_appearance(page, "stage-disks")
     choose(page, follower, "heal the disk")
     page.locator("#logs .unsaved").first.wait_for(state="detached")
     # The sixth question first heals everything.

@@ -1,7 +1,7 @@
 /** The logs, as in figure 6 of the Raft paper. */
 import { h, mark } from "./dom.js";
 
-/** Pixels for an entry, and for the names of the nodes. */
+/** The width of an entry and of the nodes' names, in pixels. */
 const CELL = 80;
 const NAME = 70;
 
@@ -15,11 +15,11 @@ export class Logs {
     const count = Math.max(2, Math.floor((this.host.parentElement.clientWidth - NAME) / CELL) - 1);
     const first = Math.max(1, last - count + 1);
     const leads = members.find((one) => one.id === leader);
-    // The cells are made anew only if one of them differs.
+    // Rebuild the cells only if one of them has changed.
     const shown = members.map((one) => [one.last, one.tail, one.texts, one.commit, one.stable, one.state]);
-    const told = JSON.stringify([first, count, leads?.next, leads?.match, shown]);
-    if (told === this.told) return;
-    this.told = told;
+    const signature = JSON.stringify([first, count, leads?.next, leads?.match, shown]);
+    if (signature === this.signature) return;
+    this.signature = signature;
     mark(this.host, "class", members.length > 3 ? "flat" : "");
     const indexes = Array.from({ length: count + 1 }, (_, place) => first + place);
     const titles = ["entry", ...indexes].map((one) => h("th", { scope: "col" }, String(one)));
@@ -31,12 +31,12 @@ export class Logs {
     const cells = indexes.map((index) => {
       const place = index - (last - tail.length + 1);
       const term = tail[place];
-      const isDone = index <= commit;
+      const isCommitted = index <= commit;
       const isSaved = index <= stable;
-      const remarks = `${isDone ? ", committed" : ""}${isSaved ? "" : ", not on this disk yet"}`;
+      const remarks = `${isCommitted ? ", committed" : ""}${isSaved ? "" : ", not on this disk yet"}`;
       const marks = `${leads?.match[id] === index ? "match " : ""}${leads?.next[id] === index ? "next" : ""}`;
       const entry = term !== undefined && h("div", {
-        class: `${isDone ? "done" : "open"} t${term % 6}${isSaved ? "" : " unsaved"}`,
+        class: `${isCommitted ? "done" : "open"} t${term % 6}${isSaved ? "" : " unsaved"}`,
         title: `entry ${index}, term ${term}: ${texts[place]}${remarks}`,
       }, h("b", {}, String(term)), h("span", {}, texts[place]));
       return h("td", { class: `${marks} ${index === commit ? "commit" : ""}` }, entry, h("small", {}, marks));

@@ -1,7 +1,8 @@
 /**
  * The tour: a question before each experiment, and an answer from what the nodes report.
  *
- * `who` is the node that it is about. `act` begins it, and `judge` returns the answer once there is one, and why.
+ * `who` picks the node that a question is about, `act` starts the experiment, and `judge` returns the answer
+ * and its explanation once they are known.
  */
 import { h, say } from "./dom.js";
 import { duration, list } from "./words.js";
@@ -18,25 +19,25 @@ const isEven = ({ leader, term, members }) => leader && members.every((one) =>
   one.state === "up" && one.term === term && one.last === members[0].last && one.commit === one.last);
 
 /** Heal all processes, wires and disks, whatever the user or a skipped question has left behind. */
-const mend = ({ act }, status) => Promise.all(status.members.flatMap(({ id, state }) =>
+const repair = ({ act }, status) => Promise.all(status.members.flatMap(({ id, state }) =>
   [act.wires(id, others(status, id), "whole"), act.disk(id, "healthy"), state !== "up" && act.process(id, "up")]));
 
-/** Who has won an election, and what decided it. */
+/** Return the winner of an election, and what decided it. */
 function elected(tour, { members }) {
   const won = tour.since("role").find((one) => one.role === "leader" && one.node !== tour.victim);
   const [first] = tour.roles("pre-candidate");
   const running = members.filter((one) => one.state === "up").length;
-  if (!won) return first && running <= members.length / 2 && ["nobody", "The nodes that run are no majority."];
+  if (!won) return first && running <= members.length / 2 && ["nobody", "The running nodes are not a majority."];
   const { node, term } = won;
   const split = tour.since("role").find((one) => one.role === "candidate" && one.term < term);
   const before = split ? ` Term ${split.term} had no leader.` : "";
   const no = tour.answers("voted").find((one) => one.why && one.to !== node && one.term < term);
-  if (no) return [node, `${no.from} refused ${no.to} its vote: “${no.why}”.${before}`];
+  if (no) return [node, `${no.from} refused to vote for ${no.to}: “${no.why}”.${before}`];
   const isFirst = first === node && !tour.behind;
   return [node, `${isFirst ? "Its timer ran out first, and a" : "A"} majority voted for it.${before}`];
 }
 
-/** Whether a write waits for those to whom the leader has slow wires. */
+/** A question about whether a write waits for followers behind slow wires. */
 const far = (choose, ask) => ({
   ask: (tour, status) => ask(tour.victim, ...choose(status)),
   async act(tour, status) {
@@ -84,7 +85,7 @@ const questions = [
   },
   {
     who: (status, { behind }) => behind && behind !== status.leader && leaderOfMany(status),
-    ask: (tour) => `Write x=new, kill ${tour.victim}, the leader, and mend the wires of ${tour.behind}.
+    ask: (tour) => `Write x=new, kill ${tour.victim}, the leader, and repair the wires of ${tour.behind}.
       Who leads next?`,
     choices: (status) => [...others(status, status.leader), "nobody"],
     async act(tour, status) {
@@ -95,23 +96,23 @@ const questions = [
     judge: elected,
   },
   {
-    ask: (tour) => `Let all run and reach each other, but cut ${tour.victim}, the leader, off. Write x=lost there.
-      Will that be committed?`,
+    ask: (tour) => `Repair everything, then cut off ${tour.victim}, the leader, and write x=lost there.
+      Will the write be committed?`,
     async act(tour, status) {
-      await mend(tour, status);
+      await repair(tour, status);
       await tour.act.wires(tour.victim, others(status, tour.victim), "cut");
       tour.act.write("lost", tour.victim);
     },
     judge(tour) {
       tour.lost = tour.since("asked").find((one) => one.entry === "x=lost");
       return tour.written(() => "yes")
-        ?? (hasLeft(tour) && ["no", `${tour.victim} heard from no majority, and no longer leads.`]);
+        ?? (hasLeft(tour) && ["no", `${tour.victim} did not hear from a majority, so it stepped down.`]);
     },
   },
   {
     who: (status, { lost }) => lost && lost.node !== status.leader
       && find(status, lost.node).last >= lost.index && lost.node,
-    ask: (tour) => `Mend the wires. ${tour.victim} alone has the entry x=lost. What becomes of it?`,
+    ask: (tour) => `Repair the wires. ${tour.victim} alone has the entry x=lost. What becomes of it?`,
     choices: () => ["all get it", "it is replaced"],
     act: (tour, status) => tour.act.wires(tour.victim, others(status, tour.victim), "whole"),
     judge(tour, status) {
@@ -119,14 +120,14 @@ const questions = [
       const isThere = tail[tour.lost.index - (last - tail.length + 1)] === tour.lost.term;
       return isEven(status) && (isThere
         ? ["all get it", `${tour.victim} was elected again, with this entry in its log.`]
-        : ["it is replaced", "The log of the leader counts. What was never committed may go."]);
+        : ["it is replaced", "The leader's log wins. An entry that was never committed can be overwritten."]);
     },
   },
   {
     who: (status) => status.pauses && leaderOfMany(status),
     ask: (tour) => `Pause ${tour.victim}, the leader, until there is another one. Who leads when it resumes?`,
     choices: ({ leader }) => [leader, "another one", "both, in the same term"],
-    act: (tour, status) => mend(tour, status).then(() => tour.act.process(tour.victim, "still")),
+    act: (tour, status) => repair(tour, status).then(() => tour.act.process(tour.victim, "still")),
     judge(tour, { leader, term, ...status }) {
       if (leader && find(status, tour.victim).state === "still") tour.isWoken ||= tour.act.process(tour.victim, "up");
       return tour.isWoken && isEven({ leader, term, ...status }) && [leader === tour.victim ? leader : "another one",
@@ -138,7 +139,7 @@ const questions = [
   far((status) => others(status, status.leader), (leader) =>
     `Make all wires of ${leader}, the leader, slow, and write. Does the write wait now?`),
   {
-    ask: (tour) => `Kill all nodes but ${tour.victim}, the leader. Does it go on leading?`,
+    ask: (tour) => `Kill all nodes but ${tour.victim}, the leader. Does it remain the leader?`,
     act: (tour, status) => others(status, tour.victim).forEach((id) => tour.act.process(id, "down")),
     judge: (tour) => hasLeft(tour)
       && ["no", "Without a majority nothing can be committed. Click the others to start them again."],
@@ -156,7 +157,7 @@ export class Tour {
     [this.text, this.buttons] = host.children;
   }
 
-  /** What has happened since the experiment began, but nothing that the page does not show yet. */
+  /** The events of one kind since the experiment began, up to the moment that the page shows. */
   since(kind) {
     return this.history.moments.filter((one) => one.kind === kind && one.at >= this.begun && one.at <= this.now);
   }
@@ -167,12 +168,12 @@ export class Tour {
       one.what === what && one.start >= this.begun && one.arrived && one.end <= this.now);
   }
 
-  /** Who has taken a role since then. */
+  /** The nodes that have taken a role since then. */
   roles(name) {
     return this.since("role").filter((one) => one.role === name).map((one) => one.node);
   }
 
-  /** The answer once a write is committed, which may depend on who was known to have it on disk by then. */
+  /** The answer once a write is committed; it may depend on which disks were known to have it. */
   written(answer, why = "") {
     const [asked] = this.since("asked");
     const commit = asked && this.since("commit").find((one) => one.node === asked.node && one.index >= asked.index);
@@ -189,11 +190,12 @@ export class Tour {
   draw(status, now) {
     this.now = now;
     const question = questions[this.step];
-    // Until somebody has guessed, the question is about the cluster as it is now.
+    if (!question) return this.finish();
+    // Until the user has guessed, the question follows the cluster's current state.
     const about = `${this.step} ${status.leader} ${status.members.map((one) => one.state)}`;
     if (!this.said && this.shown !== about) {
       Object.assign(this, { shown: about, leader: status.leader });
-      if (!status.leader) return this.say("Nobody leads: the next question comes when somebody does.", []);
+      if (!status.leader) return this.say("Nobody leads. The next question comes once there is a leader.", []);
       this.victim = (question.who ?? leaderOfMany)(status, this);
       if (!this.victim) return this.next();
       const choices = question.choices?.(status) ?? ["yes", "no"];
@@ -203,12 +205,20 @@ export class Tour {
     const found = this.begun && question.judge(this, status);
     if (!found) return undefined;
     this.begun = null;
-    return this.say(verdict(this.said, ...found), [["Next question", () => this.next()]]);
+    const label = this.step + 1 < questions.length ? "Next question" : "Finish";
+    return this.say(verdict(this.said, ...found), [[label, () => this.next()]]);
+  }
+
+  finish() {
+    if (this.shown === "end") return;
+    this.shown = "end";
+    const words = "That is the end of the tour. Now experiment freely: click a node or a wire.";
+    this.say(words, [["Start again", () => this.next(0)]]);
   }
 
   guess(choice) {
     const status = this.history.status(Infinity);
-    // The page is a little behind: it is about to ask the same of the next leader.
+    // The page lags a little, and is about to ask the same question about the next leader.
     if (status.leader !== this.leader) return;
     Object.assign(this, { said: choice, begun: status.at, isWoken: false });
     this.say(`You say ${choice}. Watch the nodes …`, [["Skip", () => this.next()]]);
@@ -216,7 +226,7 @@ export class Tour {
   }
 
   next(step = this.step + 1) {
-    Object.assign(this, { step: step % questions.length, begun: null, said: null, shown: null });
+    Object.assign(this, { step, begun: null, said: null, shown: null });
   }
 
   say(text, choices) {

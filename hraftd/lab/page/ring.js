@@ -1,15 +1,15 @@
-/** The nodes in a ring: what they are, what they send each other, and what one can do to them. */
+/** The nodes in a ring: their roles, the messages between them, and a menu of actions. */
 import { get, h, mark, s, say } from "./dom.js";
 import { isLost } from "./history.js";
 import { role } from "./words.js";
 
-/** Milliseconds for which a message is seen at least, and an answer can be read. */
+/** The minimum milliseconds for which a message is visible, and for which a vote's reason stays. */
 const SEEN = 250;
 const SAID = 5000;
 
-/** What a click makes of a wire. */
+/** The state that a click on a wire leads to. */
 const NEXT = { whole: "cut", cut: "slow", slow: "whole" };
-const DEEDS = { cut: "cut", slow: "slow down", whole: "mend" };
+const WIRE_ACTIONS = { cut: "cut", slow: "slow down", whole: "repair" };
 /** For each state of a disk: the menu item that leads to it, and the words and the symbol at the node. */
 const DISKS = {
   healthy: { action: "heal the disk", label: "", symbol: "" },
@@ -33,12 +33,12 @@ export class Ring {
       if (wire) act.wires(wire.a.id, [wire.b.id], state ?? NEXT[wire.state]);
     };
     this.lines.addEventListener("click", (event) => change(event));
-    // Whoever draws a line across several wires cuts them.
+    // Dragging across several wires cuts them all.
     this.lines.addEventListener("pointerover", (event) => event.buttons && change(event, "cut"));
   }
 
-  /** Places in a ring that fills the room; words stand outside it, or below where it is narrow. */
-  lay(members) {
+  /** Arrange the nodes in a ring that fills the space, with labels outside it, or below if narrow. */
+  layOut(members) {
     const { clientWidth: width, clientHeight: height } = this.host;
     const room = `${width} ${height} ${members.map((one) => one.id)}`;
     if (room === this.room || !width) return;
@@ -80,7 +80,8 @@ export class Ring {
       s("g", { transform: corner }, s("path", { d: CYLINDER }), s("path")));
     const button = h("button", { type: "button", disabled: !this.act, onclick: () => this.open(id) },
       h("b", {}, id), h("span"));
-    const side = ["left", "right low", "right"][1 + Math.sign(Math.round(x - this.host.clientWidth / 2))];
+    const fromCentre = Math.round(x - this.host.clientWidth / 2);
+    const side = fromCentre < 0 ? "left" : fromCentre > 0 ? "right" : "right low";
     const words = h("div", { class: `words ${side}` },
       h("b"), h("span"), h("span", { class: "yes" }), h("q"), h("strong"));
     for (const one of [button, words]) Object.assign(one.style, { left: `${x}px`, top: `${y}px` });
@@ -89,17 +90,17 @@ export class Ring {
 
   draw(history, at, isLive) {
     const status = (this.status = history.status(at));
-    this.lay(status.members);
+    this.layOut(status.members);
     const recent = history.flights.filter((one) => one.start <= at && one.end >= at - SAID);
     for (const member of status.members) this.drawNode(member, status, at, recent);
     const wires = history.wires(at);
     for (const [ends, wire] of this.wires) mark(wire.element, "class", (wire.state = wires.get(ends) ?? "whole"));
     this.messages.replaceChildren(...recent.flatMap((one) => this.message(one, at, isLive ? SEEN : 0) ?? []));
-    this.thin();
+    this.removeOverlaps();
   }
 
-  /** Leave out the words of a message where a node, other words or other messages are. */
-  thin() {
+  /** Remove message labels that overlap a node, another label or another message. */
+  removeOverlaps() {
     const others = this.host.querySelectorAll(".node, .words > *, .flights :is(circle, path)");
     const taken = [...others].map((one) => one.getBoundingClientRect());
     for (const words of this.messages.querySelectorAll("text")) {
@@ -122,7 +123,7 @@ export class Ring {
     mark(diskIcon, "class", `disk ${disk}-disk`);
     mark(diskIcon.lastChild, "d", DISKS[disk].symbol);
     const isVoter = isUp && member.votes;
-    // A recording says when the timer ends, and a node how much is left.
+    // A recording has the timer's deadline, while a live node reports the time left.
     const left = isVoter && member.role !== "leader" ? Math.max(0, (member.due ?? status.at + timer) - at) : 0;
     mark(arc, "stroke-dasharray", `${(left / (patience || 1)).toFixed(3)} 2`);
     const beat = recent.findLast((one) => one.from === id && one.what === "append");
@@ -133,7 +134,8 @@ export class Ring {
     mark(diskLabel, "class", `${disk}-disk`);
     say(diskLabel, DISKS[disk].label);
     say(what, role(member));
-    say(voted, !isVoter || vote === "" ? "" : vote ? `voted for ${vote === id ? "itself" : vote}` : "has not voted");
+    const choice = vote ? `voted for ${vote === id ? "itself" : vote}` : "has not voted";
+    say(voted, isVoter && vote !== "" ? choice : "");
     const count = isUp && member.role.endsWith("candidate") ? member.yes?.length : 0;
     say(yes, count ? `yes: ${count} of ${status.members.filter((one) => one.votes).length}` : "");
     const answer = isUp && recent.findLast((one) => one.from === id && one.what === "voted" && one.term === term);
@@ -150,25 +152,27 @@ export class Ring {
     const length = Math.hypot(b.x - a.x, b.y - a.y);
     const [dx, dy] = [(b.x - a.x) / length, (b.y - a.y) / length];
     const part = Math.min(1, (at - start) / Math.max(1e-3, until - start));
-    const way = this.radius + (length - 2 * this.radius) * (lost && isGone ? 0.5 : isGone ? 0.9 : part);
+    let travelled = part;
+    if (isGone) travelled = lost ? 0.5 : 0.9;
+    const way = this.radius + (length - 2 * this.radius) * travelled;
     // Each direction has its side of the wire.
     const [x, y] = [a.x + dx * way - dy * 9, a.y + dy * way + dx * 9];
     const where = { transform: `translate(${x.toFixed(1)} ${y.toFixed(1)})` };
     if (isGone) return s("g", { ...where, class: "lost" }, s("path", { d: "M-7,-7L7,7M7,-7L-7,7" }));
-    // Words stand towards the middle, and not on a node.
+    // Labels face the middle, so that they do not cover a node.
     const side = x > this.host.clientWidth / 2 ? { x: -12, "text-anchor": "end" } : { x: 12 };
     return s("g", { ...where, class: `${what} t${term % 6}` },
       s("circle", { r: words ? 8 : 4 }), words && s("text", { ...side, y: 5 }, words));
   }
 
-  /** What can be done to a node, its disk and each of its wires, for the keyboard too. */
+  /** Open the menu for a node, its disk and its wires, which also works by keyboard. */
   open(id) {
     const { state, disk, http, scheme } = this.status.members.find((one) => one.id === id);
     const others = [...this.places.keys()].filter((one) => one !== id);
     const menu = get("deeds");
-    const deed = (words, onclick) => h("button", { type: "button", onclick }, words);
-    const to = (wanted, words) => deed(words, () => this.act.process(id, wanted));
-    const wire = (wanted, words, ends) => deed(words, () => this.act.wires(id, ends, wanted));
+    const item = (words, onclick) => h("button", { type: "button", onclick }, words);
+    const to = (wanted, words) => item(words, () => this.act.process(id, wanted));
+    const wire = (wanted, words, ends) => item(words, () => this.act.wires(id, ends, wanted));
     const deeds = {
       up: () => [to("down", "kill -9"), this.status.pauses && to("still", "pause"),
         h("a", { href: `${scheme}//${http}/`, target: "_blank", rel: "noreferrer" }, "its own page, with the keys")],
@@ -177,11 +181,11 @@ export class Ring {
     };
     const each = others.map((other) => {
       const wanted = NEXT[this.wires.get(key(id, other)).state];
-      return wire(wanted, `${DEEDS[wanted]} the wire to ${other}`, [other]);
+      return wire(wanted, `${WIRE_ACTIONS[wanted]} the wire to ${other}`, [other]);
     });
-    const all = [wire("cut", "cut off from all", others), wire("whole", "mend all wires", others)];
+    const all = [wire("cut", "cut off from all", others), wire("whole", "repair all wires", others)];
     const disks = Object.entries(DISKS).map(([wanted, { action }]) =>
-      wanted !== disk && deed(action, () => this.act.disk(id, wanted)));
+      wanted !== disk && item(action, () => this.act.disk(id, wanted)));
     const some = [...deeds[state](), ...disks, ...(others.length > 1 ? all : []), ...each];
     menu.replaceChildren(h("b", {}, id), ...some.filter(Boolean));
     menu.showPopover({ source: this.places.get(id).button });

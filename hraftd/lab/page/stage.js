@@ -1,4 +1,4 @@
-/** The laboratory: one moment of a real cluster, or of a recorded one, as a ring, as logs and in the time diagram. */
+/** The laboratory: one moment of a live or recorded cluster, as a ring, as logs and in the time diagram. */
 import { get, h, say } from "./dom.js";
 import { Film } from "./film.js";
 import { History } from "./history.js";
@@ -9,26 +9,26 @@ import { Ring } from "./ring.js";
 import { failure, time, tolerance } from "./words.js";
 
 const FRAME = 50;
-/** Milliseconds by which the page is behind, so that all nodes have told what happened. */
+/** The page runs this many milliseconds behind, so that every node's report has arrived. */
 const BEHIND = 200;
-/** Pixels of the time diagram that a replay goes on in each picture. */
+/** How many pixels of the time diagram a replay advances per frame. */
 const REPLAY = 1.6;
-/** How many events can be saved: those of a lesson. */
+/** How many events can be saved: enough for a lesson. */
 const SAVED = 30_000;
 
-/** A file has its events in it. */
+/** A saved page contains its events. */
 const recorded = JSON.parse(get("content")?.textContent ?? "null");
 const history = new History(recorded ? Infinity : undefined);
 const source = new Node();
-const told = [];
+const events = [];
 
-/** What one can do to the cluster, as requests to `hraftd dev`. */
+/** The actions on the cluster, as requests to `hraftd dev`. */
 const act = {
   process: (node, state) => post("process", { node, state }),
   wires: (node, others, state) => post("wires", { node, others, state }),
   disk: (node, state) => post("disk", { node, state }),
   speed: (times) => post("speed", { times }),
-  /** Write x; at one particular node, even if that only believes that it leads. */
+  /** Write x, optionally at a given node, even one that only believes that it leads. */
   write: (value, at) => post(at ? `nodes/${at}/txn` : "txn?forward", { then: [{ set: "x", value }] }),
 };
 
@@ -72,22 +72,22 @@ function take(event) {
   if (kind === "connection") film.held = state === "lost" ? event.at - BEHIND : null;
   if (kind === "connection") return say(get("trouble"), state === "lost" ? "hraftd dev does not answer." : "");
   if (members?.every((one) => one.role === "unknown")) return null;
-  history.keep(told, event, SAVED);
+  history.keep(events, event, SAVED);
   history.take(event);
   return film.take(event);
 }
 
-/** Save what was told as a page of its own. */
-async function keep() {
+/** Download the events so far as a self-contained page. */
+async function download() {
   const text = `Saved on ${new Date().toLocaleString("en-GB")}.`;
-  const content = { text, begin: told[0].at, end: Date.now() - BEHIND, events: told };
+  const content = { text, begin: events[0].at, end: Date.now() - BEHIND, events };
   const data = JSON.stringify(content).replaceAll("<", "\\u003c");
   const page = await (await fetch("save")).text();
   const file = new Blob([page.replace(">null<", () => `>${data}<`)], { type: "text/html" });
   h("a", { href: URL.createObjectURL(file), download: "raft.html" }).click();
 }
 
-/** Say what a recording is about, and ask what its maker wants to know. */
+/** Show a recording's description, and its question if it has one. */
 function pose({ text, choices = [], answer, why, at }) {
   const judge = (said) => {
     tour.say(verdict(`“${said}”`, `“${answer}”`, why), []);
@@ -99,7 +99,7 @@ function pose({ text, choices = [], answer, why, at }) {
 play.addEventListener("click", () => (isPlaying = !isPlaying));
 now.addEventListener("click", () => film.hold(Infinity));
 speed.addEventListener("change", () => act.speed(Number(speed.value)));
-save.addEventListener("click", keep);
+save.addEventListener("click", download);
 get("logs").querySelector("form").addEventListener("submit", (event) => {
   event.preventDefault();
   act.write(event.target.value.value);

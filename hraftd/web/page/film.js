@@ -1,31 +1,32 @@
 /**
- * The time diagram: a lane for each node, and the messages between them. Whoever drags it looks back.
- * Time is stretched where messages are, so one can drag slowly through an election that took milliseconds.
+ * The time diagram: a lane for each node, and the messages between them. Dragging it goes back in time.
+ * Time is stretched around messages, so that an election of a few milliseconds can be followed.
  */
 import { mark } from "./dom.js";
 import { isLost } from "./history.js";
 import { sentence, time, tone } from "./words.js";
 
-/** Pixels that a message takes at least. */
+/** The minimum width of a message, in pixels. */
 const STEP = 26;
-/** Rows for words above the lanes, and how far words may be from their moment. */
+/** The number of label rows above the lanes, and how many pixels a label may be from its event. */
 const ROWS = 2;
 const FAR = 160;
-/** Pixels between two times of day, and for the names of the nodes. */
+/** Pixels between two time labels, and the width of the nodes' names. */
 const TIMES = 150;
 const NAMES = 100;
-/** Pixels for a millisecond: at most, and at least where a long past is to have room. */
+/** Pixels per millisecond: the maximum, and the minimum when a long history has to fit. */
 const FASTEST = 0.03;
 const SLOWEST = 0.0025;
-/** Pixels by which the keys go back or forth. */
+/** How many pixels each keyboard key scrolls. */
 const KEYS = { ArrowLeft: -12, ArrowRight: 12, PageUp: -200, PageDown: 200, Home: -Infinity, End: Infinity };
-/** Names are often different in their last letters only. */
+/** Shorten a name in the middle, since names often differ only at the end. */
 const short = (name) => (name.length > 10 ? `${name.slice(0, 4)}…${name.slice(-5)}` : name);
 const FONT = "16px Helvetica, Arial, system-ui, sans-serif";
 const THICKNESS = { leader: 20, candidate: 12, "pre-candidate": 12, learner: 2, nonvoter: 2 };
+const STRIPES = { candidate: 5, "pre-candidate": 8 };
 
 export class Film {
-  /** With `isCalm` there are no messages, and time is slower the more there is to show. */
+  /** With `isCalm`, no messages are drawn, and the scale shrinks to fit the history. */
   constructor(canvas, history, changed, { isCalm = false } = {}) {
     Object.assign(this, { canvas, history, changed, isCalm, points: [], held: null, rate: FASTEST });
     this.paint = canvas.getContext("2d");
@@ -45,7 +46,7 @@ export class Film {
     });
   }
 
-  /** Look at the moment there, or at the present if that is where it is. */
+  /** Freeze the view at a position, or follow the present if the position has reached it. */
   hold(x) {
     const [first] = this.isCalm ? this.points : this.history.statuses;
     this.held = x >= this.x(this.now) ? null : Math.max(first.at, this.time(x));
@@ -63,7 +64,7 @@ export class Film {
     if (points.length > 2 * this.history.most) points.splice(0, this.history.most);
   }
 
-  /** Where a moment is, and which moment is there. */
+  /** Convert between a time and a position. */
   x = (at) => this.convert(at, "at", "x");
   time = (x) => this.convert(x, "x", "at");
 
@@ -74,10 +75,10 @@ export class Film {
     return a[to] + ((value - a[from]) / (b[from] - a[from])) * (b[to] - a[to]);
   }
 
-  /** What a colour of the style sheet is now, in the light or in the dark. */
+  /** Return a colour from the style sheet, for the current light or dark theme. */
   colour = (name) => this.style.getPropertyValue(`--${name}`);
 
-  /** Begin an empty picture, and return its width. */
+  /** Clear and resize the canvas, and return its width. */
   clear(height) {
     const { canvas, paint } = this;
     const [width, scale] = [canvas.parentElement.clientWidth, devicePixelRatio * (canvas.currentCSSZoom ?? 1)];
@@ -96,7 +97,7 @@ export class Film {
     const bottom = top + members.length * row;
     const width = this.clear(bottom + 22);
     if (this.isCalm) this.rate = Math.min(FASTEST, Math.max(SLOWEST, (width - NAMES) / (now - points[0].at)));
-    // A short past begins at the left, and grows.
+    // A short history starts at the left edge and grows to the right.
     const head = Math.min(width - 14, NAMES + this.x(now));
     const shown = this.held ?? now;
     const shift = head - this.x(shown);
@@ -106,7 +107,7 @@ export class Film {
     mark(canvas, "aria-valuetext", this.held === null ? "now" : time(shown));
     this.messages(lanes, view);
     for (const [id, y] of lanes) this.lane(id, y, view);
-    // Names stand at the left, above what passes there.
+    // The names cover whatever scrolls past the left edge.
     paint.fillStyle = this.colour("paper");
     paint.fillRect(0, top, NAMES - 6, bottom - top);
     for (const [id, y] of lanes) this.write(short(id), 2, y, this.colour("ink"), NAMES - 10);
@@ -121,7 +122,7 @@ export class Film {
     this.paint.fillText(words, x, y, room);
   }
 
-  /** Thick is a leader, striped a candidate, thin a follower, dotted a silence, and nothing is no process. */
+  /** Draw a lane: thick for a leader, striped for a candidate, thin for a follower, dotted if silent. */
   lane(id, y, { place, shown, first }) {
     const { paint } = this;
     const spans = [{ at: -Infinity, state: "up" }];
@@ -134,7 +135,7 @@ export class Film {
       const [x, end] = [place(Math.max(at, first)), place(until)];
       const isUp = state === "up";
       const thick = isUp ? THICKNESS[role] ?? 4 : 3;
-      const stripe = { candidate: 5, "pre-candidate": 8 }[isUp ? role : "candidate"];
+      const stripe = isUp ? STRIPES[role] : STRIPES.candidate;
       paint.fillStyle = this.colour(isUp ? `t${term % 6}` : "quiet");
       for (let from = x; from < end; from += stripe ?? Infinity)
         paint.fillRect(from, y - thick / 2, stripe ? Math.min(3, end - from) : end - from, thick);
@@ -151,7 +152,8 @@ export class Film {
       if (end < first || start > shown || !words || !lanes.has(from) || !lanes.has(to)) continue;
       const [y1, y2] = [lanes.get(from), lanes.get(to)];
       const isGone = isLost(flight, shown);
-      const part = lost ? 0.5 : isGone ? 0.9 : Math.min(1, (shown - start) / Math.max(end - start, 1e-6));
+      let part = Math.min(1, (shown - start) / Math.max(end - start, 1e-6));
+      if (isGone) part = lost ? 0.5 : 0.9;
       const [x1, x2, y] = [place(start), place(start + (end - start) * part), y1 + (y2 - y1) * part];
       paint.strokeStyle = paint.fillStyle = this.colour(isGone ? "bad" : `t${term % 6}`);
       paint.lineWidth = what === "voted" ? 2.5 : 1.5;
@@ -161,11 +163,12 @@ export class Film {
       paint.beginPath();
       paint.arc(x2, y, 4, 0, 7);
       // A refused vote is a ring.
-      paint[words === "no" ? "stroke" : "fill"]();
+      if (words === "no") paint.stroke();
+      else paint.fill();
     }
   }
 
-  /** What happened, above its moment or a little to the left; only what has room, and the latest first. */
+  /** Label events at their position or a little to the left, newest first, as far as space allows. */
   words(lanes, { place, shown, first }, top) {
     const starts = Array(ROWS).fill(this.canvas.clientWidth);
     for (const moment of this.history.moments.toReversed()) {

@@ -1,6 +1,6 @@
-/** Remembers what nodes have told, and knows how things were at any moment of it. */
+/** Stores what nodes have reported, and reconstructs the cluster's state at any moment. */
 
-/** How much is remembered of each kind, unless it is a recording. */
+/** How many events of each kind are kept, except in a recording. */
 const KEPT = 4000;
 /** Milliseconds after which a message that should have arrived is lost. */
 const LATE = 100;
@@ -11,7 +11,7 @@ export class History {
   statuses = [];
   /** Messages, from when they were sent to when they arrived, or should have. */
   flights = [];
-  /** All else: roles, processes, wires, disks, commits. */
+  /** All other events: changes of roles, processes, wires and disks, and commits. */
   moments = [];
 
   constructor(most = KEPT) {
@@ -26,14 +26,14 @@ export class History {
     const { statuses, flights, moments } = this;
     if (event.kind === "status") this.keep(statuses, event);
     else if (event.kind === "state") {
-      // What has changed at one node, in a recording.
+      // A recording has only the changes at one node.
       const { members, ...last } = statuses.at(-1);
       const now = members.map((one) => (one.id === event.node ? { ...one, ...event } : one));
       this.keep(statuses, { ...last, at: event.at, members: now });
     } else if (event.kind === "sent") this.keep(flights, { ...event, start: event.at, end: event.at + event.takes });
     else if (event.kind === "message") this.land(event);
     else if (event.kind !== "connection") this.keep(moments, event);
-    // While a node does not answer its own page, nobody tells what it does.
+    // While a node does not answer its own page, its state is unknown.
     else this.keep(moments, { ...event, kind: "process", node: statuses.at(-1)?.me, before: null });
   }
 
@@ -44,21 +44,21 @@ export class History {
     else this.keep(this.flights, { ...message, start: sent, end: lost ? sent + takes : at, arrived: !lost });
   }
 
-  /** The latest report before a moment, with the roles of that very moment: an election can be shorter. */
+  /** Return the last report before a moment, with roles updated: an election can fit between two reports. */
   status(at) {
-    const told = this.statuses.findLast((one) => one.at <= at) ?? this.statuses[0];
-    const members = told.members.map((member) => {
-      const turn = this.moments.findLast((one) => one.kind === "role" && one.node === member.id && one.at <= at);
-      if (!(turn?.term >= member.term)) return member;
-      // For whom it votes in a term that has just begun is not reported yet.
-      return { ...member, vote: turn.term > member.term ? "" : member.vote, role: turn.role, term: turn.term };
+    const report = this.statuses.findLast((one) => one.at <= at) ?? this.statuses[0];
+    const members = report.members.map((member) => {
+      const change = this.moments.findLast((one) => one.kind === "role" && one.node === member.id && one.at <= at);
+      if (!(change?.term >= member.term)) return member;
+      // Its vote in a term that has just begun has not been reported yet.
+      return { ...member, vote: change.term > member.term ? "" : member.vote, role: change.role, term: change.term };
     });
     const leaders = members.filter((one) => one.state === "up" && one.role === "leader");
     const [{ id = null, term, tolerates } = {}] = leaders.sort((a, b) => b.term - a.term);
-    return { ...told, members, leader: id, term, tolerates };
+    return { ...report, members, leader: id, term, tolerates };
   }
 
-  /** The wires that are not whole, by the names of their ends. */
+  /** Return the state of each wire that was ever changed, by the names of its ends. */
   wires(at) {
     const changes = this.moments.filter((one) => one.kind === "wires" && one.at <= at);
     return new Map(changes.flatMap(({ node, others, state }) =>
