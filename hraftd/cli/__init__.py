@@ -1,36 +1,44 @@
 """
-The commands for people and scripts: ``hraftd get``, ``hraftd status`` and others.
+The command line: ``hraftd get``, ``hraftd status``, running a node, and the rest.
 
-A command runs in three steps, which are also a good order to read the modules in:
+A command runs in three steps, and this is a good order in which to read the modules:
 
-1. :mod:`~hraftd.cli.parsing` reads its options, or prints its help.
-2. :mod:`~hraftd.cli.process` starts the reactor, and turns the end of the command
-   into an exit status (:mod:`~hraftd.cli.exit_codes`).
-3. :mod:`~hraftd.cli.dispatch` calls the function of the command, in
-   :mod:`~hraftd.cli.keys`, :mod:`~hraftd.cli.members` or
-   :mod:`~hraftd.cli.backup`. That function asks the cluster through
-   :class:`hraftd.client.Client`, and writes through
-   :class:`~hraftd.cli.output.Screen`. No HTTP is in here.
+1. :mod:`~hraftd.cli.parsing` parses its options or prints its help, using
+   :mod:`~hraftd.cli.option_values` and :mod:`~hraftd.cli.environment`.
+2. :mod:`~hraftd.cli.process` starts the reactor and turns the command's result into an
+   exit status (:mod:`~hraftd.cli.exit_codes`, :mod:`~hraftd.cli.closed_pipe`).
+3. :mod:`~hraftd.cli.dispatch` calls the command's function in :mod:`~hraftd.cli.keys`,
+   :mod:`~hraftd.cli.members`, :mod:`~hraftd.cli.backup` or
+   :mod:`~hraftd.cli.config_files`. That function talks to the cluster through
+   :class:`hraftd.client.Client` and prints through :class:`~hraftd.cli.output.Screen`,
+   so it contains no HTTP code.
 
-``hraftd shell`` does all this for one line after another
-(:mod:`hraftd.cli.shell`).
+``hraftd shell`` does the same for each line of its input (:mod:`~hraftd.cli.shell`,
+:mod:`~hraftd.cli.tokenizer`).
 
-``lock``, ``run`` and ``watch`` with a command run another program
+``lock`` and ``run`` start another program, and so does ``watch`` when it is given one
 (:mod:`hraftd.cli.programs`).
 
-Some commands ask no cluster: ``hraftd dev`` runs nodes (:mod:`hraftd.lab`),
-``secure`` and ``user`` write files (:mod:`hraftd.cli.security`). ``completion``
-and ``manual`` describe all others (:mod:`hraftd.cli.help_data`).
+Some commands work without a running cluster. ``dev`` starts its own nodes
+(:mod:`~hraftd.cli.dev_options`, :mod:`hraftd.lab`), ``secure`` and ``user`` write files
+(:mod:`~hraftd.cli.security`), and ``recover`` changes the data of a stopped node
+(:mod:`~hraftd.cli.recover`). ``completion`` and ``manual`` describe all the commands
+(:mod:`~hraftd.cli.reference`, :mod:`~hraftd.cli.help_data`,
+:mod:`~hraftd.cli.completion`, :mod:`~hraftd.cli.manual`).
 
-Most of the time of a short command is spent on imports. So a module that only some
-commands need is imported in their functions.
+Without a command, ``hraftd`` runs a node (:mod:`hraftd.node`).
+:mod:`~hraftd.cli.node_options` parses its options, :mod:`~hraftd.cli.tap` is the
+``twistd`` plugin, and :mod:`~hraftd.cli.run_node` runs that plugin in the foreground.
 
-To add an option, add it to the function of its command in ``parsing``, and read it from
+A short command spends most of its time on imports, so modules that only some commands
+need are imported inside their functions.
+
+To add an option, add it to the command's function in ``parsing``, and read it from
 ``options`` in the function that runs the command. To add a command:
 
-1. Name it in ``COMMANDS`` in :mod:`~hraftd.cli.command_names`, and in ``CHANGES`` if it
+1. Add it to ``COMMANDS`` in :mod:`~hraftd.cli.command_names`, and to ``CHANGES`` if it
    changes anything.
 2. Write a function for its options in ``parsing``, and list it in ``_OPTIONS``.
-3. Write the function that runs it, and list it in ``ACTIONS`` in ``running``.
+3. Write the function that runs it, and list it in ``ACTIONS`` in ``dispatch``.
 4. Describe it in ``docs/command-line.rst``. A test runs the examples there.
 """

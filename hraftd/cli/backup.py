@@ -1,8 +1,8 @@
 """
-The commands for backups: backup and restore.
+The ``backup`` and ``restore`` commands.
 
-There is never an incomplete backup under its final name. On a terminal a bar shows the
-progress.
+A backup file gets its final name only when it is complete. On a terminal, both commands
+show a progress bar.
 """
 
 from __future__ import annotations
@@ -28,58 +28,59 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.client import Client
 
-#: How a backup begins, before its version and a line break; and how much to look at.
+#: The first bytes of a backup, which are followed by its version and a line break, and
+#: the number of bytes to inspect.
 _BACKUP = b"hraftd backup "
-_BEGIN_BYTES = len(_BACKUP) + 4
+_HEADER_BYTES = len(_BACKUP) + 4
 
-#: How a file begins that gzip has made.
+#: The magic number of a gzip file.
 _GZIP = b"\x1f\x8b"
 
 
 def check_backup(options: Namespace, screen: Screen) -> None:
-    """Check the destination of a backup before the cluster is asked for it."""
+    """Raise :exc:`CommandError` if the destination cannot be used for a backup."""
     if options.file == "-":
         if sys.stdout is None:
             raise CommandError(USAGE, "the standard output is closed; name a file")
         if screen.is_terminal:
             raise CommandError(
-                USAGE, "a backup is not text for a terminal; name a file"
+                USAGE, "cannot write a backup to a terminal; name a file"
             )
         if options.json:
             raise CommandError(
-                USAGE, "with --json name a file; - would mix JSON and backup"
+                USAGE, "--json and the backup cannot share stdout; name a file"
             )
         return
     path = Path(options.file)
     try:
         is_taken = exists(path)
-        # Renaming the temporary file would replace a device or a pipe by a file.
+        # Renaming the temporary file would replace a device or a pipe with a file.
         is_possible = is_file(path) if is_taken else is_dir(path.absolute().parent)
     except OSError as error:
         raise CommandError(
             FAILED, f"{path} cannot be written: {error.strerror}"
         ) from error
     if not is_possible:
-        raise CommandError(FAILED, f"{path} cannot be a file; name another one")
+        raise CommandError(FAILED, f"{path} cannot be used as a file; name another")
     if is_taken and not options.force:
         raise CommandError(FAILED, f"{path} exists; name another file, or use --force")
 
 
 def check_restore(options: Namespace, screen: Screen) -> None:
-    """Check that there is a backup, and ask the user to confirm."""
+    """Check the backup and ask for confirmation, or raise :exc:`CommandError`."""
     if options.file == "-":
         if sys.stdin is None:
             raise CommandError(USAGE, "there is no standard input to read; name a file")
         if sys.stdin.isatty():
-            raise CommandError(USAGE, "a terminal cannot be a backup; name a file")
+            raise CommandError(USAGE, "cannot restore from a terminal; name a file")
         if not options.yes:
             raise CommandError(USAGE, "with a backup on the standard input, use --yes")
         given = cast("BufferedReader", sys.stdin.buffer)
-        _check_begin("the standard input", given.peek()[:_BEGIN_BYTES])
+        _check_header("the standard input", given.peek()[:_HEADER_BYTES])
         return
     try:
         with Path(options.file).open("rb") as file:
-            _check_begin(options.file, file.read(_BEGIN_BYTES))
+            _check_header(options.file, file.read(_HEADER_BYTES))
     except OSError as error:
         raise CommandError(
             FAILED, f"{options.file}: {error.strerror}; name a backup"
@@ -88,44 +89,44 @@ def check_restore(options: Namespace, screen: Screen) -> None:
         f"This replaces all keys at {', '.join(options.endpoint)} with those of "
         f"{options.file}. "
     ):
-        raise CommandError(FAILED, "nothing was changed; --yes does it without asking")
+        raise CommandError(FAILED, "nothing was changed; use --yes to skip the prompt")
 
 
-def _check_begin(name: str, begin: bytes) -> None:
-    """Check that a file begins as a backup does. The node checks everything else."""
-    match begin:
+def _check_header(name: str, header: bytes) -> None:
+    """Check that a file starts like a backup. The node validates the rest."""
+    match header:
         case b"":
             reason = "is empty"
-        case _ if len(begin) < _BEGIN_BYTES:
-            # A pipe may give little at first. The node checks what follows.
+        case _ if len(header) < _HEADER_BYTES:
+            # The first read from a pipe may be short. Leave the check to the node.
             return
-        case _ if begin.startswith(_GZIP):
+        case _ if header.startswith(_GZIP):
             reason = "is compressed; unpack it first"
-        case _ if begin.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE)) or (
-            begin.startswith(_BACKUP) and b"\r\n" in begin
+        case _ if header.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE)) or (
+            header.startswith(_BACKUP) and b"\r\n" in header
         ):
             reason = (
-                "was changed by a program that took it for text, as > in PowerShell "
+                "was corrupted by a program that treated it as text, as PowerShell's > "
                 "does; write a backup with: hraftd backup FILE"
             )
-        case _ if not begin.startswith(_BACKUP):
-            reason = "is not a backup of hraftd"
+        case _ if not header.startswith(_BACKUP):
+            reason = "is not a hraftd backup"
         case _:
             return
     raise CommandError(FAILED, f"{name} {reason}")
 
 
 @contextmanager
-def _bar(
+def _progress_bar(
     screen: Screen, what: str, total: int | None = None
 ) -> Iterator[Callable[[bytes], bytes]]:
     """
     Show a progress bar on the standard error, if that is a terminal.
 
     :param total: the size in bytes; ``None`` if it is not known.
-    :return: yields a function for all data that passes, which returns it.
+    :return: yields a function that counts each chunk of data and returns it unchanged.
     """
-    # Imported here, since all other commands would have to wait for it.
+    # Imported here so that other commands start faster.
     from rich.console import Console
     from rich.progress import (
         BarColumn,
@@ -149,14 +150,15 @@ def _bar(
     with progress:
         task = progress.add_task(what, total=total)
 
-        def passes(data: bytes) -> bytes:
+        def track(data: bytes) -> bytes:
             progress.advance(task, len(data))
             return data
 
-        yield passes
+        yield track
 
 
 async def backup(client: Client, options: Namespace, screen: Screen) -> int:
+    """Run ``hraftd backup``: write all keys to a file or the standard output."""
     if options.file == "-":
         with writing():
             await _download(client, options, screen, sys.stdout.buffer)
@@ -168,7 +170,7 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
             count = file.tell()
     except OSError as error:
         raise CommandError(
-            FAILED, f"{path}: {error.strerror}; there is no backup"
+            FAILED, f"{path}: {error.strerror}; no backup was written"
         ) from error
     if options.json:
         screen.json({"file": options.file, "bytes": count})
@@ -180,17 +182,20 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
 async def _download(
     client: Client, options: Namespace, screen: Screen, file: BinaryIO
 ) -> None:
-    with _bar(screen, "backup") as passes:
-        await client.backup(lambda data: file.write(passes(data)), level=options.level)
+    with _progress_bar(screen, "backup") as track:
+        await client.backup(lambda data: file.write(track(data)), level=options.level)
     file.flush()
 
 
 async def restore(client: Client, options: Namespace, screen: Screen) -> int:
+    """Run ``hraftd restore``: replace all keys with the contents of a backup."""
     is_piped = options.file == "-"
     with sys.stdin.buffer if is_piped else Path(options.file).open("rb") as file:
         size = None if is_piped else os.fstat(file.fileno()).st_size
-        with _bar(screen, "restore", size) as passes:
-            restored = await client.restore(lambda most: passes(file.read(most)))
+        with _progress_bar(screen, "restore", size) as track:
+            restored = await client.restore(
+                lambda max_bytes: track(file.read(max_bytes))
+            )
     if options.json:
         screen.json({"index": restored.index, "keys": restored.keys})
     else:

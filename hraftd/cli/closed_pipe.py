@@ -1,9 +1,9 @@
 """
-How a program ends when the reader of its output has gone: at once, and silently.
+Exits immediately and silently when the reader of the output has closed the pipe.
 
-``head`` closes its end of a pipe as soon as it has read enough. The next write raises
-:exc:`BrokenPipeError`. That may happen as late as when Python flushes the output at the
-very end of the process, where no program could catch it.
+``head`` closes its end of a pipe as soon as it has read enough, and the next write
+raises :exc:`BrokenPipeError`. That write may be Python's final flush at exit, where the
+program can no longer catch the error.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from hraftd.cli.exit_codes import INTERRUPTED
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: The exit status in this case: the one that a shell reports for a program that SIGPIPE
-#: has ended.
+#: The exit status for a closed pipe. A shell reports the same status for a program that
+#: was killed by SIGPIPE.
 BROKEN_PIPE = 141
 
 
 @contextmanager
 def ending_quietly() -> Iterator[None]:
-    """End the program quietly after Ctrl-C, or if nobody reads its output any more."""
+    """Exit without a traceback on Ctrl-C, or when the output pipe is closed."""
     try:
         try:
             yield
@@ -34,7 +34,7 @@ def ending_quietly() -> Iterator[None]:
             if sys.stdout is not None:
                 sys.stdout.flush()
     except KeyboardInterrupt:
-        # Ctrl-C during an import; later, each command sees to it itself.
+        # Ctrl-C during an import. After that, each command handles Ctrl-C itself.
         raise SystemExit(INTERRUPTED) from None
     except OSError as error:
         if not means_closed(error):
@@ -51,7 +51,7 @@ def leave_unwritten() -> None:
 
 def means_closed(error: OSError) -> bool:
     """Return whether an error means that the output was closed by its reader."""
-    # Windows reports it by a general error.
+    # Windows reports a closed pipe as a generic error.
     return isinstance(error, BrokenPipeError) or (
         sys.platform == "win32" and error.errno == errno.EINVAL
     )

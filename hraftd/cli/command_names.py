@@ -1,7 +1,7 @@
 """
 The names of all commands, each with a short description for the help.
 
-Whoever types something else is told which command is meant, as far as one can guess.
+For an unknown word, this module also suggests the command that was probably meant.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 COMMANDS = {
     "get": "show the value of a key",
-    "set": "set a key to a value, with a condition if you like",
+    "set": "set a key to a value, optionally under a condition",
     "delete": "delete a key, or all keys with a prefix",
     "ttl": "show how long a key will live, or change that",
     "list": "list keys and their values",
@@ -27,17 +27,17 @@ COMMANDS = {
     "import": "set keys from a JSON, TOML, YAML or .env file",
     "export": "write the keys with a prefix as JSON",
     "status": "show the state of every member",
-    "nodes": "list the members, as one of them sees them",
+    "nodes": "list the members, as seen by one node",
     "remove": "remove a member; stop its process first",
     "transfer": "transfer leadership to another member",
     "backup": "write all keys to a file",
-    "restore": "replace all keys with those of a backup",
-    "shell": "run many commands, typed or from the standard input",
-    "dev": "run a cluster on this machine to try things with",
-    "secure": "make the directory for a secure cluster",
-    "user": "add a user to that directory, or change it",
+    "restore": "replace all keys with the contents of a backup",
+    "shell": "run commands interactively or from the standard input",
+    "dev": "run a local cluster for development and experiments",
+    "secure": "create the directory for a secure cluster",
+    "user": "add or change a user of a secure cluster",
     "recover": "give a stopped node new members after a majority was lost",
-    "completion": "write the completion of these commands for a shell",
+    "completion": "write a shell completion script",
     "manual": "write the manual page",
 }
 
@@ -56,8 +56,8 @@ CHANGES = frozenset(
     )
 )
 
-#: Options that may also stand before a command, and whether a value follows.
-_BEFORE = {
+#: Options that may also precede the command, and whether each takes a value.
+_GLOBAL_OPTIONS = {
     "--endpoint": True,
     "--endpoints": True,
     "--timeout": True,
@@ -66,7 +66,7 @@ _BEFORE = {
 }
 
 #: What other programs call these commands.
-_ELSEWHERE = {
+_SYNONYMS = {
     "put": "set",
     "add": "set",
     "del": "delete",
@@ -86,40 +86,42 @@ _ELSEWHERE = {
     "man": "manual",
 }
 
-#: What other programs call running a server, for which hraftd needs no command.
+#: Words that start a server in other programs. hraftd needs no command for that.
 _RUN = frozenset(("start", "serve", "server", "daemon", "up"))
 
-#: Dashes, and the sign for minus, that word processors and web pages put in place of a
+#: The dashes and the minus sign that word processors and web pages substitute for a
 #: hyphen.
 _DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 
 
 def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """
-    Return the options that may stand before a command, and what follows them.
+    Split the arguments into the options before the command, and the rest.
 
-    What follows is a command with its arguments, unless this is the command line of a
-    node. A node too may begin with ``--secure``.
+    The rest is a command with its arguments, unless this is a node's command line,
+    which may also start with ``--secure``.
     """
     position = 0
     while position < len(arguments):
         option, equals, _ = arguments[position].partition("=")
-        if option not in _BEFORE:
+        if option not in _GLOBAL_OPTIONS:
             break
-        position += 2 if _BEFORE[option] and not equals else 1
+        position += 2 if _GLOBAL_OPTIONS[option] and not equals else 1
     return list(arguments[:position]), list(arguments[position:])
 
 
 def option_of_commands(before: Sequence[str]) -> str | None:
-    """Return the first of these options that a node does not have."""
+    """Return the first of these options that only commands accept, if any."""
     options = [word.partition("=")[0] for word in before]
-    return next((one for one in options if one in _BEFORE and one != "--secure"), None)
+    return next(
+        (one for one in options if one in _GLOBAL_OPTIONS and one != "--secure"), None
+    )
 
 
 def meant_by(word: str) -> str | None:
-    """Return the command that somebody means by another word, if one can guess it."""
-    if word.lower() in _ELSEWHERE:
-        return _ELSEWHERE[word.lower()]
+    """Return the command that an unknown word probably means, or ``None``."""
+    if word.lower() in _SYNONYMS:
+        return _SYNONYMS[word.lower()]
     if not word.isalpha():
         return None
     from difflib import get_close_matches
@@ -129,26 +131,26 @@ def meant_by(word: str) -> str | None:
 
 
 def is_bare_word(argument: str) -> bool:
-    """Return whether an argument is a word, and neither an option nor a path."""
+    """Return whether an argument is a plain word rather than an option or a path."""
     return bool(re.fullmatch(rf"[^-./~\\{_DASHES}][^/\\]*", argument))
 
 
 def about_unknown(word: str) -> str:
-    """Return what to tell somebody who has typed a word that is no command."""
+    """Return the error message for an unknown command, with a suggestion."""
     if (command := meant_by(word)) is not None:
         hint = f"did you mean {command}?"
     elif word.lower() in _RUN:
         hint = "hraftd without a command runs a node."
     else:
-        hint = "hraftd --help lists all."
+        hint = "hraftd --help lists the commands."
     return (
-        f"{word!r} is no command; {hint} For a node with a new data directory of that "
-        f"name, type {quoted(f'./{word}')}"
+        f"unknown command {word!r}; {hint} To run a node with a new data directory of "
+        f"that name, type {quoted(f'./{word}')}"
     )
 
 
 def meant_option(argument: str) -> str | None:
-    """Return the option that an argument with another dash means, or ``None``."""
+    """Return the intended option if it was typed with a typographic dash, or None."""
     if argument[:1] not in tuple(_DASHES):
         return None
     return "--" + argument.lstrip(f"-{_DASHES}")
@@ -162,7 +164,7 @@ def version_line() -> str:
 
 
 def quoted(*words: str) -> str:
-    """Return a command line, or a part of one; ``cmd.exe`` knows only double quotes."""
+    """Quote words for the platform's shell; ``cmd.exe`` needs double quotes."""
     if sys.platform == "win32":
         import subprocess
 

@@ -1,7 +1,7 @@
 """
-Scripts that make a shell complete commands, options and their values.
+Shell completion scripts for commands, options and their values.
 
-They hold everything, so that the shell need not run hraftd for a proposal.
+The scripts are self-contained, so the shell never has to run hraftd to complete a word.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
         "    local word=${COMP_WORDS[COMP_CWORD]}",
         "    local before=${COMP_WORDS[COMP_CWORD - 1]}",
         "    local command= words= i",
-        "    # Bash takes --option=value for three words.",
+        "    # Bash splits --option=value into three words.",
         "    if [[ $word == = ]]; then",
         "        word=",
         "    elif [[ $before == = ]]; then",
@@ -48,7 +48,7 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
         "            ;;",
         "        esac",
         "    done",
-        "    # After --, a program and its files.",
+        "    # After --, complete a program and then file names.",
         f"    if [[ $command == @({'|'.join(_with_program(commands))}) ]]; then",
         "        for ((; i < COMP_CWORD; i++)); do",
         "            [[ ${COMP_WORDS[i]} == -- ]] || continue",
@@ -60,7 +60,7 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
         "    fi",
         "    case $command:$before in",
     )
-    # The options that have a value, by what completes it.
+    # Options that take a value, grouped by the shell code that completes the value.
     valued: dict[str, list[str]] = {}
     for command in commands:
         for option in command.options:
@@ -80,7 +80,7 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
         yield f"        words='{' '.join(words)}'"
         yield f"        [[ $word == -* ]] && words='{_options(command)}'"
         if any(one.is_path for one in command.arguments):
-            # For what none of the words begins with.
+            # Fall back to file names if none of the words match.
             yield "        compopt -o default"
         yield "        ;;"
     yield "    esac"
@@ -90,7 +90,7 @@ def _bash(commands: Sequence[Command]) -> Iterator[str]:
 
 
 def _quoted(text: str) -> str:
-    """Return a text in single quotes, for zsh."""
+    """Return the text in single quotes, for zsh."""
     return "'" + text.replace("'", "'\\''") + "'"
 
 
@@ -151,7 +151,7 @@ def _zsh(commands: Sequence[Command]) -> Iterator[str]:
         yield "        ;;"
     yield "    esac"
     yield "}"
-    yield "# In a directory of fpath this file is the function; else it defines one."
+    yield "# Loaded from fpath, this file is the function; sourced, it defines it."
     yield 'if [[ ${funcstack[1]} == _hraftd ]]; then _hraftd "$@"'
     yield "else compdef _hraftd hraftd"
     yield "fi"
@@ -197,7 +197,7 @@ def _fish(commands: Sequence[Command]) -> Iterator[str]:
             after_dashes = f"{seen}; and {dashes}"
             programs = "(__fish_complete_command)"
             yield f"complete -c hraftd -n '{after_dashes}' -F -a '{programs}'"
-    # The directory of a node, once it looks like one.
+    # Complete a node's data directory once the word looks like a path.
     typed = 'string match -qr "[./~]" -- (commandline -ct)'
     seen = f"not __fish_seen_subcommand_from {names}"
     yield f"complete -c hraftd -n '{seen}; and {typed}' -F"
@@ -214,10 +214,10 @@ def script(shell: str, commands: Sequence[Command]) -> Iterator[str]:
     """
     Yield the lines of the script for a shell.
 
-    :param commands: all of them; the first one is a node.
+    :param commands: all commands, starting with the command line of a node.
     """
     node, *others = commands
-    # These may also stand before a command.
+    # These options may also precede the command.
     common = {
         option.names[0]: option
         for command in others

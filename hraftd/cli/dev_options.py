@@ -11,64 +11,64 @@ if TYPE_CHECKING:
     from argparse import ArgumentParser
     from collections.abc import Callable
 
-#: The maximum number of nodes. With more of them there is nothing more to see.
+#: The maximum number of nodes. A larger cluster would show nothing new.
 MAX_NODES = 9
 
-#: How many times slower than usual everything may be.
+#: The largest slow-motion factor.
 SLOWEST = 50
 
-#: How many puzzles :mod:`hraftd.simulator.puzzles` has.
+#: The number of puzzles in :mod:`hraftd.simulator.puzzles`.
 PUZZLES = 4
 
 
 def add_options(parser: ArgumentParser) -> None:
-    """Tell a parser what can be typed."""
+    """Add the options of ``hraftd dev`` to a parser."""
     parser.add_argument(
         "--nodes",
         type=_up_to(MAX_NODES),
         metavar="N",
-        help=f"how many nodes, up to {MAX_NODES} [3]",
+        help=f"number of nodes, up to {MAX_NODES} [3]",
     )
     ports = parser.add_mutually_exclusive_group()
     ports.add_argument(
         "--port",
-        # The Raft ports are a thousand higher.
+        # Leave space for the Raft ports, which are 1000 higher.
         type=_up_to(64_000),
         metavar="PORT",
-        help="HTTP port of the first node; the others have the ports after it, and "
-        "Raft has ports a thousand higher [11000]",
+        help="HTTP port of the first node; the other nodes use the following ports, "
+        "and the Raft ports are 1000 higher [11000]",
     )
     ports.add_argument(
         "--free-ports",
         action="store_true",
-        help="use the first free ports from 11000, 11010, 11020 ... on",
+        help="use the first free ports at 11000, 11010, 11020 and so on",
     )
     parser.add_argument(
         "--data-dir",
         type=Path,
         metavar="DIR",
-        help="keep the data there, and continue with it the next time [a temporary "
+        help="keep the data in this directory, and reuse it next time [a temporary "
         "directory]",
     )
     parser.add_argument(
         "--secure",
         action="store_true",
-        help="make the cluster secure: with TLS, and a password for the administrator",
+        help="secure the cluster with TLS and an administrator password",
     )
     parser.add_argument(
         "--slow",
         type=_up_to(SLOWEST),
         default=1,
         metavar="N",
-        help=f"begin in slow motion, up to {SLOWEST} times slower than usual; with 20, "
+        help=f"start in slow motion, up to {SLOWEST} times slower than usual; with 20, "
         "an election takes about 20 seconds [1]",
     )
     parser.add_argument(
         "--puzzle",
         type=_up_to(PUZZLES),
         metavar="N",
-        help="run no nodes, but play a simulated history in which the servers broke a "
-        f"rule of Raft, for you to find out which; there are {PUZZLES}",
+        help="instead of running nodes, replay a simulation in which the servers broke "
+        f"a rule of Raft, and work out which rule; there are {PUZZLES} puzzles",
     )
     parser.add_argument(
         "--no-browser",
@@ -84,12 +84,12 @@ def add_options(parser: ArgumentParser) -> None:
     )
 
 
-def _up_to(most: int) -> Callable[[str], int]:
-    """Return a function that reads a number from 1 on."""
+def _up_to(maximum: int) -> Callable[[str], int]:
+    """Return a function that parses an integer from 1 to ``maximum``."""
 
     def read(text: str) -> int:
-        if not re.fullmatch("[0-9]{1,5}", text) or not 1 <= int(text) <= most:
-            raise ArgumentTypeError(f"take 1 to {most}, not {text!r}")
+        if not re.fullmatch("[0-9]{1,5}", text) or not 1 <= int(text) <= maximum:
+            raise ArgumentTypeError(f"expected 1 to {maximum}, not {text!r}")
         return int(text)
 
     return read

@@ -1,9 +1,9 @@
 """
 Runs one command, from its options to its exit status.
 
-There are two parts. :func:`prepare` does what may block: a question at the terminal, a
-file, the standard input. :func:`perform` then does the rest on the reactor, with a
-client.
+A command runs in two phases. :func:`prepare` does everything that may block, such as
+prompting the user or reading a file or the standard input. :func:`perform` then does
+the rest on the reactor, using a client.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ if TYPE_CHECKING:
 
     Action = Callable[[Client, Namespace, Screen], Coroutine[Deferred[Any], Any, int]]
 
-#: Seconds after which a user at a terminal is told that no node has answered yet.
+#: Seconds before a user at a terminal is told that no node has responded yet.
 SILENCE = 3.0
 
-#: Commands that may take any time, and show their progress themselves.
+#: Commands that may run indefinitely, and that report their own progress.
 _LONG = frozenset({"watch", "lock", "run", "backup", "restore"})
 
 #: The function that runs each command on the reactor, unless it runs a program.
@@ -71,7 +71,7 @@ ACTIONS: Mapping[str, Action] = {
 
 
 def prepare(name: str, options: Namespace, screen: Screen) -> None:
-    """Do what may block, before the reactor runs."""
+    """Do a command's blocking work before the reactor starts."""
     match name:
         case "set":
             options.value = keys.read_value(options.value)
@@ -88,6 +88,7 @@ def prepare(name: str, options: Namespace, screen: Screen) -> None:
 def new_client(
     options: Namespace, reactor: IReactorTime, agent: IAgent | None = None
 ) -> Client:
+    """Return a client for the options; raise :exc:`CommandError` if invalid."""
     try:
         return Client(
             options.endpoint,
@@ -127,18 +128,18 @@ async def ask(
 ) -> int:
     """Run the command with this client; see :func:`perform`."""
     waiting = None
-    # For commands that keep time or start programs.
+    # For commands that use timers or start programs.
     options.reactor = reactor
     is_long = name in _LONG or getattr(options, "wait", None)
     if not is_long and screen.err.isatty():
-        whom = ", ".join(options.endpoint)
-        text = f"no answer yet from {whom}; trying for {options.timeout:g} s"
+        endpoints = ", ".join(options.endpoint)
+        text = f"no response yet from {endpoints}; trying for {options.timeout:g} s"
         waiting = reactor.callLater(SILENCE, screen.error, text)
     try:
         return await _action(name, options)(client, options, screen)
     except HraftdError as error:
-        status, line = _ending(error, options)
-        # The usual statuses could be mistaken for those of the program.
+        status, line = _describe_error(error, options)
+        # The usual statuses could be mistaken for the program's own.
         raise CommandError(
             NOT_RUN if name in ("lock", "run") else status, line
         ) from error
@@ -158,16 +159,16 @@ def _action(name: str, options: Namespace) -> Action:
     return ACTIONS[name]
 
 
-def _ending(error: HraftdError, options: Namespace) -> tuple[int, str]:
-    """Return the exit status for an error, and a line that says what to do next."""
-    # Without the advice of nodes to whoever has not asked several of them.
+def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
+    """Return the exit status for an error, and a message with advice."""
+    # Drop the node's "try again"; the cases below add their own advice.
     text = re.sub("[;,] try again", "", str(error))
     match error:
         case PreconditionFailed(found=VersionedValue(index=index)) if getattr(
             options, "if_absent", False
         ):
             return NOT_MET, (
-                f"nothing was done: {options.key!r} exists already, with index {index}"
+                f"nothing was done: {options.key!r} already exists, with index {index}"
             )
         case PreconditionFailed(found=VersionedValue(index=index)):
             return NOT_MET, (
@@ -177,30 +178,33 @@ def _ending(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case PreconditionFailed():
             return NOT_MET, f"nothing was done: there is no key {options.key!r}"
         case OutcomeUnknown():
-            return UNKNOWN, f"{text}; check the current state before you repeat it"
+            return UNKNOWN, f"{text}; check the current state before you retry"
         case Unavailable() if "does not speak TLS" in str(error):
             return FAILED, (
                 "the cluster is not secure; leave out --secure and https://, and unset "
                 "HRAFTD_SECURE, HRAFTD_CA and HRAFTD_USER"
             )
         case Unavailable() if text.endswith("--help"):
-            # The node has asked the others, and says what to do.
+            # The node has diagnosed the problem, and its message includes advice.
             return UNAVAILABLE, text
         case Unavailable():
-            return UNAVAILABLE, f"{text}; try again, or other nodes with --endpoint"
+            return (
+                UNAVAILABLE,
+                f"{text}; try again, or choose other nodes with --endpoint",
+            )
         case Refused(status=400) if "speaks TLS" in str(error):
-            return FAILED, f"the cluster is secure; {_HOW}"
+            return FAILED, f"the cluster is secure; {_HOW_TO_AUTHENTICATE}"
         case Refused(status=401):
             return FAILED, _unknown_user(options)
         case Refused(status=403):
-            return FAILED, f"{error}; the administrator may, with --secure DIR"
+            return FAILED, f"{error}; use --secure DIR to act as the administrator"
         case _:
             return FAILED, str(error)
 
 
-#: What to type to be let in.
-_HOW = (
-    "use --secure DIR where its directory is, and elsewhere HRAFTD_CA=ca.pem and "
+#: Advice on how to authenticate.
+_HOW_TO_AUTHENTICATE = (
+    "use --secure DIR if you have its directory, or else set HRAFTD_CA=ca.pem and "
     "HRAFTD_USER=NAME:PASSWORD"
 )
 
@@ -208,13 +212,13 @@ _HOW = (
 def _unknown_user(options: Namespace) -> str:
     if options.secure is not None:
         return (
-            f"the cluster does not know the password in {options.secure}; copy the "
+            f"the cluster rejects the password in {options.secure}; copy the "
             "directory from one of its nodes"
         )
     if options.user is None:
-        return f"the cluster asks for a user; {_HOW}"
+        return f"the cluster requires a login; {_HOW_TO_AUTHENTICATE}"
     name = options.user.partition(":")[0]
     return (
-        f"the cluster knows no {name} with this password; hraftd user makes a new "
-        "password, where the directory of the cluster is"
+        f"the cluster has no user {name} with this password; to create a new "
+        "password, run hraftd user on the cluster's directory"
     )

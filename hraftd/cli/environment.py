@@ -15,12 +15,17 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Mapping
 
-#: Where a node listens that was started without options.
+#: The address of a node that was started without options.
 _LOCAL = "localhost:11000"
 
 
 def given_endpoints(environment: Mapping[str, str]) -> list[str]:
-    # Imported here with all of Twisted, which the help of a command does not need.
+    """
+    Return the endpoints from the environment, or the default address.
+
+    :raises CommandError: if the variable is invalid.
+    """
+    # Imported here because it loads Twisted, which ``--help`` does not need.
     from hraftd.common.addresses import parse_addresses
 
     variable = endpoints_variable(environment)
@@ -33,7 +38,7 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
 
 
 def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
-    """Set ``secure``, ``ca`` and ``user``, as a client takes them."""
+    """Set ``secure``, ``ca`` and ``user`` for a client, or raise CommandError."""
     options.ca = options.user = None
     if options.secure is not None:
         return
@@ -44,9 +49,9 @@ def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
         other = USER if options.user else CA
         raise CommandError(
             USAGE,
-            f"{SECURE} in the environment means the administrator, and {other} "
+            f"{SECURE} in the environment selects the administrator, and {other} "
             "another user; unset one of them",
         )
     if options.user is not None and ":" not in options.user:
-        # The text does not repeat it: it may be a password without its name.
+        # Do not echo the value: it may be a bare password.
         raise CommandError(USAGE, f"{USER} in the environment is not NAME:PASSWORD")

@@ -1,24 +1,26 @@
 """
 The exit statuses of a command.
 
-Scripts rely on them to learn what has become of a request, so these numbers never
-change. A command that succeeds returns :data:`DONE`; any other end is a
-:class:`CommandError`. One more status is :data:`hraftd.cli.closed_pipe.BROKEN_PIPE`.
+Scripts rely on these numbers to learn the outcome of a request, so they never change. A
+command that succeeds returns :data:`DONE`; otherwise it raises :class:`CommandError`.
+See also :data:`hraftd.cli.closed_pipe.BROKEN_PIPE`.
 """
 
 from __future__ import annotations
 
-#: The command has succeeded.
+#: The command succeeded.
 DONE = 0
-#: It was refused, or has failed; nothing was changed.
+#: The command was refused or failed; nothing was changed.
 FAILED = 1
-#: The command line is wrong; no node was asked.
+#: The command line is invalid; no request was sent.
 USAGE = 2
 #: There is no such key, or the condition does not hold; nothing was changed.
 NOT_MET = 3
-#: It may have happened, may still happen, or may never.
+#: The outcome is unknown: the change may have been applied, now or later, or not at
+#: all.
 UNKNOWN = 4
-#: No node was reached, or the cluster cannot do it now; nothing was changed.
+#: No node was reachable, or the cluster is temporarily unavailable; nothing was
+#: changed.
 UNAVAILABLE = 5
 
 # Commands that run a program pass on its status. Their own statuses are high numbers,
@@ -28,7 +30,7 @@ UNAVAILABLE = 5
 LOCK_LOST = 123
 #: Another holder kept the lock for longer than ``--wait``; the program was not started.
 NOT_ACQUIRED = 124
-#: hraftd itself has failed, for example because it cannot reach the cluster.
+#: hraftd itself failed, for example because it could not reach the cluster.
 NOT_RUN = 125
 #: The program exists, but cannot be executed.
 NOT_EXECUTABLE = 126
@@ -40,10 +42,10 @@ INTERRUPTED = 130
 
 
 class CommandError(Exception):
-    """The end of a command that has not succeeded, with a line for the user."""
+    """A command failed; carries the exit status and a message for the user."""
 
     def __init__(self, status: int, line: str) -> None:
-        """Keep the status and the line; an empty line is not printed."""
+        """Store the status and the message; an empty message is not printed."""
         super().__init__(line)
         self.status = status
         self.line = line

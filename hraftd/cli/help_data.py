@@ -20,18 +20,18 @@ from hraftd.cli.parsing import PROGRAM, new_parser
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: How arguments are shown that need not be there once, by their ``nargs``.
+#: The synopsis format of a positional argument, by its ``nargs``.
 _ARGUMENTS = {None: "{}", "?": "[{}]", "*": "[{} ...]"}
 
 
 @frozen
 class Parameter:
-    """An option, or an argument that is known by its position."""
+    """An option or a positional argument."""
 
     #: Such as ``--null`` and ``-0``; empty for an argument.
     names: tuple[str, ...]
     help: str
-    #: What stands for the value, such as ``HOST:PORT``; ``None`` for a flag.
+    #: The placeholder for the value, such as ``HOST:PORT``; ``None`` for a flag.
     value: str | None = None
     #: All possible values, if there are only a few.
     choices: tuple[str, ...] = ()
@@ -43,12 +43,14 @@ class Parameter:
 
     @property
     def brief(self) -> str:
-        """The beginning of the help, short enough for a list of proposals."""
+        """The first clause of the help, short enough for a completion menu."""
         return re.split(r"[.;,] | \[", self.help)[0]
 
 
 @frozen
 class Command:
+    """The help of one command."""
+
     #: Empty for the command line of a node.
     name: str
     about: str
@@ -56,9 +58,9 @@ class Command:
     synopsis: str
     options: tuple[Parameter, ...]
     arguments: tuple[Parameter, ...]
-    #: How it can end.
+    #: The list of exit statuses.
     epilog: str = ""
-    #: More about it than one line.
+    #: A longer description, if there is one.
     text: str = ""
 
     @property
@@ -68,7 +70,7 @@ class Command:
 
 
 def commands() -> Iterator[Command]:
-    """Yield all commands of this package, in the order of their list."""
+    """Yield the help of each command, in the order of ``COMMANDS``."""
     for name, about in COMMANDS.items():
         parser: Any = new_parser(name)
         # There is no public way to ask a parser for its options.

@@ -26,15 +26,19 @@ if TYPE_CHECKING:
 #: Keys to read in one request.
 _PAGE = 1000
 
-#: Seconds between two reads of a key that is awaited.
+#: The polling interval of ``get --wait``, in seconds.
 _POLL_SECONDS = 0.2
 
-#: The units of a TTL for people, in seconds.
+#: The units in which a TTL is displayed, and their length in seconds.
 _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 
 
 def read_value(text: str, stdin: BinaryIO | None = None) -> str:
-    """Return the value of the command line, or read it from the standard input."""
+    """
+    Return the value as given, or read it from the standard input for ``-``.
+
+    :raises CommandError: if the input is closed, too large, or not UTF-8.
+    """
     if text != "-":
         return text
     if stdin is None and sys.stdin is None:
@@ -43,7 +47,7 @@ def read_value(text: str, stdin: BinaryIO | None = None) -> str:
     data = (stdin or sys.stdin.buffer).read(limit + 1)
     if len(data) > limit:
         raise CommandError(
-            FAILED, f"the value has more than {limit} bytes; no node takes that"
+            FAILED, f"the value exceeds {limit} bytes, which no node accepts"
         )
     try:
         return data.decode()
@@ -52,7 +56,7 @@ def read_value(text: str, stdin: BinaryIO | None = None) -> str:
             raise CommandError(
                 FAILED, "the value is UTF-16, as Windows writes it; save it as UTF-8"
             ) from None
-        # What cmd.exe sends through a pipe has the code page of its window.
+        # cmd.exe encodes piped text in the code page of its window.
         how = "type chcp 65001 first, or " if sys.platform == "win32" else ""
         raise CommandError(
             FAILED, f"the value is not UTF-8; {how}encode it, for example with base64"
@@ -60,6 +64,7 @@ def read_value(text: str, stdin: BinaryIO | None = None) -> str:
 
 
 async def get(client: Client, options: Namespace, screen: Screen) -> int:
+    """Print the value of a key; raise :exc:`CommandError` if it does not exist."""
     if options.wait:
         found = await _wait_for_key(client, options)
     else:
@@ -85,12 +90,12 @@ async def _wait_for_key(client: Client, options: Namespace) -> VersionedValue | 
     Polling needs no special cases for a cluster that is still starting, or for a node
     that is replaced meanwhile.
 
-    :raises Unavailable: if the cluster does not answer at the end.
+    :raises Unavailable: if the cluster is still unavailable at the deadline.
     """
     clock = options.reactor
     end = clock.seconds() + options.wait
     while True:
-        # The last read needs a moment too.
+        # Give the last read enough time to complete.
         timeout = min(options.timeout, max(end - clock.seconds(), 1.0))
         try:
             found = await client.get(options.key, level=options.level, timeout=timeout)
@@ -104,6 +109,7 @@ async def _wait_for_key(client: Client, options: Namespace) -> VersionedValue | 
 
 
 async def set_key(client: Client, options: Namespace, screen: Screen) -> int:
+    """Set a key, and print the index of the write."""
     index = await client.set(
         options.key,
         options.value,
@@ -117,6 +123,7 @@ async def set_key(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 async def delete(client: Client, options: Namespace, screen: Screen) -> int:
+    """Delete a key or a prefix; raise :exc:`CommandError` for a missing key."""
     if options.prefix:
         return await _delete_prefix(client, options, screen)
     done = await client.delete(options.key, if_index=options.if_index)
@@ -175,6 +182,7 @@ def _print_index(index: int, options: Namespace, screen: Screen) -> None:
 
 
 async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    """Print the keys with a prefix, fetching one page at a time."""
     after = options.after
     left = options.limit
     has_ttl = options.ttl
@@ -192,7 +200,8 @@ async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
         elif options.keys:
             screen.lines(item.key for item in page.items)
         elif page.items:
-            # Scripts rely on the columns, so only a terminal gets another one unasked.
+            # Scripts rely on the columns, so the TTL column is added automatically only
+            # on a terminal.
             any_ttl = any(item.ttl is not None for item in page.items)
             adds_ttl = screen.is_terminal and any_ttl and not has_ttl
             has_ttl = has_ttl or adds_ttl
@@ -222,7 +231,7 @@ def _show_items(
 
 async def watch(client: Client, options: Namespace, screen: Screen) -> int:
     """Show changes until Ctrl-C."""
-    # A watch waits for nodes that are down. So find out first whether one is there.
+    # A watch waits for nodes that are down, so first check that one is reachable.
     await client.status()
     async with client.watch(options.prefix, after=options.after) as changes:
         async for event in changes:

@@ -1,4 +1,4 @@
-"""The manual page, in the language of :manpage:`man(7)`."""
+"""Generates the manual page in :manpage:`man(7)` format."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 
 def _escaped(text: str) -> str:
-    """Return a text that roff shows as it is, with hyphens that can be copied."""
+    """Escape text for roff, so that it is shown verbatim and hyphens can be copied."""
     text = text.replace("\\", "\\e").replace("-", "\\-")
-    # A line that begins with one of these would be a request.
+    # roff treats a line that starts with one of these as a directive.
     return f"\\&{text}" if text.startswith((".", "'")) else text
 
 
@@ -43,10 +43,10 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
     """
     Yield the lines of the page.
 
-    :param commands: all of them; the first one is a node.
+    :param commands: all commands, starting with the command line of a node.
     """
     node, *others = commands
-    # The help is as old as the code that it is in.
+    # Date the page by the modification time of the code.
     date = strftime("%Y-%m-%d", gmtime(Path(__file__).stat().st_mtime))
     yield f'.TH HRAFTD 1 {date} "hraftd {version}"'
     yield ".SH NAME"
@@ -58,8 +58,8 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
     yield ".SH DESCRIPTION"
     yield from _paragraph(node.text)
     yield ".PP"
-    yield "With one of the commands below it does something else. A new data directory"
-    yield "that is named like a command is written with its path, as in ./get."
+    yield "With one of the commands below, it runs that instead. A new data directory"
+    yield "that is named like a command must be written as a path, as in ./get."
     yield ".SH OPTIONS OF A NODE"
     for option in node.options:
         yield from _entry(option)
@@ -73,8 +73,8 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
                 common[one.names[0]] = one
             elif one.help and "--help" not in one.names:
                 yield from _entry(one)
-    yield ".SH OPTIONS OF ALL COMMANDS THAT ASK A CLUSTER"
-    yield "They may also stand before the command."
+    yield ".SH OPTIONS OF ALL CLIENT COMMANDS"
+    yield "These options may also precede the command."
     for one in common.values():
         yield from _entry(one)
     yield ".SH ENVIRONMENT"
@@ -84,10 +84,10 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
         yield from _paragraph(_sentence(what))
     yield ".SH EXIT STATUS"
     epilogs = {one.name: one.epilog for one in others}
-    yield from _statuses("Of the commands that ask a cluster:", epilogs["get"])
+    yield from _statuses("For client commands:", epilogs["get"])
     for name in ("lock", "run"):
         yield ".PP"
-        yield from _statuses(f"Of hraftd {name}:", epilogs[name])
+        yield from _statuses(f"For hraftd {name}:", epilogs[name])
 
 
 def _statuses(heading: str, epilog: str) -> Iterator[str]:

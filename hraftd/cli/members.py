@@ -17,25 +17,25 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.client import Client
 
-#: Timeout in seconds for the status of each member. Short, so that a member that is
-#: down does not delay the others.
-_GLANCE = 2.0
+#: Timeout in seconds for each member's status. It is short so that a member that is
+#: down does not hold up the report.
+_STATUS_TIMEOUT = 2.0
 
-#: Milliseconds without an answer after which a leader counts a voter as missing.
-_SILENT = 500
+#: Milliseconds without a response after which a voter is reported as silent.
+_SILENT_MS = 500
 
 
 async def status(client: Client, options: Namespace, screen: Screen) -> int:
     """Show each member's status; without a leader, raise :exc:`CommandError`."""
-    timeout = min(options.timeout, _GLANCE)
+    timeout = min(options.timeout, _STATUS_TIMEOUT)
     seen = await client.status(timeout=options.timeout)
-    members = await _ask_all(client, seen["members"], timeout, seen)
+    members = await _query_all(client, seen["members"], timeout, seen)
     leader = _leader(members)
     if leader is not None:
         # The leader has the latest list of members.
         known = {member["id"]: member for member in members}
         missing = [one for one in leader["members"] if one["id"] not in known]
-        for member in await _ask_all(client, missing, timeout, seen):
+        for member in await _query_all(client, missing, timeout, seen):
             known[member["id"]] = member
         members = [known[one["id"]] for one in leader["members"]]
     elif not members:
@@ -63,37 +63,39 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     else:
         _show(screen, seen, leader, term, named, rows)
     if named is None:
-        raise CommandError(UNAVAILABLE, seen.get("leaderless") or _what_to_do(members))
+        raise CommandError(
+            UNAVAILABLE, seen.get("leaderless") or _leaderless_advice(members)
+        )
     return DONE
 
 
-def _what_to_do(members: Sequence[Mapping[str, Any]]) -> str:
-    """Return what to do without a leader, until a node itself knows why."""
+def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
+    """Return advice for a cluster without a leader, if the node has given none."""
     voters = [member for member in members if member["suffrage"] == "voter"]
     answering = sum(member["reachable"] for member in voters)
     needed = len(voters) // 2 + 1
     if answering >= needed or not voters:
-        return "there is no leader; if that lasts, see the logs of the members"
+        return "there is no leader; if this persists, check the members' logs"
     return (
         f"there is no leader: {answering} of {len(voters)} voters can be reached, and "
         f"{needed} are needed; start more members"
     )
 
 
-async def _ask_all(
+async def _query_all(
     client: Client,
     named: Iterable[Mapping[str, Any]],
     timeout: float,
     seen: Mapping[str, Any],
 ) -> list[dict[str, Any]]:
     """
-    Ask these members for their status, all at the same time.
+    Request the status of these members concurrently.
 
-    :param seen: the status of the node that was asked first. That node may be reachable
-        only at the address that the user has given.
+    :param seen: the status of the node that was contacted first. It is the fallback for
+        that node, which may be reachable only at the address that the user gave.
     """
     found: list[dict[str, Any]] = await gatherResults(
-        [Deferred.fromCoroutine(_ask(client, one, timeout)) for one in named]
+        [Deferred.fromCoroutine(_query(client, one, timeout)) for one in named]
     )
     return [
         member | {"reachable": True, "error": None, "status": seen}
@@ -103,7 +105,7 @@ async def _ask_all(
     ]
 
 
-async def _ask(
+async def _query(
     client: Client, one: Mapping[str, Any], timeout: float
 ) -> dict[str, Any]:
     status: Mapping[str, Any] | None = None
@@ -116,7 +118,7 @@ async def _ask(
     else:
         error = "its HTTP address is not known"
     if status is not None and (found := status["me"]["id"]) != one["id"]:
-        status, error = None, f"another node, {found}, answers at its address"
+        status, error = None, f"another node, {found}, responds at its address"
     return {
         **{name: one[name] for name in ("id", "http", "suffrage")},
         "reachable": status is not None,
@@ -126,7 +128,7 @@ async def _ask(
 
 
 def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
-    """Return the status of the leader; of several, the one with the latest term."""
+    """Return the leader's status; if several claim to lead, the highest term wins."""
     leading = [
         own
         for member in members
@@ -138,11 +140,11 @@ def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
 def _row(member: Mapping[str, Any], leader: Mapping[str, Any] | None) -> dict[str, Any]:
     lag = silence = None
     if leader is not None:
-        [of_it] = [one for one in leader["members"] if one["id"] == member["id"]]
-        silence = of_it["last_contact_ms"]
-        if of_it["match_index"] is not None:
-            # How many entries of the leader's log are not on its disk.
-            lag = leader["last_log_index"] - of_it["match_index"]
+        [progress] = [one for one in leader["members"] if one["id"] == member["id"]]
+        silence = progress["last_contact_ms"]
+        if progress["match_index"] is not None:
+            # The number of entries in the leader's log that this member has not stored.
+            lag = leader["last_log_index"] - progress["match_index"]
     role = member["status"] and member["status"]["role"]
     return {**member, "role": role, "lag": lag, "last_contact_ms": silence}
 
@@ -156,11 +158,11 @@ def _show(
     members: Sequence[Mapping[str, Any]],
 ) -> None:
     answering = f"{sum(one['reachable'] for one in members)} of {len(members)}"
-    # Two short lines, so that they fit into a terminal.
+    # Two short lines, so that they fit in a terminal.
     cluster = f"Cluster {seen['cluster']}" if seen["cluster"] else "No cluster yet"
     application = seen.get("application")
     screen.line(f"{cluster}, replicating {application}" if application else cluster)
-    # Nodes of earlier versions do not say how many may fail.
+    # Older nodes do not report how many failures the cluster tolerates.
     tolerated = leader and leader.get("failures_tolerated")
     more = "" if tolerated is None else f"; can lose {tolerated or 'no'} more"
     screen.line(
@@ -190,16 +192,16 @@ def _show(
     )
     if leader is not None and tolerated == 0:
         screen.line(_why_none_may_fail(leader))
-    for trouble in (*_slow_parts(members, leader), *_troubles(members)):
-        screen.line(trouble)
+    for problem in (*_slow_parts(members, leader), *_troubles(members)):
+        screen.line(problem)
     if named is not None:
-        # Also the node that was asked, which may be no member any more.
-        told = {
+        # Include the node that was contacted first, which may no longer be a member.
+        reported = {
             own["me"]["id"]: own["leaderless"]
             for own in (seen, *(member["status"] or {} for member in members))
             if own.get("leaderless")
         }
-        for server_id, reason in told.items():
+        for server_id, reason in reported.items():
             screen.line(f"{server_id}: {reason}")
         if any(one["id"] == named and not one["reachable"] for one in members):
             by = [
@@ -215,7 +217,7 @@ def _show(
 def _slow_parts(
     members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
 ) -> list[str]:
-    """Return a line for each slow disk and link; a disk in the leader's words."""
+    """Return a line per slow disk or link, preferring the leader's report of a disk."""
     lines: dict[tuple[str, ...], str] = {}
     for own in filter(None, (*(member["status"] for member in members), leader)):
         for slow in own.get("slow", ()):
@@ -225,27 +227,27 @@ def _slow_parts(
 
 
 def _troubles(members: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return what is wrong with single members, and between them."""
+    """Return the problems of individual members, and any mismatch in their users."""
     lines = []
-    having: dict[str, list[str]] = {}
+    members_by_users: dict[str, list[str]] = {}
     for member in members:
-        # Nodes of earlier versions tell neither weaknesses nor users.
+        # Older nodes report neither weaknesses nor users.
         own = member["status"] or {}
-        told = filter(None, (member["error"], *own.get("weaknesses", ())))
-        lines += [f"{member['id']}: {trouble}" for trouble in told]
+        reported = filter(None, (member["error"], *own.get("weaknesses", ())))
+        lines += [f"{member['id']}: {problem}" for problem in reported]
         if own.get("users"):
-            having.setdefault(own["users"], []).append(member["id"])
-    if len(having) > 1:
-        *few, most = sorted(having.values(), key=len)
+            members_by_users.setdefault(own["users"], []).append(member["id"])
+    if len(members_by_users) > 1:
+        *few, most = sorted(members_by_users.values(), key=len)
         lines.append(
             f"{', '.join(name for names in few for name in names)} and "
-            f"{', '.join(most)} have different users; copy the file users to every node"
+            f"{', '.join(most)} have different users; copy the users file to every node"
         )
     return lines
 
 
 def _why_none_may_fail(leader: Mapping[str, Any]) -> str:
-    """Return who is missing, according to the status of the leader."""
+    """Explain why the cluster can tolerate no further failure."""
     voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
     hung = [
         one["id"] for one in leader.get("slow", ()) if one["problem"] == "hung_disk"
@@ -254,10 +256,10 @@ def _why_none_may_fail(leader: Mapping[str, Any]) -> str:
         one["id"]
         for one in voters
         if one["id"] not in (leader["me"]["id"], *hung)
-        and (one["last_contact_ms"] is None or one["last_contact_ms"] >= _SILENT)
+        and (one["last_contact_ms"] is None or one["last_contact_ms"] >= _SILENT_MS)
     ]
     if silent:
-        why = f"the leader does not hear {', '.join(silent)}"
+        why = f"the leader has not heard from {', '.join(silent)}"
     elif len(voters) > 2:
         why = "not all voters keep up with the log"
     else:
@@ -274,6 +276,7 @@ def _ago(milliseconds: int) -> str:
 
 
 async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
+    """Print the members, as seen by the node that responds."""
     content = await client.nodes()
     if options.json:
         screen.json(content["nodes"])
@@ -292,18 +295,20 @@ async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 async def remove(client: Client, options: Namespace, screen: Screen) -> int:
+    """Remove a member from the cluster."""
     index = await client.remove(options.id, force=options.force)
     if options.json:
         screen.json({"id": options.id, "index": index})
     else:
         screen.line(
-            f"{options.id} is no longer a member; if it still runs, stop it, since a "
-            "restart with --join lets it in again"
+            f"{options.id} is no longer a member; stop it if it is still running, as a "
+            "restart with --join would add it again"
         )
     return DONE
 
 
 async def transfer(client: Client, options: Namespace, screen: Screen) -> int:
+    """Transfer leadership, and print the new leader if it is known."""
     leader = await client.transfer(options.id)
     if options.json:
         screen.json({"leader": leader and leader.id})

@@ -1,7 +1,7 @@
 """
-Reads the values of options and arguments, for :mod:`argparse`.
+Parsers for the values of options and arguments, for use with :mod:`argparse`.
 
-Each function returns the value, or raises an error that says what is wrong with it.
+Each function returns the value, or raises :exc:`~argparse.ArgumentTypeError`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _T = TypeVar("_T")
 
 
 def _read(parse: Callable[[str], _T], text: str) -> _T:
-    """Read a value with a function that raises a ``ValueError`` for a wrong one."""
+    """Call ``parse``, and convert its ``ValueError`` to an argparse error."""
     try:
         return parse(text)
     except ValueError as error:
@@ -32,7 +32,8 @@ def _read(parse: Callable[[str], _T], text: str) -> _T:
 
 
 def endpoints(text: str) -> list[str]:
-    # Imported here with all of Twisted, which the help of a command does not need.
+    """Read a comma-separated list of HTTP addresses."""
+    # Imported here because it loads Twisted, which ``--help`` does not need.
     from hraftd.common.addresses import parse_addresses
 
     return list(_read(partial(parse_addresses, https=True), text))
@@ -65,13 +66,15 @@ def count(text: str) -> int:
 
 
 def index(text: str) -> int:
-    # People copy it from an answer, or from an ETag with its quotes.
+    """Read a log index, with or without double quotes."""
+    # Users copy an index from a response, or from an ETag along with its quotes.
     if not re.fullmatch('[0-9]{1,18}|"[0-9]{1,18}"', text.strip()):
         raise ArgumentTypeError(f"{text!r} is not an index, as hraftd shows it")
     return int(text.strip().strip('"'))
 
 
 def path(text: str) -> Path:
+    """Read a path that is not empty, and expand a leading ``~``."""
     if not text:
         # Probably an unset variable in a script.
         raise ArgumentTypeError("it is empty")
@@ -79,9 +82,10 @@ def path(text: str) -> Path:
 
 
 def text(text: str) -> str:
+    """Read a string that is valid UTF-8."""
     try:
         text.encode()
     except UnicodeEncodeError:
-        # Python marks bytes of the command line that it could not decode like this.
+        # Python represents undecodable bytes in the command line as surrogates.
         raise ArgumentTypeError("it is not UTF-8") from None
     return text

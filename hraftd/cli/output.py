@@ -1,14 +1,13 @@
 """
 The output of a command: tables and colours for people, plain text and JSON for scripts.
 
-Keys and values may have any characters, even control characters of a terminal. On a
-terminal, characters that cannot be printed are shown as escapes. In a pipe everything
-is written as it is, except for line breaks in a table.
+Keys and values may contain any character, including terminal control characters. On a
+terminal, unprintable characters are shown as escapes. In a pipe everything is written
+unchanged, except for line breaks in a table.
 
-If the reader of the output has gone, as ``head`` does, writing raises
-:exc:`BrokenPipeError`, and :mod:`hraftd.cli.closed_pipe` ends the process. If the
-output cannot be written for another reason, such as a full disk, that is
-:exc:`NotWritten`.
+If the reader has closed the pipe, as ``head`` does, writing raises
+:exc:`BrokenPipeError` and :mod:`hraftd.cli.closed_pipe` ends the process. Any other
+write error, such as a full disk, raises :exc:`NotWritten`.
 """
 
 from __future__ import annotations
@@ -29,11 +28,12 @@ if TYPE_CHECKING:
 
     from rich.console import Console
 
-#: Characters of a cell to use for a terminal, which is never wider.
+#: On a terminal, cells are first truncated to this many characters, which is wider than
+#: any terminal.
 _LONGEST_CELL = 1_000
 
 #: The minimum width of the last column on a terminal.
-_LEAST = 12
+_MIN_WIDTH = 12
 
 #: The space between two columns.
 _GAP = "  "
@@ -41,21 +41,22 @@ _GAP = "  "
 
 def printable(text: str, keep: str = "") -> str:
     """
-    Return a text with escapes for all characters that cannot be printed.
+    Return the text with every unprintable character escaped.
 
-    :param keep: characters that stay as they are.
+    :param keep: characters to leave unescaped.
     """
     if text.isprintable():
         return text
     return "".join(
-        letter
-        if letter.isprintable() or letter in keep
-        else letter.encode("unicode_escape").decode("ascii")
-        for letter in text
+        character
+        if character.isprintable() or character in keep
+        else character.encode("unicode_escape").decode("ascii")
+        for character in text
     )
 
 
 def in_words(keys: object) -> str:
+    """Return a number of keys with its noun: ``1 key`` or ``2 keys``."""
     return f"{keys} key" if keys == 1 else f"{keys} keys"
 
 
@@ -66,10 +67,10 @@ class NotWritten(OSError):
 @contextmanager
 def writing() -> Iterator[None]:
     """
-    Write to the standard output in this context.
+    Convert errors from writing to the standard output.
 
     :raises NotWritten: if the output cannot be written.
-    :raises BrokenPipeError: if its reader has gone.
+    :raises BrokenPipeError: if the reader has closed the pipe.
     """
     try:
         yield
@@ -81,7 +82,7 @@ def writing() -> Iterator[None]:
 
 def _new_console(out: TextIO) -> Console:
     """Return a console that does not end the process when a pipe is closed."""
-    # Imported here, since most commands write plain text, and rich takes a while.
+    # Imported here because rich is slow to import, and most commands do not need it.
     from rich.console import Console
 
     class Raising(Console):
@@ -97,8 +98,8 @@ def _new_console(out: TextIO) -> Console:
     )
 
 
-def _nowhere() -> TextIO:
-    # For an output that was closed before the process began.
+def _null_stream() -> TextIO:
+    # Replaces a stream that was already closed when the process started.
     return Path(os.devnull).open("w", encoding="utf-8")
 
 
@@ -106,12 +107,12 @@ def _nowhere() -> TextIO:
 class Screen:
     """The standard output and the standard error of a command."""
 
-    out: TextIO = field(factory=lambda: sys.stdout or _nowhere())
-    err: TextIO = field(factory=lambda: sys.stderr or _nowhere())
+    out: TextIO = field(factory=lambda: sys.stdout or _null_stream())
+    err: TextIO = field(factory=lambda: sys.stderr or _null_stream())
     _console: Console | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Let both take any text; files and pipes get UTF-8, on Windows too."""
+        """Make both streams accept any text; files and pipes always get UTF-8."""
         for stream in (self.out, self.err):
             if hasattr(stream, "reconfigure"):
                 # Characters that a terminal lacks are written as escapes.
@@ -120,7 +121,7 @@ class Screen:
 
     @property
     def console(self) -> Console:
-        """What writes colours, and knows the width of a terminal."""
+        """The rich console, which writes colours and knows the terminal's width."""
         if self._console is None:
             self._console = _new_console(self.out)
         return self._console
@@ -130,7 +131,7 @@ class Screen:
         return self.out.isatty()
 
     def line(self, text: str) -> None:
-        """Write a line for people."""
+        """Write a human-readable line to the standard output."""
         with writing():
             self.out.write(f"{printable(text)}\n")
             self.out.flush()
@@ -140,7 +141,7 @@ class Screen:
         self.err.flush()
 
     def is_agreed(self, question: str) -> bool:
-        """Ask whoever types the command, and return whether the answer is yes."""
+        """Prompt the user, and return whether the answer is ``yes``."""
         self.err.write(f"{question}Type yes to continue: ")
         self.err.flush()
         answer = "" if sys.stdin is None else sys.stdin.readline()
@@ -149,22 +150,22 @@ class Screen:
         return answer.strip() == "yes"
 
     def lines(self, texts: Iterable[str]) -> None:
-        """Write keys or other texts, each on a line; in a pipe exactly as they are."""
+        """Write each string on its own line; escape them only on a terminal."""
         if self.is_terminal:
             texts = map(printable, texts)
         self.exact("".join(f"{text}\n" for text in texts))
 
     def exact(self, data: str) -> None:
         """Write exactly this text, in UTF-8 whatever the locale is."""
-        # The output of a test has no binary buffer.
-        bytes_below = getattr(self.out, "buffer", None)
+        # In tests the stream may have no binary buffer.
+        binary = getattr(self.out, "buffer", None)
         with writing():
-            if bytes_below is None:
+            if binary is None:
                 self.out.write(data)
             else:
                 self.out.flush()
-                # The name of a file may have other bytes.
-                bytes_below.write(data.encode("utf-8", "surrogateescape"))
+                # A file name may contain bytes that are not UTF-8.
+                binary.write(data.encode("utf-8", "surrogateescape"))
             self.out.flush()
 
     def json(self, *documents: object) -> None:
@@ -174,7 +175,7 @@ class Screen:
     def _as_json(self, document: object) -> str:
         text = json.dumps(document, ensure_ascii=False)
         if self.is_terminal and not text.isprintable():
-            # JSON itself has escapes for what could move the cursor.
+            # Use JSON's own escapes for characters that could move the cursor.
             return json.dumps(document)
         return text
 
@@ -188,10 +189,10 @@ class Screen:
         """
         Write a table. On a terminal, its last column is cut off where the line ends.
 
-        :param columns: the headings. A column whose heading begins with ``>`` is
-            aligned to the right. One without a heading marks rows to emphasize.
-        :param has_head: whether to write the headings; not for the continuation of a
-            table.
+        :param columns: the headings. A column whose heading starts with ``>`` is
+            right-aligned. If the first heading is empty, rows with text in that column
+            are highlighted.
+        :param has_head: whether to write the headings; false when continuing a table.
         """
         cells = [
             ["-" if cell is None else self.readable(str(cell)) for cell in row]
@@ -216,13 +217,13 @@ class Screen:
             self.out.write(line + "\n")
 
     def readable(self, text: str) -> str:
-        """Return a text for one line: escaped for a terminal, else almost exact."""
+        """Escape text for a single line; in a pipe, only line breaks are escaped."""
         if self.is_terminal:
             return printable(text)
         return text.replace("\n", "\\n").replace("\r", "\\r")
 
     def prefixed(self, prefix: str, style: str, text: str) -> None:
-        """Write a line of another program, after a coloured prefix."""
+        """Write a line of another program's output, after a coloured prefix."""
         from rich.text import Text
 
         line = Text.assemble((prefix, style), printable(text, keep="\t"))
@@ -237,18 +238,18 @@ def _lines(
     """
     Yield the lines of a table, the headings first.
 
-    :param width: the width of the terminal. What is too wide is cut off in the last
-        column. ``None`` writes everything.
+    :param width: the width of the terminal, at which the last column is truncated;
+        ``None`` for no limit.
     """
     is_right = [head.startswith(">") for head in columns]
     table = [[head.removeprefix(">") for head in columns], *rows]
     if width is not None:
-        # A value may be a thousand times as long as any terminal is wide.
+        # A value may be far longer than any terminal is wide.
         table = [[cell[:_LONGEST_CELL] for cell in row] for row in table]
     widths = [max(map(_width, column)) for column in zip(*table, strict=True)]
     if width is not None:
         left = width - sum(widths[:-1]) - len(_GAP) * (len(columns) - 1)
-        widths[-1] = min(widths[-1], max(left, _LEAST))
+        widths[-1] = min(widths[-1], max(left, _MIN_WIDTH))
     last = len(columns) - 1
     for row in table:
         cells = []

@@ -33,13 +33,13 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
 
-#: The options of all commands that ask a cluster.
+#: The options shared by all commands that contact a cluster.
 COMMON = ("--endpoint", "--timeout", "--secure", "--json")
 
-#: The shells for which there is a completion.
+#: The shells that have a completion script.
 SHELLS = ("bash", "fish", "zsh")
 
-_ENDINGS = """\
+_EPILOG = """\
 exit status:
   0 done                           4 unknown: it may or may not have happened
   1 refused or failed              5 no node reached, or no leader: try again
@@ -48,42 +48,42 @@ exit status:
 After 1, 2, 3 and 5 nothing was changed.
 """
 
-_ENDINGS_OF_DEV = """\
+_DEV_EPILOG = """\
 exit status:
   0 stopped by Ctrl-C   1 could not be started, or all nodes have ended
                         2 the command line is wrong
 """
 
-_ENDINGS_ELSE = """\
+_NO_CLUSTER_EPILOG = """\
 exit status:
   0 done   1 failed; nothing was changed   2 the command line is wrong
 """
 
-_ENDINGS_OF_LOCK = """\
+_LOCK_EPILOG = """\
 exit status:
-  that of the command, or 128 plus the number of a signal, or else:
+  the command's own status, 128 plus a signal number, or:
     2 the command line is wrong            125 hraftd failed, or no cluster
   123 lock lost; the command was stopped   126 the command cannot be executed
   124 lock not acquired within --wait      127 the command was not found
 """
 
-_ENDINGS_OF_RUN = """\
+_RUN_EPILOG = """\
 exit status:
-  that of the command, or 128 plus the number of a signal, or else:
+  the command's own status, 128 plus a signal number, or:
     2 the command line is wrong            126 the command cannot be executed
   125 unusable keys, or no cluster         127 the command was not found
 """
 
-#: How the program that a command runs is shown in its help.
+#: The placeholder in the help for the program that a command runs.
 PROGRAM = "-- COMMAND ..."
 
 _NO_CLUSTER = ("secure", "user", "recover", "completion", "manual")
 
-_OTHER_ENDINGS = {
-    "dev": _ENDINGS_OF_DEV,
-    "lock": _ENDINGS_OF_LOCK,
-    "run": _ENDINGS_OF_RUN,
-    **dict.fromkeys(_NO_CLUSTER, _ENDINGS_ELSE),
+_OTHER_EPILOGS = {
+    "dev": _DEV_EPILOG,
+    "lock": _LOCK_EPILOG,
+    "run": _RUN_EPILOG,
+    **dict.fromkeys(_NO_CLUSTER, _NO_CLUSTER_EPILOG),
 }
 
 
@@ -113,10 +113,10 @@ def _flag(parser: Any, *names: str, about: str) -> None:
     parser.add_argument(*names, action="store_true", help=about)
 
 
-def _asks(parser: ArgumentParser, json: str | None) -> None:
+def _client_options(parser: ArgumentParser, json: str | None) -> None:
     about = (
-        "HTTP address of a node, or several with commas. Any member of the cluster "
-        "will do; the first one that answers is used. May be spelled --endpoints "
+        "HTTP addresses of nodes, separated by commas. Any member of the cluster "
+        "will do; the first one that responds is used. May be spelled --endpoints "
         "[HRAFTD_ENDPOINTS, or else localhost:11000]"
     )
     _option(parser, "--endpoint", "HOST:PORT", endpoints, about, action="extend")
@@ -137,13 +137,13 @@ def _if_index(parser: Any) -> None:
     _option(parser, "--if-index", "INDEX", index, about)
 
 
-def _level(parser: ArgumentParser, usual: str | None = None) -> None:
-    about = "read level, which says how fresh the answer is; none needs no leader"
+def _level(parser: ArgumentParser, default: str | None = None) -> None:
+    about = "read level, which sets how fresh the result is; none needs no leader"
     parser.add_argument(
         "--level",
         choices=READ_LEVELS,
-        default=usual,
-        help=f"{about} [{usual or 'that of the node'}]",
+        default=default,
+        help=f"{about} [{default or 'set by the node'}]",
     )
 
 
@@ -153,7 +153,7 @@ def _get(parser: ArgumentParser) -> None:
     about = "wait up to this long for the key to exist, even while the cluster is down"
     _option(parser, "--wait", "TIME", seconds_or_zero, about)
     _level(parser)
-    _asks(parser, '{"key", "value", "index", "ttl"}')
+    _client_options(parser, '{"key", "value", "index", "ttl"}')
 
 
 def _set(parser: ArgumentParser) -> None:
@@ -164,14 +164,14 @@ def _set(parser: ArgumentParser) -> None:
     )
     _argument(parser, "VALUE", about)
     about = "remove the key after this time, such as 500ms, 30s, 10m, 12h or 7d"
-    lifetime = parser.add_mutually_exclusive_group()
-    _option(lifetime, "--ttl", "TIME", seconds, about)
+    expiry = parser.add_mutually_exclusive_group()
+    _option(expiry, "--ttl", "TIME", seconds, about)
     about = "leave the TTL as it is; without this or --ttl, the key becomes permanent"
-    _flag(lifetime, "--keep-ttl", about=about)
+    _flag(expiry, "--keep-ttl", about=about)
     condition = parser.add_mutually_exclusive_group()
     _if_index(condition)
     _flag(condition, "--if-absent", about="set it only if it does not exist")
-    _asks(parser, '{"index"}')
+    _client_options(parser, '{"index"}')
 
 
 def _delete(parser: ArgumentParser) -> None:
@@ -179,7 +179,7 @@ def _delete(parser: ArgumentParser) -> None:
     scope = parser.add_mutually_exclusive_group()
     _if_index(scope)
     _flag(scope, "--prefix", about="delete all keys that begin with KEY, atomically")
-    _asks(parser, '{"index", "deleted"}')
+    _client_options(parser, '{"index", "deleted"}')
 
 
 def _ttl(parser: ArgumentParser) -> None:
@@ -190,7 +190,7 @@ def _ttl(parser: ArgumentParser) -> None:
     )
     _argument(parser, "TIME", about, new_ttl, nargs="?")
     _level(parser)
-    _asks(parser, '{"key", "ttl"}')
+    _client_options(parser, '{"key", "ttl"}')
 
 
 def _list(parser: ArgumentParser) -> None:
@@ -198,26 +198,26 @@ def _list(parser: ArgumentParser) -> None:
     _option(parser, "--after", "KEY", text, "list only keys after this one")
     _option(parser, "--limit", "N", count, "list at most this many keys [all]")
     _flag(parser, "--keys", about="list only the keys, one on each line")
-    about = "list only the keys, with a null character after each, as xargs -0 reads"
+    about = "list only the keys, each followed by a null character, for xargs -0"
     _flag(parser, "--null", "-0", about=about)
-    about = "add a column for TTLs, as on a terminal if any key has one"
+    about = "add a TTL column; automatic on a terminal if any key has a TTL"
     _flag(parser, "--ttl", about=about)
     _level(parser)
-    _asks(parser, '{"key", "value", "index", "ttl"} on each line')
+    _client_options(parser, '{"key", "value", "index", "ttl"} on each line')
 
 
 def _watch(parser: ArgumentParser) -> None:
-    # None tells a missing prefix from an empty one; read_options replaces it.
+    # None distinguishes a missing prefix from an empty one; read_options replaces it.
     _argument(parser, "PREFIX", nargs="?")
     about = "start with the first change after this index [now]"
     _option(parser, "--after", "INDEX", index, about)
     _debounce(parser)
     _program(parser, "run this after each burst of changes, one run at a time", "?")
-    _asks(parser, '{"event", "key", "value", "index"} on each line')
+    _client_options(parser, '{"event", "key", "value", "index"} on each line')
 
 
 def _program(parser: ArgumentParser, about: str, nargs: str | None = None) -> None:
-    """Add the options for running a program; the program itself is split off."""
+    """Add the options for running a program, which is itself parsed separately."""
     about = f"{about}; it is started without a shell"
     action = parser.add_argument("command", metavar=PROGRAM, nargs=nargs, help=about)
     action.required = False
@@ -237,7 +237,7 @@ def _lock(parser: ArgumentParser) -> None:
     about = "give up if the lock is not free within this time; 0 tries once [no limit]"
     _option(parser, "--wait", "TIME", seconds_or_zero, about)
     _program(parser, "the command, which gets HRAFTD_FENCING_TOKEN and HRAFTD_LOCK")
-    _asks(parser, None)
+    _client_options(parser, None)
 
 
 def _run(parser: ArgumentParser) -> None:
@@ -248,55 +248,55 @@ def _run(parser: ArgumentParser) -> None:
     _option(parser, "--allow", "NAME", str.upper, about, action="append", default=[])
     _debounce(parser)
     _program(parser, "the command")
-    _asks(parser, None)
+    _client_options(parser, None)
 
 
 def _import(parser: ArgumentParser) -> None:
     add_import_options(parser)
-    _asks(parser, '{"index", "added", "changed", "deleted"}')
+    _client_options(parser, '{"index", "added", "changed", "deleted"}')
 
 
 def _export(parser: ArgumentParser) -> None:
     add_export_options(parser)
-    _asks(parser, "on one line")
+    _client_options(parser, "on one line")
 
 
 def _remove(parser: ArgumentParser) -> None:
     _argument(parser, "ID")
-    about = "also if the cluster stops without it, since others do not answer"
+    about = "remove it even if too few responding voters remain for a majority"
     _flag(parser, "--force", about=about)
-    _asks(parser, '{"id", "index"}')
+    _client_options(parser, '{"id", "index"}')
 
 
 def _transfer(parser: ArgumentParser) -> None:
     _argument(parser, "ID", "new leader [the most up to date]", nargs="?")
-    _asks(parser, '{"leader"}')
+    _client_options(parser, '{"leader"}')
 
 
 def _backup(parser: ArgumentParser) -> None:
     _argument(parser, "FILE", "the file, or - for the standard output", str)
     _level(parser, "linearizable")
     _flag(parser, "--force", about="overwrite an existing file")
-    _asks(parser, '{"file", "bytes"}')
+    _client_options(parser, '{"file", "bytes"}')
 
 
 def _restore(parser: ArgumentParser) -> None:
     _argument(parser, "FILE", "the file, or - for the standard input", str)
     _flag(parser, "--yes", about="do not ask first")
-    _asks(parser, '{"index", "keys"}')
+    _client_options(parser, '{"index", "keys"}')
 
 
 def _shell(parser: ArgumentParser) -> None:
     about = (
-        "go on after a command that fails; without this, it ends what is read from a "
-        "file or a pipe"
+        "continue after a command fails; by default, a failure ends a script that is "
+        "read from a file or a pipe"
     )
     _flag(parser, "--keep-going", about=about)
-    _asks(parser, "as each command does")
+    _client_options(parser, "as each command does")
 
 
 def _dev(parser: ArgumentParser) -> None:
-    # Imported here, since all other commands would have to wait for it.
+    # Imported here so that other commands start faster.
     from hraftd.cli.dev_options import add_options
 
     add_options(parser)
@@ -308,22 +308,22 @@ def _secure(parser: ArgumentParser) -> None:
 
 
 def _user(parser: ArgumentParser) -> None:
-    _argument(parser, "DIR", "the one that hraftd secure made", path)
-    about = "the user; anyone for requests without a user"
+    _argument(parser, "DIR", "the directory that hraftd secure created", path)
+    about = "the user's name, or 'anyone' for anonymous requests"
     _argument(parser, "NAME", about, nargs="?")
     about = (
-        "what the user may do: read or write all keys, or read:PREFIX or write:PREFIX "
-        "those that begin so; who may write may also read. Every user may see the "
+        "what the user may do: read or write for all keys, or read:PREFIX or "
+        "write:PREFIX for a prefix; write includes read. Every user may see the "
         "state of the cluster"
     )
-    # Without a default, argparse takes it for required.
+    # Without a default, argparse treats the argument as required.
     _argument(parser, "RIGHT", about, nargs="*", default=[])
     instead = parser.add_mutually_exclusive_group()
     for deed, about in (
         ("list", "list the users and their rights instead"),
-        ("set-rights", "give a user these rights, and no new password"),
-        ("remove", "remove a user with all passwords"),
-        ("remove-old", "remove all passwords of a user but the newest"),
+        ("set-rights", "set a user's rights without adding a password"),
+        ("remove", "remove a user and all of their passwords"),
+        ("remove-old", "remove all but the newest of a user's passwords"),
     ):
         instead.add_argument(
             f"--{deed}", dest="deed", action="store_const", const=deed, help=about
@@ -338,13 +338,13 @@ def _user(parser: ArgumentParser) -> None:
 def _recover(parser: ArgumentParser) -> None:
     _argument(parser, "DATA_DIR", "the data directory of the node", path)
     about = (
-        "a JSON list of the new members, best this node alone: "
+        "a JSON list of the new members, ideally only this node: "
         '[{"id": "node0", "raft": "HOST:PORT", "http": "HOST:PORT", "voter": true}, '
         "...]; http and voter are optional"
     )
     _argument(parser, "MEMBERS_FILE", about, path)
     _flag(parser, "--yes", about="do not ask first")
-    about = "go on although the other members have a leader"
+    about = "continue even if the other members have a leader"
     _flag(parser, "--despite-leader", about=about)
     parser.add_argument("--version", action="version", version=version_line())
 
@@ -364,8 +364,8 @@ _OPTIONS: dict[str, Callable[[ArgumentParser], None]] = {
     "run": _run,
     "import": _import,
     "export": _export,
-    "status": partial(_asks, json="everything that each member reports"),
-    "nodes": partial(_asks, json="a list of the members"),
+    "status": partial(_client_options, json="everything that each member reports"),
+    "nodes": partial(_client_options, json="a list of the members"),
     "remove": _remove,
     "transfer": _transfer,
     "backup": _backup,
@@ -382,9 +382,9 @@ _OPTIONS: dict[str, Callable[[ArgumentParser], None]] = {
 
 def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
     """
-    Check that no option has a dash in place of its hyphens.
+    Reject options that start with a typographic dash instead of hyphens.
 
-    It would be taken for a key or a value. Behind ``--`` it can be one.
+    They would be mistaken for a key or a value. After ``--`` they are allowed as such.
     """
     options = re.findall(r"--[a-z-]+", parser.format_usage())
     for argument in arguments:
@@ -396,11 +396,11 @@ def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
 
 
 def new_parser(name: str) -> ArgumentParser:
-    """Return the parser of a command, which also knows its help."""
+    """Return the parser for a command, including its help."""
     parser = _Parser(
         prog=f"hraftd {name}",
         description=f"{COMMANDS[name][0].upper()}{COMMANDS[name][1:]}.",
-        epilog=_OTHER_ENDINGS.get(name, _ENDINGS),
+        epilog=_OTHER_EPILOGS.get(name, _EPILOG),
         formatter_class=RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
@@ -409,7 +409,7 @@ def new_parser(name: str) -> ArgumentParser:
 
 
 def _parse(parser: ArgumentParser, arguments: Sequence[str]) -> Namespace:
-    # Options may stand between arguments, for which argparse forgets a --.
+    # Options may appear between arguments, but in that mode argparse ignores --.
     parse = parser.parse_args if "--" in arguments else parser.parse_intermixed_args
     return parse(arguments)
 
@@ -452,7 +452,7 @@ def read_options(name: str, arguments: Sequence[str]) -> Namespace:
     """
     Return the options of a command, with ``warnings`` about ignored variables.
 
-    :raises Stop: with what is wrong with them.
+    :raises CommandError: if the command line or the environment is invalid.
     """
     parser = new_parser(name)
     _check_dashes(parser, arguments)

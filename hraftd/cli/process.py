@@ -1,8 +1,7 @@
 """
-One command as a process: the reactor, Ctrl-C and the exit status.
+Runs one command as a process: the reactor, Ctrl-C and the exit status.
 
-Twisted is imported only for commands that ask a cluster, as that takes much of the time
-of a command.
+Twisted is slow to import, so it is imported only for commands that contact a cluster.
 """
 
 from __future__ import annotations
@@ -32,8 +31,8 @@ def run_command(
     """
     Run a command.
 
-    :param action: what does it, if that is not in this package.
-    :return: the exit status. If something went wrong, one line has said so.
+    :param action: the function that runs the command, if the caller supplies it.
+    :return: the exit status. Any error has already been printed.
     """
     screen = Screen()
     try:
@@ -61,7 +60,7 @@ def run_command(
         leave_unwritten()
         reason = f"the output cannot be written: {error.strerror}"
         if name in CHANGES:
-            screen.error(f"hraftd {name}: it is done, but {reason}")
+            screen.error(f"hraftd {name}: the command succeeded, but {reason}")
             return UNKNOWN
         screen.error(f"hraftd {name}: {reason}")
         # The last command in a shell may have changed something.
@@ -87,11 +86,11 @@ def _on_the_reactor(name: str, options: Namespace, screen: Screen) -> int:
         running = Deferred.fromCoroutine(perform(name, options, screen, reactor))
         # Ctrl-C stops the reactor. The command is cancelled before that.
         reactor.addSystemEventTrigger("before", "shutdown", running.cancel)
-        running.addBoth(have_ended)
+        running.addBoth(finished)
 
-    def have_ended(result: int | Failure) -> None:
+    def finished(result: int | Failure) -> None:
         ended.append(result)
-        # After Ctrl-C it is stopping already.
+        # After Ctrl-C the reactor is already stopping.
         with suppress(ReactorNotRunning):
             reactor.stop()
 
@@ -116,5 +115,5 @@ def _interrupted(name: str) -> int:
     if name == "watch":
         return DONE
     if name in CHANGES:
-        raise CommandError(INTERRUPTED, "interrupted; it may or may not be done")
+        raise CommandError(INTERRUPTED, "interrupted; the outcome is unknown")
     return INTERRUPTED

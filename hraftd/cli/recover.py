@@ -1,9 +1,10 @@
 """
-The ``hraftd recover`` command: what it asks and prints.
+The ``hraftd recover`` command: its checks, its prompt and its output.
 
-It gives a stopped node other members; :mod:`hraftd.node.recovery` does the work. First
-it looks whether the members that the node knows still have a leader: then the majority
-is not lost, and a recovered node would be a second cluster of the same id.
+The command replaces the membership of a stopped node; :mod:`hraftd.node.recovery` does
+the work. It first checks whether the members that the node knows still have a leader.
+If they do, the majority is not lost, and the recovered node would form a second cluster
+with the same id.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from hraftd.node.recovery import StoppedNode
     from hraftd.raft.configuration import Configuration, Server
 
-#: Printed before the operator is asked to agree.
+#: Printed before the operator is asked to confirm.
 WARNING = """\
 Before you continue:
 - This cannot be undone. Keep a copy of the data directory.
@@ -37,7 +38,7 @@ Before you continue:
   Writes that reached only other nodes are lost.
 - Check the clock of this machine. Indexes and terms continue from the time of day, to
   get beyond any that clients have seen.
-- If the cluster goes on at other addresses than those above, or without this node,
+- If the cluster is still running, at different addresses or without this node,
   do not recover it. Start it with --join, and the address of a member.
 - Recover only one node: of those that are left, the one whose last entry (see above)
   has the highest term, and among equal terms the highest index. Then let the others
@@ -52,12 +53,13 @@ _SMALL_STEP = """\
   or the data is ahead of the clock. If this data is an old copy, or was recovered
   before, fencing tokens may fall."""
 
-#: Timeout in seconds for asking a member, a little longer than one needs for an answer.
-_SECONDS = 1.0
+#: Timeout in seconds for probing a member, slightly longer than a member takes to
+#: respond.
+_PROBE_TIMEOUT = 1.0
 
 
 def recover(options: Namespace, screen: Screen) -> int:
-    """Show what will change, ask the operator, and do it."""
+    """Show what will change, ask for confirmation, and recover the node."""
     try:
         members = read_members(options.members_file)
         with stopped_node(options.data_dir) as node:
@@ -80,27 +82,27 @@ def recover(options: Namespace, screen: Screen) -> int:
 
 
 def _check_leaderless(node: StoppedNode) -> None:
-    """Check that no other member is ready for requests: only a leader makes it so."""
+    """Refuse to recover if another member is ready, which means it has a leader."""
     for server in node.configuration.servers:
         if server.http and server.id != node.id and _is_ready(server):
             raise CannotRecover(
                 f"{server.id} at {server.http} has a leader, so the majority is not "
-                f"lost; start {node.id} with --join {server.http}. Only to make a "
-                "second cluster of its data, add --despite-leader"
+                f"lost; start {node.id} with --join {server.http}. To create a "
+                "second cluster from its data instead, add --despite-leader"
             )
 
 
 def _is_ready(server: Server) -> bool:
-    """Ask a member as a probe does, for which a secure one needs no user."""
+    """Probe a member's ``/readyz``, which needs no login even if it is secure."""
     address = parse_address(server.http)
-    # It is told nothing secret, so it does not matter who answers.
-    anybody = ssl.create_default_context()
-    anybody.check_hostname = False
-    anybody.verify_mode = ssl.CERT_NONE
+    # The request contains no secrets, so the certificate need not be verified.
+    unverified = ssl.create_default_context()
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE
     host, port = address.host, address.port
     for connection in (
-        HTTPConnection(host, port, timeout=_SECONDS),
-        HTTPSConnection(host, port, timeout=_SECONDS, context=anybody),
+        HTTPConnection(host, port, timeout=_PROBE_TIMEOUT),
+        HTTPSConnection(host, port, timeout=_PROBE_TIMEOUT, context=unverified),
     ):
         with closing(connection), suppress(OSError, HTTPException):
             try:
@@ -119,7 +121,7 @@ def _plan(node: StoppedNode, members: Configuration) -> Iterator[str]:
         f"{node.last_index} of term {node.last_term}; with all of its entries there "
         f"are {len(node.store)} keys."
     )
-    yield "Its members have been:"
+    yield "Its current members are:"
     yield from _lines(node.configuration)
     yield "They will be:"
     yield from _lines(members)

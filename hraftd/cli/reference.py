@@ -1,7 +1,7 @@
 """
 The commands ``hraftd completion`` and ``hraftd manual``.
 
-They describe the command line of a node too, which is why they are here. All other
+This module describes the command line of a node, which needs the node's code. All other
 commands are described by :mod:`hraftd.cli.help_data`.
 """
 
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
 
 def all_commands() -> tuple[Command, ...]:
-    """Return all command lines of ``hraftd``, that of a node first."""
+    """Return the help of every command, starting with a node's command line."""
     node = Command(
         "",
-        "replicated key-value store: runs a node, or asks a cluster",
+        "replicated key-value store: runs a node, or acts as a client",
         Options.synopsis,
         tuple(_parameters(Options())),
         (Parameter((), "", "DATA_DIR"),),
@@ -39,7 +39,7 @@ def _parameters(options: Options) -> Iterator[Parameter]:
     for option in options.longOpt:
         name = option.removesuffix("=")
         about = " ".join((options.docs.get(name) or "").split())
-        # Few values are listed in the help, as a|b|c.
+        # An option with only a few values lists them in its help as a|b|c.
         listed = re.search(r"\w+(?:\|\w+)+(?!\S)", about)
         yield Parameter(
             (f"--{name}",),
@@ -50,7 +50,7 @@ def _parameters(options: Options) -> Iterator[Parameter]:
 
 
 def write_reference(options: Namespace, screen: Screen) -> int:
-    """Run one of the two commands. Only a completion is for a certain shell."""
+    """Print a completion script if a shell is given, or else the manual page."""
     if "shell" in options:
         from hraftd.cli.completion import script
 

@@ -4,8 +4,8 @@ Runs a node in the foreground, as the ``hraftd`` command does.
 It starts ``twistd hraftd``, with these differences:
 
 - There is no pid file, so that several nodes can run in one directory.
-- ``twistd`` does not search for plugins. That takes time, and it would complain where
-  it cannot write its list of them, as in a read-only installation.
+- ``twistd`` does not search for plugins. The search is slow, and it complains if it
+  cannot write its plugin cache, as in a read-only installation.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def run_node(arguments: Sequence[str]) -> None:
-    """Run a node until it is told to stop, with options as typed after ``hraftd``."""
+    """Run a node until it is stopped, given the arguments that follow ``hraftd``."""
     # On Windows twistd has no option for a pid file.
     pid_file = [] if platformType == "win32" else ["--pidfile="]
     sys.argv[1:] = ["--nodaemon", *pid_file, "hraftd", *arguments]
@@ -35,7 +35,7 @@ def run_node(arguments: Sequence[str]) -> None:
 
 
 def _only_hraftd(options: Any) -> list[tuple[str, None, Callable[[], Options], str]]:
-    """Return the commands of ``twistd``, and keep the plugin where it expects it."""
+    """Register hraftd as the only ``twistd`` plugin, and return its subcommand."""
     maker = ServiceMaker("hraftd", "hraftd.cli.tap", "Run a node", "hraftd")
     options.loadedPlugins = {maker.tapname: maker}
     return [(maker.tapname, None, maker.options, maker.description)]

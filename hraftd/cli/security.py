@@ -1,7 +1,7 @@
 """
-The commands that write the directory of a secure cluster: secure and user.
+``hraftd secure`` and ``hraftd user``, which write a secure cluster's directory.
 
-They ask no cluster. The files are described in :mod:`hraftd.security.directory`.
+Neither contacts a cluster. The files are described in :mod:`hraftd.security.directory`.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 
 #: What each file is for.
 _FILES = {
-    "ca.pem": "for clients, which recognise nodes by it",
-    "ca.key": "for nodes, secret: they make their certificates with it",
+    "ca.pem": "for clients, to verify the nodes",
+    "ca.key": "for nodes, secret: it signs their certificates",
     "admin.password": "for nodes, secret: it gives full access",
-    "users": "who else may do what",
+    "users": "the other users and their rights",
 }
 
 
@@ -56,7 +56,7 @@ def _secure(options: Namespace, screen: Screen) -> int:
 
 
 def _user(options: Namespace, screen: Screen) -> int:
-    """Add a user, and show its password, which is stored nowhere; or do as told."""
+    """List, change or remove users, or add one and show its password this once."""
     directory, name = options.dir, options.name
     see = "see hraftd user --help"
     if options.deed != "list" and not name:
@@ -74,9 +74,7 @@ def _user(options: Namespace, screen: Screen) -> int:
                 remove_user(directory, name)
             case "remove-old":
                 if not remove_user(directory, name, but_newest=True):
-                    screen.error(
-                        f"{name} has one password, which stays; first add another"
-                    )
+                    screen.error(f"{name} has only one password; add another first")
             case _:
                 _add(directory, options, screen)
     except SecurityError as error:
@@ -93,7 +91,7 @@ def _add(directory: Path, options: Namespace, screen: Screen) -> None:
     if options.json:
         screen.json({"name": name, "password": password})
     elif password is None:
-        screen.line("done; requests without a user have these rights")
+        screen.line("done; anonymous requests have these rights")
     else:
         screen.line(f"{name}:{password}")
         if before:
@@ -109,7 +107,7 @@ def _add(directory: Path, options: Namespace, screen: Screen) -> None:
                 f"{name} RIGHT..."
             )
         if screen.err.isatty():
-            screen.error("The password is not shown again")
+            screen.error("The password will not be shown again")
 
 
 def _list(directory: Path, options: Namespace, screen: Screen) -> None:

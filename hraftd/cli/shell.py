@@ -1,8 +1,8 @@
 """
-``hraftd shell``: many commands, one after the other.
+``hraftd shell``: runs a sequence of commands in one process.
 
-They are typed at a prompt, or come from the standard input. The program starts only
-once, and keeps its connections, so each command takes as long as the cluster needs.
+Commands are typed at a prompt or read from the standard input. The program starts only
+once and keeps its connections open, so a command costs no more than its requests.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 _PROMPT = "hraftd> "
 
-#: Before a line that continues a quotation.
+#: The prompt for a line that continues a quoted string.
 _MORE = "> "
 
 _EXIT = (["exit"], ["quit"])
@@ -44,14 +44,14 @@ Ctrl-D ends the shell."""
 
 @define
 class _Shell:
-    """What the commands of one shell have in common."""
+    """The state that is shared by all commands of one shell."""
 
     screen: Screen
-    #: Options before those of each command.
+    #: Options that are prepended to each command's own.
     options: list[str]
     _client: Client | None = None
-    #: What the client was made for.
-    _asked: object = None
+    #: The endpoints, timeout and secure directory of the current client.
+    _client_options: object = None
 
     def run(self, words: list[str]) -> int:
         """Run one command and return its status, or raise :exc:`CommandError`."""
@@ -69,7 +69,7 @@ class _Shell:
                 return DONE
             case [name, *arguments] if name in ACTIONS:
                 try:
-                    return self._ask(name, arguments)
+                    return self._run_command(name, arguments)
                 except CommandError as stop:
                     line = f"hraftd {name}: {stop.line}" if stop.line else ""
                     raise CommandError(stop.status, line) from None
@@ -77,11 +77,11 @@ class _Shell:
                 raise CommandError(USAGE, f"{name} works only outside of this shell")
             case [name, *_]:
                 meant = meant_by(name)
-                hint = "help lists all" if meant is None else f"did you mean {meant}?"
-                raise CommandError(USAGE, f"{name!r} is no command; {hint}")
+                hint = "try help" if meant is None else f"did you mean {meant}?"
+                raise CommandError(USAGE, f"unknown command {name!r}; {hint}")
         return DONE
 
-    def _ask(self, name: str, arguments: list[str]) -> int:
+    def _run_command(self, name: str, arguments: list[str]) -> int:
         try:
             options = read_options(name, [*self.options, *arguments])
         except SystemExit:
@@ -101,20 +101,20 @@ class _Shell:
             )
         except KeyboardInterrupt:
             if self.screen.is_terminal:
-                # Behind the ^C that the terminal shows.
+                # Start a new line after the ^C that the terminal echoes.
                 self.screen.line("")
             if name == "watch":
                 return DONE
-            unknown = "; it may or may not be done" if name in CHANGES else ""
+            unknown = "; the outcome is unknown" if name in CHANGES else ""
             raise CommandError(INTERRUPTED, f"interrupted{unknown}") from None
 
     def _client_for(self, options: Namespace) -> Client:
-        """Return the client of the last command, or one for another cluster."""
-        asked = options.endpoint, options.timeout, options.secure
-        if self._client is None or asked != self._asked:
+        """Return the current client, replacing it if the connection options differ."""
+        client_options = options.endpoint, options.timeout, options.secure
+        if self._client is None or client_options != self._client_options:
             self.close()
             self._client = new_client(options, background().reactor)
-            self._asked = asked
+            self._client_options = client_options
         return self._client
 
     def close(self) -> None:
@@ -127,11 +127,11 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
     """
     Yield the words of each command, and the number of its last line.
 
-    :raises Stop: if the rest cannot be read.
+    :raises CommandError: if a line is not UTF-8, or a quote is never closed.
     """
     lines = Lines()
     began = 0
-    # A binary file ends its lines only at LF.
+    # Iterating over a binary file splits only at LF, so split at CR here.
     raw_lines = (line for chunk in file for line in chunk.splitlines(keepends=True))
     for number, line in enumerate(raw_lines, 1):
         began = began if lines else number
@@ -143,7 +143,7 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
         if words is not None:
             yield number, words
     if lines:
-        raise CommandError(USAGE, f"the quotation in line {began} has no end quote")
+        raise CommandError(USAGE, f"the quote opened on line {began} is never closed")
 
 
 def run_shell(options: Namespace, screen: Screen) -> int:
@@ -151,7 +151,9 @@ def run_shell(options: Namespace, screen: Screen) -> int:
     given = ["--endpoint", ",".join(options.endpoint), "--timeout", options.timeout]
     if options.secure is not None:
         given += ["--secure", options.secure]
-    shell = _Shell(screen, [str(one) for one in given] + ["--json"] * options.json)
+    if options.json:
+        given.append("--json")
+    shell = _Shell(screen, [str(one) for one in given])
     if sys.stdin is None:
         raise CommandError(USAGE, "the standard input is closed")
     try:
@@ -163,7 +165,7 @@ def run_shell(options: Namespace, screen: Screen) -> int:
 
 
 def _read(shell: _Shell, *, keep_going: bool) -> int:
-    # What follows are commands, and not a value or an answer to a question.
+    # The input holds commands, so no command may read a value or a reply from it.
     given, sys.stdin = sys.stdin, None
     first_failure = DONE
     for number, words in _commands_in(given.buffer):
@@ -218,6 +220,6 @@ def _complete() -> None:
 
     readline.set_completer(complete)
     readline.set_completer_delims(" ")
-    # The library of macOS has a language of its own.
+    # macOS uses libedit, which has its own syntax for key bindings.
     is_libedit = "libedit" in (readline.__doc__ or "")
     readline.parse_and_bind("bind ^I rl_complete" if is_libedit else "tab: complete")

@@ -1,9 +1,9 @@
 """
-The ``hraftd`` plugin of ``twistd``: the service of a node, and what its process needs.
+The ``hraftd`` plugin for ``twistd``: a node's service and its process-wide setup.
 
-The options of a node are in :mod:`hraftd.cli.node_options`. Programs that run a
-:class:`~hraftd.node.node.Node` themselves set up their log, signals and threads as they
-like; what is here is for a process of its own.
+The options of a node are in :mod:`hraftd.cli.node_options`. This module is for a node
+that has a process to itself. Programs that embed a :class:`~hraftd.node.node.Node` set
+up logging, signals and threads themselves.
 """
 
 from __future__ import annotations
@@ -43,24 +43,23 @@ __all__ = ["Options", "makeService"]
 
 _log = Logger()
 
-#: How often Python looks for reference cycles, see :func:`gc.set_threshold`. A hundred
-#: waiting requests have more objects than Python's default for the first threshold.
-#: With that, a node would spend an eighth of its time on looking for cycles, and find
-#: none: requests leave no cycles behind. The higher it is, the longer a search lasts
-#: while a body with very many keys is read: up to a millisecond for each thousand.
+#: Thresholds for the cycle collector; see :func:`gc.set_threshold`. A hundred pending
+#: requests already exceed Python's default first threshold, so a busy node would keep
+#: collecting in vain: requests leave no cycles behind. The cost of a higher threshold
+#: is that each collection takes longer while a body with very many keys is being read.
 GC_THRESHOLDS = (5_000, 50, 100)
 
-#: Seconds after which a stopping node is no longer waited for. With the last log lines
-#: this makes two seconds at most.
+#: Seconds to wait for a node to stop. Together with flushing the log, shutdown takes at
+#: most two seconds.
 STOP_TIMEOUT = 1.6
 
 
 class _LookupThread(Thread):
     """
-    A thread of the reactor's pool, for which the process does not wait when it ends.
+    A thread in the reactor's pool that does not delay the exit of the process.
 
-    The pool looks up names, which cannot be cancelled, and takes long if a DNS server
-    does not answer.
+    The pool resolves host names. A lookup cannot be cancelled, and takes a long time if
+    a DNS server does not respond.
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -71,7 +70,7 @@ class _LookupThread(Thread):
 
 
 class _NodeService(Node):
-    """A node that ends its process, with a line and status 1, if it cannot start."""
+    """A node that exits with a message and status 1 if it cannot start."""
 
     def __init__(
         self,
@@ -80,19 +79,19 @@ class _NodeService(Node):
         on_failure: Callable[[str], object],
         log: LogLines | None,
     ) -> None:
-        """Prepare a node; without an observer of the log, ``twistd`` chooses one."""
+        """Prepare a node; if ``log`` is ``None``, ``twistd`` chooses an observer."""
         super().__init__(settings, reactor, on_failure)
         self._log_lines = log
 
     def setServiceParent(self, parent: Any) -> None:
-        """Give the application the observer of the log that ``twistd`` uses."""
+        """Register the log observer on the application, where ``twistd`` finds it."""
         cast("Any", super()).setServiceParent(parent)
         if self._log_lines is not None and isinstance(parent, Componentized):
             cast("Any", parent).setComponent(ILogObserver, self._log_lines)
 
     def startService(self) -> None:
-        # The imports have made many objects. With the new thresholds Python would now
-        # search them, which takes a tenth of the start and finds little.
+        # The imports created many objects. The new thresholds would trigger a scan of
+        # them, which slows startup and finds little.
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLDS)
         reactor = self._reactor
@@ -106,9 +105,10 @@ class _NodeService(Node):
                 super().startService()
             except CannotStart as error:
                 raise Exit(f"hraftd: {error}") from None
-        # Most objects that exist now stay until the end. Do not search them again.
+        # Most objects that exist now live until exit. Do not scan them again.
         gc.freeze()
-        # Later, since Twisted installs its own signal handlers when the reactor starts.
+        # Wait for the reactor, because Twisted installs its signal handlers when it
+        # starts.
         reactor.callWhenRunning(stop_once)
         if writer is not None:
             reactor.callWhenRunning(writer.never_wait)
@@ -116,20 +116,20 @@ class _NodeService(Node):
 
     def _import_rest(self, site: HttpSite) -> None:
         super()._import_rest(site)
-        # Do not search what was imported since the start either.
+        # Likewise, do not scan the modules that were imported after startup.
         gc.freeze()
 
     def stopService(self) -> Deferred[None]:
         """
-        Stop the node, and give up if that takes too long, as with a disk that hangs.
+        Stop the node, but give up after a timeout, for example if the disk hangs.
 
-        That loses nothing: what was answered is on disk, and the next start continues
-        from there, as after a power failure.
+        Giving up loses nothing: every acknowledged write is on disk, and the next start
+        recovers from there, as it does after a power failure.
         """
 
         def give_up() -> None:
             self._log.warn(
-                "not everything has stopped after {seconds} s; the process ends now",
+                "shutdown has not finished after {seconds} s; exiting anyway",
                 seconds=STOP_TIMEOUT,
             )
 
@@ -137,10 +137,11 @@ class _NodeService(Node):
 
 
 def makeService(options: Options) -> IService:
+    """Return the service of a node; raise :exc:`Exit` if its log cannot be opened."""
     from twisted.internet import reactor
 
     def end(reason: str) -> None:
-        _log.critical("hraftd: cannot go on: {reason}", reason=reason)
+        _log.critical("hraftd: cannot continue: {reason}", reason=reason)
         # This ends the process, so it has to run after everything else that is done at
         # exit, such as removing the pid file.
         atexit.register(_exit_with_failure)
@@ -156,10 +157,10 @@ def makeService(options: Options) -> IService:
 
 def _log_lines(options: Options) -> LogLines | None:
     """
-    Return the observer that logs as the options say.
+    Return the log observer that the options call for.
 
     :return: ``None`` without ``twistd``, or if its user has chosen an observer.
-    :raises Exit: if it cannot log there.
+    :raises Exit: if the log cannot be opened.
     """
     twistd = options.parent
     if twistd is None or twistd.get("logger"):

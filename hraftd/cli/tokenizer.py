@@ -1,8 +1,8 @@
 """
-Splits what is typed into words, as other shells do.
+Splits input into words, as a POSIX shell does.
 
-Python's :mod:`shlex` has the same rules, but looks at each letter, and copies the word
-for it. That takes a minute for a value of a megabyte.
+Python's :mod:`shlex` has the same rules, but it copies the current word for every
+character, which is far too slow for a value of a megabyte.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import sys
 
 from attrs import define, field
 
-#: What a word consists of: letters, one behind a backslash, and quotations.
+#: The parts of a word: plain characters, an escaped character, or a quoted string.
 _PIECE = re.compile(
     r"""[^ \t\r\n'"\\]++|\\.?|'[^']*+'|"(?:[^"\\]++|\\.)*+\"""", re.DOTALL
 )
 _WORD = re.compile(f"(?:{_PIECE.pattern})++", re.DOTALL)
 
-#: What comes before the next quotation mark that counts, by the one that is open.
+#: For each open quote (or none), matches up to the next significant quote character.
 _MARK = {
     "": re.compile(r"""(?:[^'"\\]++|\\.)*+(['"])""", re.DOTALL),
     "'": re.compile(r"[^']*+(')"),
@@ -28,17 +28,17 @@ _MARK = {
 
 @define
 class Lines:
-    """The lines of a command whose quotation has not ended yet, if there are any."""
+    """Collects the lines of a command until its last quote is closed."""
 
     _lines: list[str] = field(factory=list)
-    #: The quotation mark that is open; empty for none.
+    #: The quote character that is currently open, or an empty string.
     _open: str = ""
 
     def __bool__(self) -> bool:
         return bool(self._lines)
 
     def add(self, line: str) -> list[str] | None:
-        """Return the words of the command; ``None`` if it goes on in the next line."""
+        """Add a line; return the command's words, or ``None`` if it is incomplete."""
         if not self._lines and line.lstrip().startswith("#"):
             return []
         self._lines.append(line)
@@ -62,7 +62,7 @@ def _unquoted(piece: str) -> str:
             return piece[1:-1]
         case '"':
             return re.sub(r'\\(["\\])', r"\1", piece[1:-1])
-        # On Windows it separates directories.
+        # On Windows a backslash usually separates directories.
         case "\\" if sys.platform != "win32" or piece[1:] in ("'", '"', " "):
             return piece[1:] or piece
         case _:

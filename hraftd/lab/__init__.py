@@ -1,17 +1,25 @@
 """
-``hraftd dev``: a whole cluster on this machine, to try things with.
+``hraftd dev``: a local cluster to experiment with, and a page that shows it at work.
 
-:mod:`hraftd.lab.plan` chooses the nodes with their ports and directories,
-:mod:`hraftd.lab.children` runs them, and :mod:`hraftd.lab.cluster`
-watches them until Ctrl-C. Each child process runs :mod:`hraftd.lab.node.child`.
+The package has three parts: the parent process, the nodes and the page.
 
-Beside that, the process serves a page on which one can take the cluster apart:
-:mod:`hraftd.lab.page_server` is its thread,
-:mod:`hraftd.lab.routes` its HTTP interface,
-:mod:`hraftd.lab.laboratory` what one sees and can do there, and
-:mod:`hraftd.lab.event_merger` puts the reports of the nodes in order.
+**The parent process** is made up of the modules in this directory, and starts in
+:mod:`~hraftd.lab.command`. :mod:`~hraftd.lab.plan` chooses the nodes' ports and
+directories, :mod:`~hraftd.lab.children` runs the nodes, and :mod:`~hraftd.lab.cluster`
+supervises them until Ctrl-C. :mod:`~hraftd.lab.page_server` serves the page from a
+thread, :mod:`~hraftd.lab.routes` is its HTTP interface, and :mod:`~hraftd.lab.browser`
+opens it. :mod:`~hraftd.lab.laboratory` tracks the cluster's state and injects faults,
+and :mod:`~hraftd.lab.event_merger` puts the nodes' reports in order.
 
-Each node has a process, ports and a directory of its own, and also reports what it
-does (:mod:`hraftd.lab.node`). This is not for production: if the machine fails,
-all nodes fail.
+**The nodes** are child processes, each with its own ports and directory. They run
+:mod:`hraftd.lab.node`: an ordinary node, instrumented to report what it does and to
+simulate network and disk faults.
+
+**The page**, also called the stage, consists of the HTML, CSS and scripts in
+``hraftd/lab/page``. It draws the reports, and lets the user kill nodes, cut the
+connections ("wires") between them and slow down their disks.
+:mod:`~hraftd.lab.stage_files` finds these files, and can bundle them with a recording
+into a single file.
+
+This is not for production: if the machine fails, all nodes fail.
 """

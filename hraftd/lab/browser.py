@@ -1,4 +1,4 @@
-"""Opens pages in a browser, if there is one that its user can see."""
+"""Opens pages in a browser, if the user would be able to see it."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 
     from hraftd.cli.output import Screen
 
-#: Variables that say that nobody sits in front of this machine.
-_ELSEWHERE = ("CI", "SSH_CONNECTION", "SSH_TTY")
+#: Variables that indicate that nobody is sitting at this machine.
+_REMOTE = ("CI", "SSH_CONNECTION", "SSH_TTY")
 
-#: Variables of which Linux has one if there is a display.
+#: On Linux, one of these variables is set if there is a display.
 _DISPLAYS = ("DISPLAY", "WAYLAND_DISPLAY")
 
 
 def can_be_seen(environment: Mapping[str, str], *, is_terminal: bool) -> bool:
-    """Return whether a browser would open in front of whoever has typed the command."""
-    if not is_terminal or any(environment.get(name) for name in _ELSEWHERE):
+    """Return whether the user who typed the command would see a browser open."""
+    if not is_terminal or any(environment.get(name) for name in _REMOTE):
         return False
     has_display = any(environment.get(name) for name in _DISPLAYS)
     return has_display or sys.platform in ("darwin", "win32")
@@ -39,14 +39,14 @@ def open_browser(address: str) -> None:
 
 
 def play(number: int, screen: Screen, in_browser: bool) -> int:
-    """Play a history in which simulated servers broke a rule of Raft."""
+    """Write a page that replays a simulated violation of Raft, and show it."""
     descriptor, name = tempfile.mkstemp(".html", f"hraftd-puzzle-{number}-")
     os.close(descriptor)
     program = [sys.executable, "-P", "-m", "hraftd.simulator.puzzles", str(number)]
     subprocess.run([*program, name], env=python_environment(), check=True)
     address = Path(name).as_uri()
     screen.line("Which rule of Raft did these servers break?")
-    screen.line(f"This page stays for your browser until you delete it: {address}")
+    screen.line(f"This page is kept until you delete it: {address}")
     if in_browser:
         webbrowser.open(address)
     return 0

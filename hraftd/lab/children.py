@@ -1,12 +1,12 @@
 """
 Nodes as child processes, and their log lines.
 
-Each child is in a process group of its own. So Ctrl-C reaches only the parent, which
-then closes the standard inputs of the children; that stops them, see
-:mod:`hraftd.lab.node.child`. For each child a thread reads its log lines into one
-bounded queue. If the queue is full, because the terminal was paused, lines are dropped:
-a node never has to wait until its log is read. Another thread reads its reports
-(:mod:`hraftd.lab.node`), which come through the standard error.
+Each child is in its own process group, so Ctrl-C reaches only the parent. The parent
+then stops the children by closing their standard input (see
+:mod:`hraftd.lab.node.child`). One thread per child reads its log lines into a shared,
+bounded queue. If the queue fills up because the terminal is paused, lines are dropped,
+so a node never blocks on its log. A second thread reads the child's reports
+(:mod:`hraftd.lab.node`) from its standard error.
 """
 
 from __future__ import annotations
@@ -36,18 +36,18 @@ if TYPE_CHECKING:
 #: The first argument of a node that deletes its data when it stops.
 TEMPORARY = "--temporary"
 
-#: How many lines may wait.
-_LINES = 1_000
+#: The maximum number of queued log lines.
+_MAX_LINES = 1_000
 
-#: How many reports may wait for the page.
-_REPORTS = 20_000
+#: The maximum number of reports queued for the page.
+_MAX_REPORTS = 20_000
 
 #: The maximum length of a line in bytes; longer ones are split.
 _LINE_BYTES = 8_192
 
 
 def as_typed() -> str:
-    """Return how to call this program in another terminal, in any directory."""
+    """Return a command that runs hraftd from another terminal, in any directory."""
     found = shutil.which("hraftd")
     program = shutil.which("hraftd", path=str(Path(sys.executable).parent))
     if program is not None and (found is None or not Path(program).samefile(found)):
@@ -57,7 +57,7 @@ def as_typed() -> str:
 
 
 def environment() -> dict[str, str]:
-    """Return the variables with which another Python imports what this one does."""
+    """Return an environment in which a child Python has the same import path."""
     return {
         **os.environ,
         "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),
@@ -67,7 +67,7 @@ def environment() -> dict[str, str]:
 
 @frozen
 class Line:
-    """What a node has logged; or as its last line, how it has ended."""
+    """A node's log line, or a final line that says how the node exited."""
 
     name: str
     text: str
@@ -79,15 +79,15 @@ class Events:
 
     def __init__(self) -> None:
         self._queue: Queue[Line] = Queue()
-        self._left_out: Counter[str] = Counter()
+        self._dropped: Counter[str] = Counter()
 
     def said(self, name: str, text: str) -> None:
-        """Add a line, or drop it if too many wait."""
-        if self._queue.qsize() >= _LINES:
-            self._left_out[name] += 1
+        """Add a line, or drop it if the queue is full."""
+        if self._queue.qsize() >= _MAX_LINES:
+            self._dropped[name] += 1
             return
-        if left_out := self._left_out.pop(name, 0):
-            self._queue.put(Line(name, f"({left_out} lines left out here)"))
+        if dropped := self._dropped.pop(name, 0):
+            self._queue.put(Line(name, f"({dropped} lines dropped here)"))
         self._queue.put(Line(name, text))
 
     def ended(self, name: str, status: int) -> None:
@@ -97,15 +97,14 @@ class Events:
 
     def take(self, seconds: float) -> Iterator[Line]:
         """
-        Yield the lines that there are, or wait for the first one.
+        Yield the queued lines, waiting for the first one if there are none.
 
         :param seconds: how long to wait.
         """
         with suppress(Empty):
             yield self._queue.get(timeout=seconds)
-            # With a limit, so that a node that logs all the time cannot keep the caller
-            # here.
-            for _ in range(_LINES):
+            # Bounded, so that a node that logs constantly cannot keep the caller here.
+            for _ in range(_MAX_LINES):
                 yield self._queue.get_nowait()
 
 
@@ -113,9 +112,8 @@ class Child:
     """
     The process of one node.
 
-    :ivar state: what the node has reported last of itself; ``None`` before the first
-        time.
-    :ivar is_paused: whether :meth:`pause` was called last, and not :meth:`go_on`.
+    :ivar state: the node's latest state report; ``None`` until the first one arrives.
+    :ivar is_paused: whether the process is paused; see :meth:`pause` and :meth:`go_on`.
     """
 
     def __init__(
@@ -128,15 +126,15 @@ class Child:
         """
         Start the process.
 
-        :param told: called in a thread of its own with each report of the node, except
-            those of its state.
+        :param told: called from a separate thread with each of the node's reports,
+            except state reports.
         :raises OSError: if the system cannot start it.
         """
         self.name = name
         self.state: dict[str, Any] | None = None
         self.is_paused = False
         self._events = events
-        self._told = told
+        self._on_report = told
         own_group: dict[str, Any] = (
             {"creationflags": getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)}
             if sys.platform == "win32"
@@ -151,10 +149,10 @@ class Child:
             stderr=subprocess.PIPE,
             **own_group,
         )
-        # It has all three pipes, which its type does not say.
+        # All three pipes exist, although the type says that they may be None.
         self._process = cast("Any", process)
         if sys.platform != "win32":
-            # A node that stands still reads nothing, and nobody may wait for it.
+            # A paused node does not read its input, and writing to it must not block.
             os.set_blocking(self._process.stdin.fileno(), False)
         for read in (self._read, self._read_reports):
             threading.Thread(target=read, daemon=True).start()
@@ -174,7 +172,7 @@ class Child:
             if report["kind"] == "state":
                 self.state = report
             else:
-                self._told(report)
+                self._on_report(report)
 
     @property
     def pid(self) -> int:
@@ -186,36 +184,38 @@ class Child:
 
     def order(self, **wanted: object) -> None:
         """
-        Tell the node about a wire, its disk or its speed.
+        Tell the node to change a wire, its disk or its speed.
 
-        :param wanted: the ``other`` end of the wire and its new ``state``; the new
-            state of the ``disk``; or how many ``times`` slower than usual the node is.
-        :raises BlockingIOError: if the node has stood still for too many changes.
+        :param wanted: either the ``other`` end of a wire and its new ``state``, or the
+            new state of the ``disk``, or the slow-motion factor ``times``.
+        :raises BlockingIOError: if the pipe is full because the node is paused.
         """
         line = json.dumps(wanted) + "\n"
-        # A line this short is written as a whole, or not at all.
+        # A line this short is written atomically.
         with suppress(BrokenPipeError):
             os.write(self._process.stdin.fileno(), line.encode("ascii"))
 
     def pause(self) -> None:
         """
-        Make the process stand still.
+        Pause the process with SIGSTOP.
 
-        :raises NotImplementedError: on Windows, which cannot.
+        :raises NotImplementedError: on Windows, which has no such signal.
         """
         if sys.platform == "win32":
-            raise NotImplementedError("Windows cannot make a process stand still")
+            raise NotImplementedError("Windows cannot pause a process")
         self.is_paused = True
         self._process.send_signal(signal.SIGSTOP)
         if hasattr(os, "waitid"):
-            # If this process ends, the system wakes a child that stands still by then.
-            # One that is only about to would stand still for ever.
+            # Wait until the child has stopped. When this process exits, the system
+            # resumes children that are already stopped, but a child that is only about
+            # to stop would stay stopped forever.
             still = os.WSTOPPED | os.WEXITED | os.WNOWAIT
             # It may have ended by itself.
             with suppress(ChildProcessError):
                 os.waitid(os.P_PID, self._process.pid, still)
 
     def go_on(self) -> None:
+        """Resume a paused process."""
         self.is_paused = False
         if sys.platform != "win32":
             self._process.send_signal(signal.SIGCONT)
@@ -228,7 +228,7 @@ class Child:
             self._process.stdin.close()
 
     def kill(self) -> None:
-        """Kill the process, and wait for its end."""
+        """Kill the process, and wait for it to exit."""
         self._process.kill()
         self._process.wait()
 
@@ -239,20 +239,20 @@ class Nodes:
 
     places: tuple[NodePlan, ...]
     directory: Path
-    #: The directory that makes the cluster secure.
+    #: The cluster's secure directory, if it has one.
     security: Path | None
-    #: Whether the data stays there when the nodes have stopped.
+    #: Whether the data is kept after the nodes have stopped.
     is_kept: bool
     events: Events = field(factory=Events)
-    #: What they have told, except their states.
-    reports: deque[dict[str, Any]] = field(factory=lambda: deque(maxlen=_REPORTS))
+    #: The nodes' reports, except state reports.
+    reports: deque[dict[str, Any]] = field(factory=lambda: deque(maxlen=_MAX_REPORTS))
     children: dict[str, Child] = field(factory=dict)
-    #: Those that were killed on the page, and can be started there.
+    #: The nodes that were killed from the page, and can be restarted from it.
     killed: set[str] = field(factory=set)
 
     @property
     def scheme(self) -> str:
-        """How their addresses begin."""
+        """The URL scheme of the nodes, including the colon."""
         return "http:" if self.security is None else "https:"
 
     @property
@@ -275,6 +275,6 @@ class Nodes:
         self.killed.discard(place.id)
 
     def kill(self, name: str) -> None:
-        """Kill a node, and leave it to the page to start it again."""
+        """Kill a node; it stays down until it is restarted from the page."""
         self.killed.add(name)
         self.children[name].kill()

@@ -1,10 +1,10 @@
 """
-Runs the nodes of a cluster for development, from start to end.
+Runs the nodes of a development cluster, from startup to shutdown.
 
-One loop prints the log lines of the nodes, checks whether they have formed a cluster,
-and ends after Ctrl-C. Nothing blocks it for long, except a terminal that the user has
-paused. Another thread serves the page (:mod:`hraftd.lab.page_server`), on
-which one can kill nodes and start them again.
+A single loop prints the nodes' log lines, checks whether they have formed a cluster,
+and ends on Ctrl-C. Only a paused terminal can block it for long. A separate thread
+serves the page (:mod:`hraftd.lab.page_server`), from which the user can kill and
+restart nodes.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.lab.plan import DevOptions, NodePlan
 
-#: Seconds to wait for events before checking everything else.
-_MOMENT = 0.2
+#: Seconds to wait for log lines in each iteration of the main loop.
+_POLL_SECONDS = 0.2
 
 #: Timeout in seconds for the nodes to form a cluster. Most of that time is spent on
 #: loading several Python programs from the disk.
-_READY = 60.0
+_READY_TIMEOUT = 60.0
 
 #: Timeout in seconds for the nodes to stop.
 STOPPED = 15.0
@@ -63,8 +63,8 @@ Try, in another terminal:
     {hraftd} list
     {hraftd} status
 
-Kill one of the processes, and see what the others do. To start it again,
-in a terminal of its own, here for the leader:
+Kill one of the processes, and see what the others do. To restart
+the leader, for example, run this in another terminal:
 
     {hraftd} {start}
 
@@ -78,7 +78,7 @@ def run(wanted: DevOptions, screen: Screen) -> int:
     """
     Run a cluster until Ctrl-C.
 
-    :raises Stop: if it cannot be started, or all nodes have ended.
+    :raises CommandError: if it cannot be started, or all nodes have exited.
     """
     is_seen = can_be_seen(os.environ, is_terminal=screen.is_terminal)
     in_browser = wanted.browser and is_seen
@@ -122,9 +122,9 @@ def _caught_signals() -> Iterator[list[int]]:
 
 def _security(directory: Path, wanted: DevOptions) -> Path | None:
     """
-    Return the directory that makes the cluster secure, if it is to be.
+    Return the cluster's secure directory, creating it if needed, or ``None``.
 
-    A cluster whose data was kept stays as it was.
+    A cluster that was secure in an earlier run stays secure.
     """
     security = directory / SECURITY
     if exists(security):
@@ -143,7 +143,7 @@ def _security(directory: Path, wanted: DevOptions) -> Path | None:
 
 @define
 class DevCluster:
-    """A cluster for development, and what is printed about it."""
+    """A development cluster and its terminal output."""
 
     nodes: Nodes
     screen: Screen
@@ -156,7 +156,7 @@ class DevCluster:
     def open_page(self, in_browser: bool) -> None:
         """Print the address of the page, before anything else."""
         self._page = PageServer(self.nodes, self.wanted.slow)
-        self._line("Watch the cluster, and take it apart, in a browser:")
+        self._line("Watch the cluster, and try to break it, in a browser:")
         self._line("")
         self._line(f"    {self._page.address}")
         self._line("")
@@ -167,7 +167,7 @@ class DevCluster:
         """
         Start the nodes, and return after Ctrl-C.
 
-        :raises Stop: if they do not form a cluster, or all of them have ended.
+        :raises CommandError: if they do not form a cluster, or all of them have exited.
         """
         for place in self.nodes.places:
             try:
@@ -177,7 +177,7 @@ class DevCluster:
                     FAILED, f"cannot start a process: {error}"
                 ) from error
         self._page.start()
-        ready_by = time.monotonic() + _READY
+        ready_by = time.monotonic() + _READY_TIMEOUT
         is_ready = False
         while not self.signals:
             ended = self._show_lines()
@@ -194,7 +194,9 @@ class DevCluster:
                 self._page.is_ready = True
                 self._introduce(leader)
             elif time.monotonic() > ready_by:
-                why = f"no cluster after {_READY:g} seconds; see the lines above"
+                why = (
+                    f"no cluster after {_READY_TIMEOUT:g} seconds; see the lines above"
+                )
                 raise CommandError(FAILED, why)
         return DONE
 
@@ -202,34 +204,36 @@ class DevCluster:
         """
         Stop all nodes.
 
-        Kill those that take too long; after a second Ctrl-C, kill all.
+        Kill the nodes that take too long, or all of them after a second Ctrl-C.
         """
         self._is_stopping = True
         self._page.stop()
-        asked = len(self.signals)
-        self._line("stopping; Ctrl-C again kills the nodes" if asked else "stopping")
+        signal_count = len(self.signals)
+        self._line(
+            "stopping; Ctrl-C again kills the nodes" if signal_count else "stopping"
+        )
         for child in self.nodes.children.values():
             child.stop()
         deadline = time.monotonic() + STOPPED
         while self.nodes.running and time.monotonic() < deadline:
             self._show_lines()
-            if len(self.signals) > asked:
+            if len(self.signals) > signal_count:
                 break
         for child in self.nodes.running:
             child.kill()
             self._line(f"{child.name} was killed")
         self._show_lines()
         if self.nodes.is_kept:
-            self._line(f"all have stopped; the data is kept in {self.nodes.directory}")
+            self._line(f"all nodes stopped; the data is kept in {self.nodes.directory}")
         else:
-            self._line("all have stopped, and their data is removed")
+            self._line("all nodes stopped; their data was removed")
 
     def _leader(self) -> NodePlan | None:
         """Return the leader, if all nodes agree on it and know each other."""
         names = frozenset(place.id for place in self.nodes.places)
         states = [child.state for child in self.nodes.children.values()]
-        told = {one and (frozenset(one["voters"]), one["leader"]) for one in states}
-        leads = (one for one in self.nodes.places if told == {(names, one.id)})
+        views = {one and (frozenset(one["voters"]), one["leader"]) for one in states}
+        leads = (one for one in self.nodes.places if views == {(names, one.id)})
         return next(leads, None)
 
     # Output.
@@ -246,14 +250,14 @@ class DevCluster:
             else:
                 self.screen.line(text)
         except OSError:
-            # While the nodes are being stopped, nothing else matters.
+            # An output error must not interrupt the shutdown.
             if not self._is_stopping:
                 raise
 
     def _show_lines(self) -> list[str]:
         """Print what the nodes have logged, and return which of them have ended."""
         ended = []
-        for line in self.nodes.events.take(_MOMENT):
+        for line in self.nodes.events.take(_POLL_SECONDS):
             self._line(line.text, line.name)
             if line.is_last:
                 ended.append(line.name)

@@ -1,10 +1,10 @@
 """
-What all nodes have reported, in the order in which it happened.
+Merges the reports of all nodes into chronological order.
 
-Each node reports through a pipe of its own, so reports arrive a little out of order.
-They are held back for a moment, and then sorted by their time, which all processes of a
-machine take from the same clock. The sender of a message and its receiver each report
-their side of it; here these become one event.
+Each node reports through its own pipe, so reports arrive slightly out of order. They
+are buffered briefly and then sorted by timestamp; all processes on a machine share the
+same clock. The sender and the receiver of a message each report their side of it, and
+the two reports are combined into one event.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from attrs import define, field
 #: How long a report is held back, in milliseconds.
 HELD_BACK = 80.0
 
-#: How many moments are remembered of those after which something stays as it is then,
-#: and of messages, disk writes and commits.
+#: How many events are kept in each of two groups: lasting changes of state, and details
+#: such as messages, disk writes and commits.
 _REMEMBERED = 1_000
 
-#: How many messages between two nodes may be under way.
-_UNDER_WAY = 200
+#: How many in-flight messages are tracked from one node to another.
+_MAX_IN_FLIGHT = 200
 
 _at = itemgetter("at")
 
@@ -34,14 +34,14 @@ Moment: TypeAlias = dict[str, Any]
 
 @define
 class EventMerger:
-    """The latest moments of a cluster."""
+    """Orders a cluster's reports, and keeps the most recent events."""
 
     _held: list[Moment] = field(factory=list)
     _lasting: deque[Moment] = field(factory=lambda: deque(maxlen=_REMEMBERED))
     _details: deque[Moment] = field(factory=lambda: deque(maxlen=_REMEMBERED))
-    #: By sender and receiver: messages that have not arrived.
+    #: Messages that have not arrived yet, by sender and receiver.
     _sent: dict[tuple[str, str], deque[Moment]] = field(
-        factory=lambda: defaultdict(lambda: deque(maxlen=_UNDER_WAY))
+        factory=lambda: defaultdict(lambda: deque(maxlen=_MAX_IN_FLIGHT))
     )
 
     def add(self, report: Moment) -> None:
@@ -49,28 +49,30 @@ class EventMerger:
 
     def take(self, now: float) -> list[Moment]:
         """
-        Return what is old enough to be complete.
+        Remove and return the events that have been buffered for long enough.
 
         :param now: in milliseconds, by the clock of the reports.
         """
         count = sum(one["at"] <= now - HELD_BACK for one in self._held)
         reports, self._held = self._held[:count], self._held[count:]
-        moments = [found for one in reports if (found := self._seen(one)) is not None]
+        moments = [
+            found for one in reports if (found := self._to_event(one)) is not None
+        ]
         for one in moments:
             is_lasting = one["kind"] in ("role", "process", "wires", "disk")
             (self._lasting if is_lasting else self._details).append(one)
         return moments
 
     def past(self) -> list[Moment]:
-        """Return all that is remembered."""
+        """Return all the events that are still kept, oldest first."""
         return sorted([*self._lasting, *self._details], key=_at)
 
-    def _seen(self, report: Moment) -> Moment | None:
-        """Return the event for a report, if that completes one."""
+    def _to_event(self, report: Moment) -> Moment | None:
+        """Return the event for a report, or ``None`` if it is incomplete."""
         match report["kind"]:
             case "sent":
                 self._sent[report["from"], report["to"]].append(report)
-                # In slow motion one sees it on its way.
+                # In slow motion the page shows the message in flight.
                 return report if report.get("takes") else None
             case "arrived":
                 return {**self._as_sent(report), **report, "kind": "message"}
@@ -78,7 +80,7 @@ class EventMerger:
                 lost = {"kind": "message", "sent": report["at"], "lost": True}
                 return {**report, **lost}
             case "wires" | "process" if report["state"] in ("cut", "down"):
-                # What was on its way does not arrive any more.
+                # Messages that were in flight will never arrive.
                 for ends, sent in self._sent.items():
                     is_affected = set(ends) & set(report.get("others", ends))
                     if report["node"] in ends and is_affected:
@@ -88,14 +90,14 @@ class EventMerger:
                 return report
 
     def _as_sent(self, arrived: Moment) -> Moment:
-        """Return what the sender told of a message that has arrived, and when."""
+        """Return the sender's report of an arrived message, and when it was sent."""
         sent = self._sent[arrived["from"], arrived["to"]]
         same = ("what", "term", "words")
         for position, one in enumerate(sent):
             if all(one[name] == arrived[name] for name in same):
-                # Those before it are lost.
+                # Any earlier messages were lost.
                 for _ in range(position + 1):
                     sent.popleft()
                 return {**one, "sent": one["at"]}
-        # A heartbeat, whose sender does not report it.
+        # This is a heartbeat, which the sender does not report.
         return {"sent": arrived["at"]}

@@ -1,7 +1,8 @@
 """
-The laboratory: what its page shows of the cluster, and what one can do to it there.
+The laboratory: the cluster state that the page shows, and the faults it can inject.
 
-Each node reports what it does; changes to processes, wires and disks are added here.
+The nodes report their own activity. This module adds events for changes to processes,
+wires and disks.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ if TYPE_CHECKING:
     from hraftd.lab.event_merger import Moment
     from hraftd.lab.plan import NodePlan
 
-#: A node reports its state ten times a second. One that has not for so many
-#: milliseconds stands still, whoever has paused it.
+#: Milliseconds without a state report after which a node counts as paused, even if it
+#: was paused from outside. A node reports ten times a second.
 _SILENCE = 2_000.0
 
 _WIRES = ("whole", "slow", "cut")
 _DISKS = ("healthy", "slow", "hung")
 
-#: What is known of a node that has reported nothing.
+#: The placeholder state of a node that has not reported yet.
 _NOTHING: dict[str, Any] = {
     "at": 0,
     "role": "unknown",
@@ -41,46 +42,46 @@ _NOTHING: dict[str, Any] = {
 
 
 class LabError(Exception):
-    """What was asked for cannot be done. The text is a sentence that says why."""
+    """The requested change is not possible. The message says why."""
 
 
 def now() -> float:
-    """Return the time in milliseconds, by the clock that the nodes' reports have."""
+    """Return the time in milliseconds, on the same clock as the nodes' reports."""
     return round(time.monotonic() * 1000, 2)
 
 
 @define(eq=False)
 class Laboratory:
     """
-    What one sees of a cluster, and can do to it.
+    The state of a cluster, and the operations that the page can perform on it.
 
-    Methods that cannot do what they are asked raise :exc:`LabError`.
+    Methods raise :exc:`LabError` if an operation is invalid or fails.
     """
 
     nodes: Nodes
     #: Slow motion: how many times slower than usual everything is.
     times: int
-    #: What has happened.
+    #: The cluster's recent events.
     moments: EventMerger = field(factory=EventMerger)
-    #: The state of each wire that was ever changed, by both orders of its ends.
+    #: The state of each wire that was ever changed, stored for both directions.
     _wires: dict[tuple[str, str], str] = field(factory=dict)
     #: The state of each disk that was ever changed. It outlasts the node's process.
     _disks: dict[str, str] = field(factory=dict)
-    #: What the page was last told of each process.
-    _told: dict[str, str] = field(factory=dict)
-    #: What each node has reported last of itself.
+    #: The state of each process that was last sent to the page.
+    _announced: dict[str, str] = field(factory=dict)
+    #: Each node's latest state report.
     _latest: dict[str, dict[str, Any]] = field(factory=dict)
 
     def poll(self) -> list[Moment]:
-        """Return what has happened since the last look; to be called often."""
+        """Return the events since the last call. Call this frequently."""
         while self.nodes.reports:
             self.moments.add(self.nodes.reports.popleft())
         for place in self.nodes.places:
             state = self._state_of(place.id)
-            before = self._told.get(place.id)
-            # That a node is still to start for the first time is no news.
+            before = self._announced.get(place.id)
+            # A node that has not started for the first time yet needs no event.
             if state != before and (state, before) != ("down", None):
-                self._told[place.id] = state
+                self._announced[place.id] = state
                 self._add("process", node=place.id, state=state, before=before)
         return self.moments.take(now())
 
@@ -98,14 +99,14 @@ class Laboratory:
         return self._disks.get(name, "healthy")
 
     def _report(self, name: str) -> dict[str, Any]:
-        """Return what a node has reported last; of a new process, of the one before."""
+        """Return a node's latest state report, which may predate a restart."""
         state = self.nodes.children[name].state
         if state is not None:
             self._latest[name] = state
         return self._latest.get(name, _NOTHING)
 
     def status(self) -> Moment:
-        """Return the state of the cluster, as the page wants it."""
+        """Return the state of the cluster, in the format that the page expects."""
         at = now()
         return {
             "kind": "status",
@@ -116,25 +117,25 @@ class Laboratory:
         }
 
     def _member(self, place: NodePlan, at: float) -> dict[str, Any]:
-        told = self._report(place.id)
-        timer = told.get("timer")
+        report = self._report(place.id)
+        timer = report.get("timer")
         return {
-            **told,
+            **report,
             "id": place.id,
             "http": place.http,
             "scheme": self.nodes.scheme,
-            "state": self._told.get(place.id, "down"),
+            "state": self._announced.get(place.id, "down"),
             "disk": self._disk_of(place.id),
-            "votes": place.id in told["voters"],
-            "timer": timer and max(0, timer - (at - told["at"])),
+            "votes": place.id in report["voters"],
+            "timer": timer and max(0, timer - (at - report["at"])),
         }
 
-    # What one can do.
+    # Operations.
 
     def change_speed(self, times: object) -> None:
-        """Have all nodes do everything so many times slower than usual."""
+        """Set the slow-motion factor of all nodes."""
         if type(times) is not int or not 1 <= times <= SLOWEST:
-            raise LabError(f"everything can be 1 to {SLOWEST} times slower")
+            raise LabError(f"the slow-motion factor must be from 1 to {SLOWEST}")
         self.times = times
         for place in self.nodes.places:
             self._order(place.id, times=times)
@@ -147,16 +148,16 @@ class Laboratory:
         raise LabError(f"no node is called {name!r}")
 
     def anybody(self) -> NodePlan:
-        """Return the latest leader, or without one any node that runs."""
+        """Return the leader with the highest term, or else any running node."""
         up = [one for one in self.nodes.places if self._state_of(one.id) == "up"]
         if not up:
-            raise LabError("no node runs")
+            raise LabError("no node is running")
         reports = {one: self._report(one.id) for one in up}
-        is_leader = {one: told["role"] == "leader" for one, told in reports.items()}
+        is_leader = {one: report["role"] == "leader" for one, report in reports.items()}
         return max(up, key=lambda one: (is_leader[one], reports[one]["term"]))
 
     def change_process(self, node: object, state: object) -> None:
-        """Kill a node (``down``), pause it (``still``), or have it run (``up``)."""
+        """Kill a node (``down``), pause it (``still``), or run it (``up``)."""
         place = self.place(node)
         child = self.nodes.children[place.id]
         try:
@@ -166,7 +167,7 @@ class Laboratory:
                 case "still" if child.is_running:
                     child.pause()
                 case "still":
-                    raise LabError(f"{place.id} does not run")
+                    raise LabError(f"{place.id} is not running")
                 case "up" if child.is_running:
                     child.go_on()
                 case "up":
@@ -182,7 +183,7 @@ class Laboratory:
             raise LabError(f"{place.id}: {error}") from error
 
     def change_wires(self, node: object, others: object, state: object) -> None:
-        """Cut the wires between a node and others, slow them down or mend them."""
+        """Cut, slow down or restore the wires between a node and other nodes."""
         place = self.place(node)
         if state not in _WIRES:
             raise LabError('a wire is "whole", "slow" or "cut"')
@@ -217,4 +218,4 @@ class Laboratory:
         try:
             self.nodes.children[name].order(**wanted)
         except BlockingIOError:
-            raise LabError(f"{name} has to go on before you change more") from None
+            raise LabError(f"resume {name} before making more changes") from None

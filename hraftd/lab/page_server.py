@@ -1,8 +1,8 @@
 """
 Serves the laboratory's page, in a thread of the parent process.
 
-The thread has a reactor of its own. The address is known before anything of Twisted is
-imported, which takes a while: until then connections wait in the system's queue.
+The thread runs its own reactor. The socket is bound before the slow import of Twisted,
+so the address is known at once; early connections wait in the listen backlog.
 """
 
 from __future__ import annotations
@@ -17,43 +17,43 @@ from hraftd.lab.laboratory import Laboratory
 if TYPE_CHECKING:
     from hraftd.lab.children import Nodes
 
-#: Seconds between two looks at what the nodes have reported.
-_EVERY = 0.04
+#: Seconds between polls of the nodes' reports.
+_POLL_SECONDS = 0.04
 
-#: Seconds for the thread to end.
-_STOP = 5.0
+#: Seconds to wait for the thread to end.
+_STOP_TIMEOUT = 5.0
 
 
 class PageServer:
-    """A server for one page, which only whoever knows its address can open."""
+    """Serves the page at an address that contains a secret."""
 
     def __init__(self, nodes: Nodes, times: int) -> None:
         """
-        Take a free port of this machine. Nobody else can reach it.
+        Bind a free port on the loopback interface.
 
-        :param times: how many times slower than usual the nodes are at first.
+        :param times: the initial slow-motion factor.
         """
         self._socket = socket.create_server(("127.0.0.1", 0))
         self._socket.setblocking(False)
         self._port = self._socket.getsockname()[1]
         self._secret = secrets.token_urlsafe(18)
-        #: What to open in a browser. It has the secret in it.
+        #: The URL to open in a browser, including the secret.
         self.address = f"http://127.0.0.1:{self._port}/{self._secret}/"
         self._laboratory = Laboratory(nodes, times)
         self._security = nodes.security
-        #: Whether to show the cluster. Before, the page says that it waits.
+        #: Whether to show the cluster. Until then, the page says that it is waiting.
         self.is_ready = False
-        self._is_over = False
+        self._is_stopping = False
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
     def stop(self) -> None:
-        """Close the page, and change nothing more."""
-        self._is_over = True
+        """Stop serving the page, so that it can no longer change the cluster."""
+        self._is_stopping = True
         if self._thread.is_alive():
-            self._thread.join(_STOP)
+            self._thread.join(_STOP_TIMEOUT)
         self._socket.close()
 
     def _run(self) -> None:
@@ -76,14 +76,14 @@ class PageServer:
         reactor.adoptStreamPort(self._socket.fileno(), socket.AF_INET, site)
 
         def poll() -> None:
-            if self._is_over:
+            if self._is_stopping:
                 reactor.stop()
             elif self.is_ready and not routes.is_ready:
                 self._laboratory.change_speed(self._laboratory.times)
                 routes.begin()
             routes.poll()
 
-        looking = LoopingCall(poll)
-        looking.clock = reactor
-        looking.start(_EVERY)
+        polling = LoopingCall(poll)
+        polling.clock = reactor
+        polling.start(_POLL_SECONDS)
         reactor.run(installSignalHandlers=False)

@@ -1,8 +1,8 @@
 """
-The nodes of a cluster for development, with their ports and directories.
+Chooses the nodes of a development cluster, with their ports and directories.
 
-With ``--data-dir`` the ports are stored in a file there. The nodes know each other by
-their ports, so they must have the same ones the next time.
+With ``--data-dir``, the ports are stored in a file in that directory. The nodes know
+each other by their addresses, so they must use the same ports next time.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 #: The default HTTP port of the first node.
 _PORT = 11_000
 
-#: The distance from the HTTP port of a node to its Raft port.
-_TO_RAFT = 1_000
+#: The offset from a node's HTTP port to its Raft port.
+_RAFT_OFFSET = 1_000
 
 #: The name of the file that stores the ports.
 NOTE = "hraftd-dev.json"
 
-#: The name of the directory that makes the cluster secure.
+#: The name of the cluster's secure directory.
 SECURITY = "secure"
 
 
@@ -47,12 +47,15 @@ class Plan:
     )
     port: int = field(
         default=_PORT,
-        validator=and_(instance_of(int), ge(1), le(65_535 - _TO_RAFT - MAX_NODES)),
+        validator=and_(instance_of(int), ge(1), le(65_535 - _RAFT_OFFSET - MAX_NODES)),
     )
 
     def places(self) -> tuple[NodePlan, ...]:
+        """Return the id and ports of each node."""
         return tuple(
-            NodePlan(f"node{number}", self.port + number, self.port + _TO_RAFT + number)
+            NodePlan(
+                f"node{number}", self.port + number, self.port + _RAFT_OFFSET + number
+            )
             for number in range(self.nodes)
         )
 
@@ -77,7 +80,7 @@ class NodePlan:
         self, directory: Path, first: NodePlan, security: Path | None = None
     ) -> list[str]:
         """
-        Return the command line of ``hraftd`` that runs it.
+        Return the ``hraftd`` arguments that run this node.
 
         :param first: the node that starts the cluster; the others join it.
         :param security: the directory of a secure cluster.
@@ -94,7 +97,7 @@ class NodePlan:
 
 @frozen
 class DevOptions:
-    """What :mod:`~hraftd.cli.dev_options` reads; ``None`` if not given."""
+    """The options from :mod:`~hraftd.cli.dev_options`; ``None`` if not given."""
 
     nodes: int | None = None
     port: int | None = None
@@ -111,7 +114,7 @@ def is_free(port: int) -> bool:
     """
     Return whether a node could listen on a port.
 
-    :raises Stop: if the system does not allow to find out.
+    :raises CommandError: if the system denies permission to bind the port.
     """
     with closing(socket.socket()) as probe:
         if sys.platform != "win32":
@@ -121,10 +124,10 @@ def is_free(port: int) -> bool:
             probe.bind(("127.0.0.1", port))
         except PermissionError as error:
             if sys.platform == "win32":
-                # Windows reports a port that another program uses like this.
+                # This is how Windows reports a port that another program is using.
                 return False
             raise CommandError(
-                FAILED, f"port {port}: {error.strerror}; take another --port"
+                FAILED, f"port {port}: {error.strerror}; use another --port"
             ) from error
         except OSError:
             return False
@@ -133,32 +136,33 @@ def is_free(port: int) -> bool:
 
 def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan:
     """
-    Return a cluster that can be started now.
+    Return a plan for a cluster whose ports are free.
 
     Creates the directory of ``--data-dir`` if it is new, and stores the ports there.
 
-    :raises Stop: if there is no such cluster, with what to do about it.
+    :raises CommandError: if a port is taken, or the directory cannot be used with these
+        options.
     """
-    noted = None if wanted.data_dir is None else _read_note(wanted.data_dir)
-    if noted is None:
+    saved = None if wanted.data_dir is None else _read_plan(wanted.data_dir)
+    if saved is None:
         plan = Plan(wanted.nodes or 3, wanted.port or _PORT)
         if wanted.free_ports:
             plan = _first_free(plan, is_free)
     else:
-        plan = noted
-        _check_agrees(wanted, noted)
+        plan = saved
+        _check_agrees(wanted, saved)
     for port in _ports(plan):
         if not is_free(port):
             raise CommandError(
                 FAILED,
-                f"port {port} is taken; stop what listens there, or take --free-ports "
+                f"port {port} is taken; stop what listens there, or use --free-ports "
                 "or another --port"
-                if noted is None
+                if saved is None
                 else f"port {port} is taken, and the nodes in {wanted.data_dir} know "
-                "each other by it; stop what listens there, or take another --data-dir",
+                "each other by it; stop what listens there, or use another --data-dir",
             )
-    if wanted.data_dir is not None and noted is None:
-        _write_note(wanted.data_dir, plan)
+    if wanted.data_dir is not None and saved is None:
+        _write_plan(wanted.data_dir, plan)
     return plan
 
 
@@ -169,37 +173,37 @@ def _ports(plan: Plan) -> list[int]:
 
 def _first_free(plan: Plan, is_free: Callable[[int], bool]) -> Plan:
     # In steps of ten, so that the last digit still shows the number of the node.
-    for port in range(_PORT, _PORT + _TO_RAFT, 10):
+    for port in range(_PORT, _PORT + _RAFT_OFFSET, 10):
         plan = Plan(plan.nodes, port)
         if all(is_free(each) for each in _ports(plan)):
             return plan
     raise CommandError(
-        FAILED, f"there are no free ports from {_PORT} on; take another --port"
+        FAILED, f"there are no free ports from {_PORT} on; use another --port"
     )
 
 
-def _check_agrees(wanted: DevOptions, noted: Plan) -> None:
-    for option, said, is_so in (
-        ("--nodes", wanted.nodes, noted.nodes),
-        ("--port", wanted.port, noted.port),
+def _check_agrees(wanted: DevOptions, saved: Plan) -> None:
+    for option, requested, actual in (
+        ("--nodes", wanted.nodes, saved.nodes),
+        ("--port", wanted.port, saved.port),
     ):
-        if said not in (None, is_so):
+        if requested not in (None, actual):
             raise CommandError(
                 USAGE,
-                f"{wanted.data_dir} is of a cluster with {option} {is_so}; leave the "
-                "option out, or take another --data-dir",
+                f"{wanted.data_dir} holds a cluster with {option} {actual}; leave the "
+                "option out, or use another --data-dir",
             )
 
 
-def _read_note(directory: Path) -> Plan | None:
-    """Return the cluster that a directory has; ``None`` if the directory is new."""
+def _read_plan(directory: Path) -> Plan | None:
+    """Return the plan stored in a directory; ``None`` if it is missing or empty."""
     try:
         text = (directory / NOTE).read_text("utf-8")
     except FileNotFoundError:
         if is_dir(directory) and any(directory.iterdir()):
             raise CommandError(
                 FAILED,
-                f"{directory} is not empty, and not of an earlier hraftd dev; take an "
+                f"{directory} is not empty, and was not made by hraftd dev; use an "
                 "empty or a new --data-dir",
             ) from None
         return None
@@ -210,12 +214,12 @@ def _read_note(directory: Path) -> Plan | None:
     except (RecursionError, TypeError, ValueError) as error:
         raise CommandError(
             FAILED,
-            f"{directory / NOTE} is damaged; write into it the nodes and the first "
+            f"{directory / NOTE} is damaged; rewrite it with the node count and first "
             f'port that this cluster had, as in {{"nodes": 3, "port": {_PORT}}}',
         ) from error
 
 
-def _write_note(directory: Path, plan: Plan) -> None:
+def _write_plan(directory: Path, plan: Plan) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
         (directory / NOTE).write_text(json.dumps(asdict(plan)) + "\n", "utf-8")
@@ -225,5 +229,5 @@ def _write_note(directory: Path, plan: Plan) -> None:
 
 def _unusable(directory: Path, error: OSError) -> CommandError:
     return CommandError(
-        FAILED, f"--data-dir {directory}: {error.strerror}; take another one"
+        FAILED, f"--data-dir {directory}: {error.strerror}; use another one"
     )

@@ -3,19 +3,18 @@ The HTTP interface of the laboratory, for its page.
 
 ===========================  ===========================================================
 ``GET /`` and ``/page/...``  the page and its files
-``GET /save``                the page as one file, for a history to be kept
-``GET /events``              what has happened and what happens, as server-sent events
+``GET /save``                the page as one file, for saving a recording
+``GET /events``              past and new events, as server-sent events
 ``POST /process``            kills, pauses and starts a process
-``POST /wires``              cuts, slows down and mends wires
+``POST /wires``              cuts, slows down and restores wires
 ``POST /disk``               makes a node's disk slow, hung or healthy
 ``POST /speed``              slow motion
 ``POST /nodes/ID/txn``       a write at one particular node
 ``POST /txn``                a write at the leader, or at any node
 ===========================  ===========================================================
 
-All paths stand behind a secret, the first part of the path, which
-:class:`Guard` checks. So another program or web page cannot reach any of them, unless
-it has seen the address.
+Every path is prefixed with a secret, which :class:`Guard` checks. Other programs and
+web pages therefore cannot reach any route unless they have seen the address.
 """
 
 from __future__ import annotations
@@ -49,19 +48,19 @@ if TYPE_CHECKING:
     from hraftd.lab.plan import NodePlan
     from hraftd.security.access import Latest
 
-#: How long a node may take for a request that is passed on to it, in seconds.
+#: Timeout in seconds for a request that is forwarded to a node.
 _TIMEOUT = 15.0
 
-#: The longest body that the page sends.
+#: The maximum size of a request body, in bytes.
 _BODY_BYTES = 8 << 20
 
-#: How many bytes of events may wait for a browser that does not read.
-_WAITING = 4 << 20
+#: How many bytes of events are buffered for a browser that is not reading.
+_MAX_BUFFER_BYTES = 4 << 20
 
-#: Seconds between two reports of the state, while much happens and while nothing does.
+#: Seconds between status events while the cluster is busy, and while it is idle.
 _SHORT, _LONG = 0.1, 0.2
 
-#: A request of twisted.web, which has no types for half of what is used here.
+#: A twisted.web request. Much of the API used here has no type annotations.
 Request: TypeAlias = Any
 
 _encode = json.JSONEncoder(separators=(",", ":")).encode
@@ -72,7 +71,7 @@ def _event(moment: Moment) -> bytes:
 
 
 class Guard(Resource):
-    """Lets only those in who know the secret, and no page of another site."""
+    """Rejects requests that lack the secret or come from another site's page."""
 
     isLeaf = True
 
@@ -80,7 +79,7 @@ class Guard(Resource):
         """
         Protect all routes.
 
-        :param port: where the server listens; on this machine only.
+        :param port: the loopback port on which the server listens.
         """
         Resource.__init__(self)
         self._secret = secret.encode("ascii")
@@ -92,7 +91,7 @@ class Guard(Resource):
         host = request.getHeader(b"host")
         origin = request.getHeader(b"origin")
         if host not in self._hosts or origin not in (None, b"http://" + host):
-            return refuse(request, 403, "a page of another site may do nothing here")
+            return refuse(request, 403, "requests from other sites are not allowed")
         secret, *request.postpath = request.postpath
         if not compare_digest(secret, self._secret):
             reason = "open the whole address that hraftd dev has printed"
@@ -101,7 +100,7 @@ class Guard(Resource):
         for name, value in (
             (b"Content-Security-Policy", POLICY),
             (b"X-Content-Type-Options", b"nosniff"),
-            # The nodes' pages, to which there are links, must not learn the secret.
+            # The page links to the nodes' own pages, which must not learn the secret.
             (b"Referrer-Policy", b"no-referrer"),
         ):
             request.setHeader(name, value)
@@ -115,16 +114,16 @@ class _Stream:
     def __init__(self, request: Request) -> None:
         self._request = request
         self._is_paused = False
-        self._waiting = b""
+        self._buffer = b""
         request.registerProducer(self, True)
 
     def send(self, events: bytes) -> None:
-        """Send events, or keep them for a browser that does not read."""
-        self._waiting += events
+        """Send events, or buffer them while the browser is not reading."""
+        self._buffer += events
         if not self._is_paused:
             self.resumeProducing()
-        elif len(self._waiting) > _WAITING:
-            # It opens the stream again, and then gets what is still known.
+        elif len(self._buffer) > _MAX_BUFFER_BYTES:
+            # The browser will reconnect and receive the events that are still kept.
             self._request.transport.abortConnection()
 
     def pauseProducing(self) -> None:
@@ -132,11 +131,11 @@ class _Stream:
 
     def resumeProducing(self) -> None:
         self._is_paused = False
-        waiting, self._waiting = self._waiting, b""
+        waiting, self._buffer = self._buffer, b""
         self._request.write(waiting)
 
     def stopProducing(self) -> None:
-        """Do nothing: the request itself tells when its connection is lost."""
+        """Do nothing: the request itself reports a lost connection."""
 
 
 class Routes:
@@ -150,18 +149,18 @@ class Routes:
         """
         Serve a laboratory.
 
-        :param access: of the administrator, if the cluster is secure.
+        :param access: the administrator's credentials, if the cluster is secure.
         """
         self._laboratory = laboratory
         self._reactor = reactor
         self._connections = Connections(reactor, access=access)
         self._streams: dict[_Stream, None] = {}
-        #: Whether the cluster has been ready once. Before that there is nothing to see.
+        #: Whether the cluster has become ready. Until then there is nothing to show.
         self.is_ready = False
         self._has_news = False
-        self._told_at = 0.0
-        #: What has happened and no page was told.
-        self._untold: list[Moment] = []
+        self._status_sent_at = 0.0
+        #: Events that have not been sent to the pages yet.
+        self._unsent: list[Moment] = []
 
     # The page.
 
@@ -172,7 +171,7 @@ class Routes:
 
     @app.route("/save", methods=["GET"])
     def save(self, request: Request) -> bytes:
-        """Answer with a page without a history; the browser puts that into it."""
+        """Return the page as one file, to which the browser adds the recording."""
         return raw_answer(request, 200, KINDS[".html"], as_one_file(None).encode())
 
     @app.route("/page/<name>", methods=["GET"])
@@ -183,7 +182,7 @@ class Routes:
 
     @app.route("/events", methods=["GET"])
     def events(self, request: Request) -> Deferred[None]:
-        """Answer with what has happened, and with what happens from now on."""
+        """Stream the past events, followed by new events as they happen."""
         begin_events(request)
         stream = _Stream(request)
         if self.is_ready:
@@ -199,33 +198,33 @@ class Routes:
     def begin(self) -> None:
         """Show the cluster, which is ready now."""
         self.is_ready = True
-        self._tell(self._past())
+        self._broadcast(self._past())
 
-    def _tell(self, events: bytes) -> None:
+    def _broadcast(self, events: bytes) -> None:
         for stream in list(self._streams):
             stream.send(events)
 
     def poll(self) -> None:
-        """Tell the pages what is new; to be called often."""
+        """Send new events to the open pages. Call this frequently."""
         found, now = self._laboratory.poll(), self._reactor.seconds()
-        self._untold += found
+        self._unsent += found
         is_news = any(one.get("words") != "" for one in found)
         self._has_news |= is_news
-        is_time = now - self._told_at >= (_SHORT if self._has_news else _LONG)
+        is_time = now - self._status_sent_at >= (_SHORT if self._has_news else _LONG)
         if not is_news and not is_time:
-            # Heartbeats wait, since each event costs the browser time.
+            # Batch heartbeats, because every update costs the browser time.
             return
-        events, self._untold = self._untold, []
+        events, self._unsent = self._unsent, []
         if is_time:
-            self._told_at, self._has_news = now, False
+            self._status_sent_at, self._has_news = now, False
             events.append(self._laboratory.status())
         if self.is_ready:
-            self._tell(b"".join(map(_event, events)))
+            self._broadcast(b"".join(map(_event, events)))
         else:
-            # A comment keeps the page waiting.
-            self._tell(b": not yet\n\n")
+            # An SSE comment keeps the connection open.
+            self._broadcast(b": not yet\n\n")
 
-    # What one can do.
+    # Changes to the cluster.
 
     @app.route("/<any(process, wires, disk, speed):what>", methods=["POST"])
     def change(self, request: Request, what: str) -> bytes:
@@ -235,45 +234,47 @@ class Routes:
         change = getattr(self._laboratory, f"change_{what}")
         names = list(signature(change).parameters)
         try:
-            wanted = json.loads(_body(request))
+            arguments = json.loads(_body(request))
         except (RecursionError, ValueError):
-            wanted = None
-        if not isinstance(wanted, dict) or set(wanted) != set(names):
+            arguments = None
+        if not isinstance(arguments, dict) or set(arguments) != set(names):
             raise Refusal(400, f"the body has to be an object with {', '.join(names)}")
         try:
-            change(**wanted)
+            change(**arguments)
         except LabError as error:
             raise Refusal(409, str(error)) from error
         return answer(request, 200, {})
 
-    # What the nodes do.
+    # Writes, which are forwarded to the nodes.
 
     @app.route("/nodes/<name>/txn", methods=["POST"])
     async def write_at(self, request: Request, name: str) -> bytes:
         """
-        Have one particular node write, also one that only believes that it leads.
+        Send a write to a specific node, even a stale leader.
 
-        That it fails may be the point of an experiment. So it is no error of this
-        server, and the browser does not complain: the answer has the node's answer.
+        A failed write may be the point of an experiment. The node's response is
+        therefore wrapped in a 200 response, so that the browser does not report an
+        error.
         """
         try:
             place = self._laboratory.place(name)
         except LabError as error:
             raise Refusal(404, str(error)) from error
-        reply = await self._ask(request, place)
+        reply = await self._forward(request, place)
         return answer(request, 200, {"status": reply.status, "answer": reply.content})
 
     @app.route("/txn", methods=["POST"])
     async def write(self, request: Request) -> bytes:
+        """Send a write to the leader, or to any running node if there is none."""
         try:
             place = self._laboratory.anybody()
         except LabError as error:
             raise Refusal(503, str(error)) from error
-        reply = await self._ask(request, place)
+        reply = await self._forward(request, place)
         return answer(request, reply.status, reply.content)
 
-    async def _ask(self, request: Request, place: NodePlan) -> Reply:
-        """Pass a write on to a node, and return its answer."""
+    async def _forward(self, request: Request, place: NodePlan) -> Reply:
+        """Forward a write to a node, and return its response."""
         query = {"forward": "true"} if request.uri.endswith(b"?forward") else {}
         ask = NodeRequest(
             RequestKind.CHANGE, "POST", "/txn", query, body=_body(request)

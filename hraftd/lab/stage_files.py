@@ -1,8 +1,8 @@
 """
-The files of the stage, the laboratory's page, and that page as a single file.
+The files of the laboratory's page (the stage), and a way to bundle them into one.
 
-The stage's own files are in ``hraftd/lab/page``, where no node serves them. It shares
-some scripts with a node's page. A recorded history is one file that opens without a
+The stage's own files are in ``hraftd/lab/page``, which nodes do not serve. It shares
+some scripts with a node's page. A recording is a single file that opens without a
 server. Browsers load modules only from servers, so :func:`as_one_file` combines them.
 """
 
@@ -33,14 +33,14 @@ def as_one_file(content: object) -> str:
     """
     Return the stage as HTML that needs no other file.
 
-    :param content: the history that it plays: what JSON can express. ``None`` leaves
-        the place for it, which has ``null`` in it.
+    :param content: the recording to play, as JSON-serializable data. ``None`` leaves
+        ``null`` as a placeholder.
     """
     script = "".join(_modules("stage", {}))
     style = "".join(
         FILES[name].read_text("utf-8") for name in ("page.css", "stage.css")
     )
-    # Text of the recording cannot end the element, nor begin another one.
+    # Escape "<" so that text in the recording cannot close or open an element.
     data = json.dumps(content, separators=(",", ":")).replace("<", "\\u003c")
     policy = (
         f"default-src 'none'; script-src {_hash(script)}; style-src {_hash(style)}; "
@@ -61,7 +61,7 @@ def _hash(text: str) -> str:
 
 
 def _modules(name: str, done: dict[str, None]) -> list[str]:
-    """Return a module as a function of its own, after all modules that it imports."""
+    """Return a module wrapped in a function, preceded by the modules it imports."""
     if name in done:
         return []
     done[name] = None

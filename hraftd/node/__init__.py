@@ -1,25 +1,28 @@
 """
-One node as a process: its options, its services, joining and recovery.
+A running node: its services, its log, joining and recovery.
 
-A good order to read the modules in:
+A good order in which to read the modules:
 
-1. :mod:`~hraftd.cli.node_options` turns the command line into
-   :class:`~hraftd.node.settings.Settings`.
-2. :mod:`~hraftd.node.node` puts all parts of a node together, and starts and stops
-   them.
-3. :mod:`~hraftd.cli.tap` is the ``twistd`` plugin, and :mod:`~hraftd.cli.run_node` the
-   ``hraftd`` command that runs it in the foreground.
+1. :mod:`~hraftd.node.settings` holds the configuration, which
+   :mod:`hraftd.cli.node_options` builds from the command line.
+2. :mod:`~hraftd.node.node` assembles the parts of a node, and starts and stops them.
+   :mod:`~hraftd.node.listening` opens its ports, :mod:`~hraftd.node.fd_limits` limits
+   their connections, and :mod:`~hraftd.node.disk_space` monitors the disk.
+3. :mod:`~hraftd.node.joining` and :mod:`~hraftd.node.join_attempts` make a node a
+   member of a cluster. :mod:`~hraftd.node.leaderless` diagnoses why it has no leader.
 4. :mod:`~hraftd.node.log_writer`, :mod:`~hraftd.node.log_lines`,
-   :mod:`~hraftd.node.signals` and :mod:`~hraftd.node.pid_file` keep what is outside of
-   the process from holding up or ending the node.
-5. :mod:`~hraftd.node.joining` makes a node a member of an existing cluster.
-   :mod:`~hraftd.node.secure_setup` and :mod:`~hraftd.node.secure_agent` have what
-   ``--secure`` changes.
-6. :mod:`~hraftd.node.recovery` gives a stopped node other members, for a cluster that
-   has lost its majority; :mod:`~hraftd.cli.recover` is its command.
+   :mod:`~hraftd.node.log_files` and :mod:`~hraftd.node.audit_file` write the logs
+   without blocking the reactor. :mod:`~hraftd.node.signals` and
+   :mod:`~hraftd.node.pid_file` handle signals and stale pid files.
+5. :mod:`~hraftd.node.secure_setup` and :mod:`~hraftd.node.secure_agent` implement
+   ``--secure``.
+6. :mod:`~hraftd.node.recovery` replaces the membership of a stopped node whose cluster
+   has lost its majority; :mod:`hraftd.cli.recover` is its command.
 
-To add an option, add it to ``optParameters`` or ``optFlags`` in ``options``, a field
-for it to ``Settings``, and what ``--help`` cannot say to ``docs/reference.rst``.
+To add an option, add it to ``optParameters`` or ``optFlags`` in
+:mod:`hraftd.cli.node_options`, add a field to ``Settings``, and use that field in
+:mod:`~hraftd.node.node`. Put any details that do not fit in ``--help`` in
+``docs/reference.rst``.
 """
 
 from hraftd.node.node import CannotStart, Node

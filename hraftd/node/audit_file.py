@@ -1,4 +1,4 @@
-"""The file of the audit log, which has a JSON object in each line."""
+"""The audit log file, which has one JSON object per line."""
 
 from __future__ import annotations
 
@@ -15,25 +15,26 @@ from hraftd.web.audit import AuditLog
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: How many lines may wait for the disk: those of some seconds with as many writes as a
-#: node can take. They have 200 bytes each, unless they name many keys.
+#: How many lines may be buffered: enough for a few seconds at a node's highest write
+#: rate. A line is about 200 bytes, unless it names many keys.
 MAX_LINES = 20_000
 
 
 class AuditFile(FileOutput):
-    """Writes lines that are JSON objects, and puts the time into each."""
+    """Writes lines that are JSON objects, and adds a timestamp to each."""
 
     max_bytes = 100_000_000
     missing = '{{"missing": {}}}'
     name = "the audit log"
-    #: One by one, they would keep the reactor waiting for Python's lock.
+    #: Writing lines one by one would make the reactor wait for the GIL.
     at_once = 1_000
     gathers = 0.05
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
         if isinstance(self._file, Stream):
-            # Up to 4 KiB reach a pipe in one piece, even if it has other writers.
+            # A write of up to 4 KiB to a pipe is atomic, even if there are other
+            # writers.
             self.at_once = 16
 
     def as_text(self, line: LogLine) -> str:
@@ -47,7 +48,7 @@ def _time(seconds: int) -> str:
 
 
 def open_audit_log(path: Path) -> tuple[AuditLog, LogWriter]:
-    """Return the audit log of a node that starts, and what writes it in a thread."""
+    """Return the audit log and its writer, or raise :exc:`CannotStart`."""
     try:
         writer = LogWriter(AuditFile(path.absolute()), MAX_LINES)
     except OSError as error:

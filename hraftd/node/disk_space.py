@@ -1,4 +1,4 @@
-"""Looks whether the disk of a node has room, and has the node be careful if not."""
+"""Monitors free disk space, and restricts writes while the disk is full."""
 
 from __future__ import annotations
 
@@ -20,21 +20,22 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: Seconds between two looks.
+#: Seconds between checks.
 _POLL_SECONDS = 1.0
 
-#: Seconds before a node without a reserve makes one. A node that is only tried out
-#: needs none.
-_NEW_SECONDS = 60.0
+#: Seconds before a node without a disk reserve creates one. A node that runs only
+#: briefly does not need a reserve.
+_RESERVE_DELAY = 60.0
 
-#: Seconds between two attempts to let a node lead that may have room, and for each.
-_HAND_OVER_EVERY = 60.0
-_HAND_OVER_SECONDS = 1.0
+#: The interval between attempts to transfer leadership to a node that may have free
+#: space, and the timeout of each attempt, in seconds.
+_TRANSFER_INTERVAL = 60.0
+_TRANSFER_TIMEOUT = 1.0
 
-#: For the log and the status.
+#: The warning shown in the log and in the status.
 DISK_FULL = (
-    "the disk is full, and the node lives on its reserve: enlarge the disk, or delete "
-    "keys and take a snapshot; while the node leads, keys can only be deleted"
+    "the disk is full, and the node is using its reserve: enlarge the disk, or delete "
+    "keys and take a snapshot; while it is the leader, keys can only be deleted"
 )
 
 _NO_RESERVE = (
@@ -46,39 +47,39 @@ _NO_RESERVE = (
 def disk_space_monitor(
     server: RaftServer, storage: SqliteStorage, clock: IReactorTime
 ) -> Periodic:
-    """Return what has a server be careful while the disk has no room."""
-    begun = next_hand_over = clock.seconds()
+    """Return a service that restricts the server while the disk is full."""
+    started_at = next_hand_over = clock.seconds()
     was_full: bool | None = False
     problem: str | None = None
     if storage.reserve == 0:
-        # It was full when the node ended. Until the first look is over, nothing may
-        # fill it again.
+        # The disk was full when the node stopped. Do not let anything fill it again
+        # before the first check has finished.
         server.free_disk_bytes, was_full = 0, None
     server.allowed_when_full = is_delete_only
 
-    def looked(room: int | None) -> None:
+    def checked(free_bytes: int | None) -> None:
         nonlocal was_full, next_hand_over, problem
-        server.free_disk_bytes = room
+        server.free_disk_bytes = free_bytes
         if storage.reserve_problem not in (None, problem):
             _log.warn(_NO_RESERVE, reason=storage.reserve_problem)
         problem = storage.reserve_problem
-        if was_full != (room is not None):
-            was_full = room is not None
+        if was_full != (free_bytes is not None):
+            was_full = free_bytes is not None
             if was_full:
                 _log.warn(DISK_FULL)
             else:
-                _log.info("the disk has room again")
+                _log.info("the disk has enough free space")
         if was_full and server.leads and clock.seconds() >= next_hand_over:
-            next_hand_over = clock.seconds() + _HAND_OVER_EVERY
-            server.hand_over(_HAND_OVER_SECONDS)
+            next_hand_over = clock.seconds() + _TRANSFER_INTERVAL
+            server.hand_over(_TRANSFER_TIMEOUT)
 
     def failed(failure: Failure) -> None:
-        # A storage that is closed, or has failed, says so elsewhere.
+        # A closed or failed storage is reported elsewhere.
         failure.trap(StorageError, OSError)
 
     def poll() -> Deferred[None] | None:
-        if storage.reserve is None and clock.seconds() < begun + _NEW_SECONDS:
+        if storage.reserve is None and clock.seconds() < started_at + _RESERVE_DELAY:
             return None
-        return storage.check_free_space().addCallbacks(looked, failed)
+        return storage.check_free_space().addCallbacks(checked, failed)
 
     return Periodic(clock, _POLL_SECONDS, poll)

@@ -1,13 +1,13 @@
 """
 How many connections a node accepts, so that it never runs out of file descriptors.
 
-Each connection takes a descriptor of the process, and so do the files on disk, the log
-and the connections to peers. If clients could take the last one, the disk would seem to
-fail. So the node keeps some for itself, and divides the others between the two ports. A
-port that has no room for another connection closes one that is idle.
+Every connection uses a file descriptor, and so do the data files, the log and the links
+to peers. If clients could use up the last descriptor, the disk would appear to fail.
+The node therefore reserves some descriptors and divides the rest between its two ports.
+A port that is at its limit closes an idle connection to accept a new one.
 
-Twisted's reactor for Windows and macOS watches no more than a few hundred connections.
-With one more it serves nobody.
+Twisted's reactor on Windows and macOS can watch only a few hundred connections. Beyond
+that limit it stops serving all of them.
 """
 
 from __future__ import annotations
@@ -26,54 +26,54 @@ if TYPE_CHECKING:
 if sys.platform != "win32":
     import resource
 
-#: Kept for the data directory, the log, the reactor, and connections that the node
-#: opens itself. A node of a cluster of three needs about 25 without any clients.
+#: Descriptors reserved for the data directory, the log, the reactor and outgoing
+#: connections. A node in a cluster of three needs about 25 without any clients.
 RESERVED = 32
 
-#: The least that is of use for the two ports.
-_LEAST = 16
+#: The minimum number of connections for both ports together.
+_MINIMUM = 16
 
 
-#: What select() can watch, as Python is built. Descriptors with higher numbers do not
-#: count on Windows, where only sockets are watched, and are refused elsewhere.
-_MOST_FOR_SELECT = 512 if sys.platform == "win32" else 1024
+#: The number of descriptors that Python's select() can watch. Windows counts only
+#: sockets, whatever their numbers; other systems reject higher descriptor numbers.
+_SELECT_LIMIT = 512 if sys.platform == "win32" else 1024
 
-#: What macOS grants if it refuses the limit that it has named.
-_GRANTED = 10_240
+#: The limit to request if macOS refuses the hard limit that it reports.
+_MACOS_LIMIT = 10_240
 
 
 def connection_limits(reactor: IReactorCore) -> tuple[int | None, int | None]:
     """
-    Raise the limit of descriptors, and divide them.
+    Raise the file descriptor limit, and divide it between clients and peers.
 
-    :return: how many connections clients and peers may have; ``None`` for any number.
-    :raises CannotStart: if there are too few for a node.
+    :return: the maximum numbers of client and peer connections; ``None`` if unlimited.
+    :raises CannotStart: if the limit is too low to run a node.
     """
     limits = [_raised_limit()]
     if isinstance(reactor, SelectReactor):
-        limits.append(_MOST_FOR_SELECT)
+        limits.append(_SELECT_LIMIT)
     limit = min((limit for limit in limits if limit is not None), default=None)
     if limit is None:
         return None, None
-    room = limit - RESERVED
-    if room < _LEAST:
+    available = limit - RESERVED
+    if available < _MINIMUM:
         raise CannotStart(
-            f"a node needs at least {RESERVED + _LEAST} file descriptors, and may open "
-            f"{limit}; raise the limit, with ulimit -n or LimitNOFILE="
+            f"a node needs at least {RESERVED + _MINIMUM} file descriptors, but may "
+            f"open only {limit}; raise the limit, with ulimit -n or LimitNOFILE="
         )
-    peers = max(_LEAST // 2, room // 8)
-    return room - peers, peers
+    peers = max(_MINIMUM // 2, available // 8)
+    return available - peers, peers
 
 
 def _raised_limit() -> int | None:
-    """Return how many descriptors this process may open, ``None`` for any number."""
+    """Raise the descriptor limit if possible, and return it; ``None`` if unlimited."""
     if sys.platform == "win32":
         return None
-    limit, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if limit != most:
-        for wanted in (most, max(limit, _GRANTED)):
+    limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit != hard_limit:
+        for candidate in (hard_limit, max(limit, _MACOS_LIMIT)):
             with suppress(OSError, ValueError):
-                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
-                limit = wanted
+                resource.setrlimit(resource.RLIMIT_NOFILE, (candidate, hard_limit))
+                limit = candidate
                 break
     return None if limit == resource.RLIM_INFINITY else limit

@@ -1,16 +1,18 @@
 """
-Why a node has no leader.
+Diagnoses why a node has no leader.
 
-From its own log a node cannot know that. A member that was removed while it was away
-still has the old configuration, and hears nothing from the others, as if they had
-failed. So a node that has missed a leader for some seconds asks them over HTTP:
+A node cannot tell this from its own log. A member that was removed while it was down
+still has the old configuration and hears nothing from the others, just as if they had
+failed. So after a few seconds without a leader, a node queries the other members over
+HTTP:
 
-1. If one of them has a leader, and no member of this node's name, it was *removed*.
-2. If one of them has a leader, and this node is a member, it is *cut off*.
-3. Otherwise a majority does not answer, or cannot agree. If all members that it knows
-   have moved or were replaced, it may still have been removed: only people know then.
+1. If one of them has a leader and does not list this node, the node was *removed*.
+2. If one of them has a leader and lists this node, the node is *cut off*.
+3. Otherwise a majority is unreachable or cannot agree. The node may still have been
+   removed, if all the members it knows have moved or been replaced, but only an
+   operator can know that.
 
-It tells its clients and operators what it has found until there is a leader again.
+The node reports its diagnosis to clients and operators until it has a leader again.
 """
 
 from __future__ import annotations
@@ -33,12 +35,12 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
 
-#: Seconds without a leader after which a node asks the others, and asks them again. An
-#: election takes much less.
+#: Seconds without a leader before a node queries the others, and between queries. An
+#: election takes much less time.
 PATIENCE = 5.0
 
-#: Seconds after which the log says that a majority does not answer. Others may just be
-#: starting.
+#: Seconds before an unreachable majority is logged. Until then, the other members may
+#: simply be starting.
 LONG = 60.0
 
 
@@ -53,50 +55,50 @@ class LeaderlessDiagnosis(Service):
         clock: IReactorTime,
         new_agent: Callable[[], IAgent],
     ) -> None:
-        """Prepare; the agent is only made when a leader is missed."""
+        """Prepare the service; ``new_agent`` is called only when there is no leader."""
         self._server = server
         self._clock = clock
         self._new_agent = new_agent
         self._due = 0.0
-        #: When there was a leader, or this node started.
-        self._led = 0.0
-        self._asking: Deferred[None] = succeed(None)
+        #: When this node last had a leader, or else when it started.
+        self._last_leader_at = 0.0
+        self._querying: Deferred[None] = succeed(None)
         self._logged = ""
-        #: Called when the others say that this node was removed.
+        #: Called when the other members report that this node was removed.
         self.on_removed: Callable[[], object] = lambda: None
         server.on_change(self._poll)
 
     def startService(self) -> None:
         Service.startService(self)
-        self._led = self._clock.seconds()
-        self._due = self._led + PATIENCE
+        self._last_leader_at = self._clock.seconds()
+        self._due = self._last_leader_at + PATIENCE
 
     def stopService(self) -> Deferred[None]:
         Service.stopService(self)
-        self._asking.cancel()
-        return self._asking
+        self._querying.cancel()
+        return self._querying
 
     def _poll(self) -> None:
         if not self.running:
             return
         now = self._clock.seconds()
         if self._server.consensus.leader_id is not None or not self._server.is_member:
-            self._led = now
+            self._last_leader_at = now
             self._due = now + PATIENCE
             self._server.leaderless = None
             self._logged = ""
-        elif now >= self._due and self._asking.called:
-            self._asking = Deferred.fromCoroutine(self._ask())
-            self._asking.addErrback(self._failed).addCallback(self._asked)
+        elif now >= self._due and self._querying.called:
+            self._querying = Deferred.fromCoroutine(self._diagnose())
+            self._querying.addErrback(self._failed).addCallback(self._schedule_next)
 
-    def _asked(self, _: None) -> None:
+    def _schedule_next(self, _: None) -> None:
         self._due = self._clock.seconds() + PATIENCE
 
     def _failed(self, failure: Failure) -> None:
         if failure.check(CancelledError) is None:
-            self._log.failure("cannot ask why there is no leader", failure=failure)
+            self._log.failure("cannot diagnose the missing leader", failure=failure)
 
-    async def _ask(self) -> None:
+    async def _diagnose(self) -> None:
         from hraftd.client.connections import Connections
         from hraftd.node.join_attempts import MAX_ANSWER_BYTES, NotJoined, status_of
 
@@ -120,15 +122,17 @@ class LeaderlessDiagnosis(Service):
                 answers[one.id] = answer
         if server.consensus.leader_id is not None:
             return
-        told = conclude(known.server_id, known.commit_index, members, answers)
-        server.leaderless = told
-        is_long = self._clock.seconds() - self._led >= LONG
-        if told.reason != self._logged and (is_long or told.others_lead):
-            self._logged = told.reason
+        diagnosis = conclude(known.server_id, known.commit_index, members, answers)
+        server.leaderless = diagnosis
+        is_long = self._clock.seconds() - self._last_leader_at >= LONG
+        if diagnosis.reason != self._logged and (is_long or diagnosis.others_lead):
+            self._logged = diagnosis.reason
             self._log.warn(
-                "{id} has no leader: {reason}", id=known.server_id, reason=told.reason
+                "{id} has no leader: {reason}",
+                id=known.server_id,
+                reason=diagnosis.reason,
             )
-        if told.is_removed:
+        if diagnosis.is_removed:
             self.on_removed()
 
 
@@ -141,11 +145,11 @@ def conclude(
     """
     Return why a node has no leader.
 
-    :param me: its id.
-    :param commit_index: what it knows to be committed. Who knows less may not have
-        heard yet that this node is a member.
-    :param members: as the node knows them.
-    :param answers: the status of each other member that has answered, by its id.
+    :param me: the node's id.
+    :param commit_index: the node's commit index. Members that are behind it are
+        ignored, because they may not know yet that this node is a member.
+    :param members: the members according to this node.
+    :param answers: the status of each other member that responded, by id.
     """
     for answer in answers.values():
         if not answer.get("leader") or answer.get("commit_index", 0) < commit_index:
@@ -154,8 +158,8 @@ def conclude(
         now = [one for one in answer.get("members", ()) if isinstance(one, dict)]
         if me in [one.get("id") for one in now]:
             return Leaderless(
-                f"{leader} leads the cluster, but this node does not hear it; the Raft "
-                "ports of both have to reach each other",
+                f"{leader} leads the cluster, but this node cannot hear from it; each "
+                "must be able to reach the other's Raft port",
                 others_lead=True,
             )
         return removed(me, [one for one in members if one.id in answers])
@@ -163,14 +167,13 @@ def conclude(
     silent = [one for one in voters if one != me and one not in answers]
     if len(voters) - len(silent) > len(voters) // 2:
         return Leaderless(
-            "a majority of the voters answers, but none of them leads; if that "
-            "lasts, see their logs"
+            "a majority of the voters is reachable, but none is the leader; if this "
+            "persists, check their logs"
         )
     return Leaderless(
         f"there is no leader, since only {len(voters) - len(silent)} of {len(voters)} "
-        f"voters can be reached, and not {', '.join(silent)}; start the others, or "
-        "repair the network. If the "
-        "cluster goes on at other addresses, or without this node, start it with "
-        "--join ADDRESS. Only if no other node has a leader, and they are lost for "
-        "good, see: hraftd recover --help"
+        f"voters can be reached (cannot reach {', '.join(silent)}); start the others, "
+        "or repair the network. If the cluster is running at other addresses, or "
+        "without this node, start this node with --join ADDRESS. Only if no other node "
+        "has a leader and the others are permanently lost, see: hraftd recover --help"
     )

@@ -21,6 +21,8 @@ class CannotStart(Exception):
 
 
 class Listener(Service):
+    """A service that listens on an endpoint, with hooks around closing the port."""
+
     def __init__(
         self,
         reactor: Any,
@@ -36,8 +38,8 @@ class Listener(Service):
         :param description: an endpoint string, see
             :func:`~twisted.internet.endpoints.serverFromString`.
         :param before_stop: called before the port is closed. If it returns a Deferred,
-            that is waited for.
-        :param after_stop: the same, after the port is closed.
+            stopping waits for it.
+        :param after_stop: like ``before_stop``, but called after the port is closed.
         """
         self._reactor = reactor
         self._description = description
@@ -47,7 +49,7 @@ class Listener(Service):
         self._port: IListeningPort | None = None
 
     def startService(self) -> None:
-        """Open the port; :exc:`CannotStart` if the address is in use or wrong."""
+        """Open the port; raise :exc:`CannotStart` if it is in use or invalid."""
         Service.startService(self)
         try:
             endpoint = serverFromString(self._reactor, self._description)

@@ -1,4 +1,4 @@
-"""The files that a log is written to: regular ones, pipes and devices."""
+"""The destinations of a log: regular files, pipes and devices."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from hraftd.common.paths import exists
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: Seconds between two attempts to write to a full pipe that does not block.
-_PAUSE = 0.05
+#: Seconds between attempts to write to a full non-blocking pipe.
+_RETRY_SECONDS = 0.05
 
 #: The descriptors of the standard output and the standard error.
 _STANDARD_STREAMS = (1, 2)
 
-#: The log and the audit log may share the standard output, and a pipe would mix their
-#: long lines. Only the threads that write logs take this.
+#: The log and the audit log may share the standard output, where a pipe could
+#: interleave their long lines. Only the log writer threads take this lock.
 standard_stream_lock = Lock()
 
 
@@ -32,7 +32,7 @@ def write_all(file: IO[bytes], data: bytes) -> None:
         written = file.write(data)
         if written is None:
             # Another program that has this pipe open has set it to non-blocking.
-            Event().wait(_PAUSE)
+            Event().wait(_RETRY_SECONDS)
         else:
             data = data[written:]
 
@@ -41,7 +41,7 @@ class RotatingFile:
     """
     A regular log file. Older ones are kept as ``NAME.1``, ``NAME.2`` and so on.
 
-    Unlike Twisted's ``LogFile``, a full disk does not leave it with half a line.
+    Unlike Twisted's ``LogFile``, it never leaves a partial line when the disk is full.
     """
 
     def __init__(self, path: Path, max_bytes: int) -> None:
@@ -50,7 +50,7 @@ class RotatingFile:
         self._file = path.open("ab", buffering=0)
 
     def write(self, data: str) -> None:
-        """Append all of the text or nothing; :exc:`ValueError` if it is closed."""
+        """Append all of the text or none; raise :exc:`ValueError` if closed."""
         size = self._file.seek(0, os.SEEK_END)
         if size >= self._max_bytes:
             self.rotate()
@@ -85,7 +85,7 @@ class Stream:
     """A pipe, a device or a standard stream: it cannot seek, and is never rotated."""
 
     def __init__(self, path: Path, descriptor: int | None = None) -> None:
-        """:param descriptor: one that this process already has for the path."""
+        """:param descriptor: a descriptor that is already open for the path, if any."""
         self._path = path
         self._descriptor = descriptor
         self._file: IO[bytes] | None = None
@@ -103,7 +103,7 @@ class Stream:
             write_all(self._file, data.encode())
 
     def is_at_path(self) -> bool:
-        """Return whether it is open, and its path still leads to it."""
+        """Return whether the stream is open and its path still refers to it."""
         if self._file is None or not exists(self._path):
             return False
         return os.path.samestat(os.fstat(self._file.fileno()), self._path.stat())
@@ -127,8 +127,8 @@ def open_log_file(path: Path, max_bytes: int) -> RotatingFile | Stream:
         found = path.stat()
     except FileNotFoundError:
         return RotatingFile(path, max_bytes)
-    # Opening /dev/stdout again fails for a socket, and for a file would give a second
-    # position, from which two writers would overwrite each other.
+    # Reopening /dev/stdout fails for a socket. For a file it would create a second file
+    # offset, and the two writers would overwrite each other.
     for descriptor in _STANDARD_STREAMS:
         with suppress(OSError):
             if path.is_symlink() and os.path.samestat(found, os.fstat(descriptor)):

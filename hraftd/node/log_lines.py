@@ -1,8 +1,8 @@
 """
 What the log of a node looks like, and where it goes.
 
-A line is the time, the level unless that is info, and the sentence. The options of
-``twistd`` say where the lines go: to the standard output, to a file, or to syslog.
+Each line has the time, the level (unless it is info) and the message. The options of
+``twistd`` select the destination: the standard output, a file or syslog.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 @implementer(ILogObserver)
 class LogLines:
-    """An observer of Twisted's log that passes events on to a writer."""
+    """A Twisted log observer that formats events and passes them to a writer."""
 
     def __init__(self, writer: LogWriter, level: str) -> None:
         self.writer = writer
@@ -41,11 +41,11 @@ class LogLines:
 
     def __call__(self, event: LogEvent) -> None:
         level = event.get("log_level", LogLevel.info)
-        # The reason why a node cannot start is printed there, which counts as an error.
+        # The reason why a node cannot start is printed to stderr, so never filter that.
         is_printed = event.get("log_namespace") == "stderr"
         if level < self._level and not is_printed:
             return
-        # Not in the writer's thread: what the event refers to may change.
+        # Format it now: the objects in the event may change before the writer runs.
         text = eventAsText(event, includeTimestamp=False, includeSystem=False).rstrip()
         if text:
             self.writer.add(LogLine(event["log_time"], level.name, text))
@@ -53,10 +53,10 @@ class LogLines:
 
 def output_for(twistd: Mapping[str, Any]) -> LogOutput:
     """
-    Return the place for the log that the options of ``twistd`` name.
+    Return the log destination that the options of ``twistd`` select.
 
     :raises OSError: if the log file cannot be opened.
-    :raises ValueError: if a daemon is to log to the standard output, which it lacks.
+    :raises ValueError: if a daemon is told to log to the standard output.
     """
     if twistd.get("syslog"):
         return SyslogOutput(twistd["prefix"])
@@ -84,16 +84,16 @@ class StreamOutput(LogOutput):
 
     def __init__(self, stream: IO[str] | None) -> None:
         """
-        Write to the file below this stream. ``None`` stands for a closed one.
+        Write to the raw file underlying a stream; ``None`` means a closed stream.
 
-        The stream itself has a lock, which a blocked write would hold, and Python waits
-        for that when the process ends.
+        The stream is bypassed because a blocked write would hold its lock, and Python
+        waits for that lock at exit.
         """
         # Files and pipes get UTF-8, on Windows too.
         is_terminal = stream is not None and stream.isatty()
         self._encoding = getattr(stream, "encoding", "") if is_terminal else "utf-8"
         buffer = getattr(stream, "buffer", None)
-        # Without a buffer, as with python -u, this is the file already.
+        # An unbuffered stream, as with python -u, exposes the raw file directly.
         self._file = getattr(buffer, "raw", buffer)
 
     def write(self, *lines: LogLine) -> None:
@@ -105,7 +105,7 @@ class StreamOutput(LogOutput):
 
 
 class FileOutput(LogOutput):
-    """The log at a path. A regular file is rotated at a megabyte, as by ``twistd``."""
+    """A log file. Like ``twistd``, it rotates a regular file at one megabyte."""
 
     max_bytes = 1_000_000
 
@@ -124,16 +124,16 @@ class FileOutput(LogOutput):
         try:
             self._file.write(text)
         except ValueError:
-            # It is closed, since it could not be opened again when it was rotated.
+            # The file is closed, because reopening it failed during rotation.
             self._file = self._open()
             self._file.write(text)
 
     def reopen(self) -> None:
-        """Open the file again under its name, for programs that have moved it away."""
+        """Reopen the file by name, after another program has moved it away."""
         if isinstance(self._file, Stream) and self._file.is_at_path():
-            # The reader of a pipe would take a close for the end.
+            # Closing a pipe would signal end-of-file to its reader.
             return
-        # The old one stays open if this fails.
+        # The old file stays open if this fails.
         file = self._open()
         self._file.close()
         self._file = file
@@ -146,7 +146,7 @@ class FileOutput(LogOutput):
 
 
 class SyslogOutput(LogOutput):
-    """The log in syslog, with the priorities that belong to the levels."""
+    """Writes the log to syslog, mapping each level to a priority."""
 
     def __init__(self, prefix: str) -> None:
         # Windows has no such module.

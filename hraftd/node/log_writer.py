@@ -1,15 +1,15 @@
 """
 A thread that writes the log, so that the reactor never waits for a terminal or a disk.
 
-A write blocks while somebody has paused the terminal with Ctrl-S, while the reader of a
-pipe is stuck, and while a disk hangs. It fails while a disk is full or a pipe has no
-reader, and is then retried. Meanwhile lines wait in a bounded buffer. When it is full,
-the oldest ones are dropped, since the last lines before an end are worth more. The log
-then says how many are missing, in their place.
+A write blocks while the terminal is paused with Ctrl-S, the reader of a pipe is stuck,
+or a disk hangs. A write fails, and is retried, while a disk is full or a pipe has no
+reader. Meanwhile, lines wait in a bounded buffer. When the buffer is full the oldest
+lines are dropped, because the last lines before an exit are the most useful. A line
+with the number of dropped lines is written in their place.
 
 Lines come from any thread, and from signal handlers, which may interrupt this module at
-any point. So there is no lock here: such a handler could wait for it for ever.
-:class:`~queue.SimpleQueue` is made for this.
+any point. A handler could deadlock on a lock, so the writer uses the reentrant
+:class:`~queue.SimpleQueue` instead.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: How many lines may wait, and how many characters a line may have. Only tracebacks are
-#: long, so the buffer rarely has more than some hundred kilobytes.
+#: The maximum number of buffered lines, and the maximum length of a line. Only
+#: tracebacks are long, so the buffer rarely exceeds a few hundred kilobytes.
 MAX_LINES = 1_000
 MAX_LENGTH = 8_192
 
-#: Seconds for which the process waits for the log, in all: once while it starts, and
-#: once while it ends.
+#: The total time in seconds that the process may wait for the log during startup, and
+#: again during shutdown.
 PATIENCE = 0.2
 
 #: Seconds after which a failed write is retried, unless a new line comes first.
@@ -54,20 +54,21 @@ class LogLine:
 
 
 class LogOutput:
-    """Where the log is written, by the writer's thread; may raise :exc:`OSError`."""
+    """A log destination, used by the writer's thread; may raise :exc:`OSError`."""
 
-    #: What messages call it.
+    #: The name of this log in messages.
     name = "the log"
 
-    #: What stands where lines are missing, with their number.
+    #: The line that replaces dropped lines; it is formatted with their number.
     missing = "the log could not be written; lines missing here: {}"
 
-    #: How many lines it takes at once, and for how many seconds they may gather.
+    #: The maximum number of lines in a batch, and the seconds to wait for a batch to
+    #: fill.
     at_once = 1
     gathers = 0.0
 
     def write(self, *lines: LogLine) -> None:
-        """Write lines; may block. :exc:`ValueError` if it cannot have such lines."""
+        """Write lines, possibly blocking; raise :exc:`ValueError` to reject them."""
 
     def reopen(self) -> None:
         """Open the log file again under its name, if there is a file."""
@@ -80,33 +81,34 @@ class LogWriter:
     """
     Writes lines in the order in which they were added.
 
-    Before the reactor runs, and after it has stopped, :meth:`add` waits until the line
-    is written, but no longer than :data:`PATIENCE` in all. So the last lines arrive
-    before the process ends, and ``twistd`` forks while there is no thread.
+    Before the reactor starts and after it stops, :meth:`add` waits until the line is
+    written, for at most :data:`PATIENCE` in total. This ensures that the last lines are
+    written before the process exits, and that no thread is running when ``twistd``
+    forks.
     """
 
     def __init__(self, output: LogOutput, max_lines: int = MAX_LINES) -> None:
         self._output = output
         self._max_lines = max_lines
         self._lines: deque[LogLine] = deque()
-        #: How many lines were dropped, and of how many the log has said so. Python
-        #: interrupts no thread in the middle of ``+=``.
-        self.missing = self._told = 0
-        #: What the thread does with the output before it writes the next line.
+        #: How many lines were dropped, and how many of those the log has reported.
+        #: Python does not switch threads in the middle of ``+=``.
+        self.missing = self._reported = 0
+        #: Operations for the thread to perform on the output before the next line.
         self._requests: deque[Callable[[], None]] = deque()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
-        #: Set when lines need not gather any more.
-        self._ends = Event()
+        #: Set at shutdown, to stop waiting for batches to fill.
+        self._finishing = Event()
         self._thread: Thread | None = None
-        self._is_patient = True
-        self._patience = PATIENCE
+        self._callers_wait = True
+        self._wait_budget = PATIENCE
         #: Whether the latest write has failed.
         self._is_failing = False
 
     def add(self, line: LogLine) -> None:
         """Add a line. If too many are waiting, drop the oldest one."""
         if len(line.text) > MAX_LENGTH:
-            # The end of a traceback says what has happened.
+            # Keep both ends: the last line of a traceback names the error.
             half = MAX_LENGTH // 2
             line = evolve(line, text=f"{line.text[:half]} [...] {line.text[-half:]}")
         self._lines.append(line)
@@ -114,7 +116,7 @@ class LogWriter:
         self._wake()
 
     def _drop_excess(self) -> None:
-        # The thread may be taking the last one at this moment.
+        # The writer's thread may be removing the last line right now.
         with suppress(IndexError):
             while len(self._lines) > self._max_lines:
                 self._lines.popleft()
@@ -129,20 +131,20 @@ class LogWriter:
         self._wake()
 
     def never_wait(self) -> None:
-        """Let no caller wait from now on; call this when the reactor runs."""
-        self._is_patient = False
+        """Stop making callers wait; call this once the reactor is running."""
+        self._callers_wait = False
         self._wake()
 
     def finish(self) -> None:
-        """Wait for the lines that are left, and for each further one; see the class."""
-        self._is_patient = True
-        self._patience = PATIENCE
-        self._ends.set()
+        """Wait for the buffered lines, and make :meth:`add` wait from now on."""
+        self._callers_wait = True
+        self._wait_budget = PATIENCE
+        self._finishing.set()
         self._wake()
 
     def _wake(self) -> None:
         if self._thread is current_thread():
-            # It has logged something itself, and looks for lines before it waits.
+            # The writer itself logged this, and it checks for lines before it waits.
             return
         while True:
             if self._thread is None or not self._thread.is_alive():
@@ -151,11 +153,11 @@ class LogWriter:
                 self._thread.start()
             elif self._wakeups.empty():
                 self._wakeups.put(None)
-            if not self._is_patient or self._patience <= 0:
+            if not self._callers_wait or self._wait_budget <= 0:
                 return
             began = monotonic()
-            self._thread.join(self._patience)
-            self._patience -= monotonic() - began
+            self._thread.join(self._wait_budget)
+            self._wait_budget -= monotonic() - began
             if self._is_failing or (not self._lines and not self._requests):
                 return
 
@@ -163,22 +165,22 @@ class LogWriter:
         while True:
             with suppress(IndexError):
                 while True:
-                    self._answer_requests()
+                    self._run_requests()
                     self._write(self._next())
                     if self._is_failing:
                         break
-            if self._is_patient:
+            if self._callers_wait:
                 return
             with suppress(Empty):
                 self._wakeups.get(timeout=RETRY_SECONDS if self._is_failing else None)
-            self._ends.wait(self._output.gathers)
+            self._finishing.wait(self._output.gathers)
 
-    def _answer_requests(self) -> None:
+    def _run_requests(self) -> None:
         while self._requests:
             try:
                 self._requests.popleft()()
             except OSError as error:
-                _log.error("cannot open the log file again: {error}", error=error)
+                _log.error("cannot reopen the log file: {error}", error=error)
 
     def _next(self) -> list[LogLine]:
         lines = [self._lines.popleft()]
@@ -188,12 +190,12 @@ class LogWriter:
         return lines
 
     def _write(self, lines: list[LogLine]) -> None:
-        dropped = self.missing - self._told
+        dropped = self.missing - self._reported
         try:
             if dropped:
                 missing = self._output.missing.format(dropped)
                 self._output.write(evolve(lines[0], level="warn", text=missing))
-                self._told += dropped
+                self._reported += dropped
             self._output.write(*lines)
         except OSError as error:
             self._lines.extendleft(reversed(lines))

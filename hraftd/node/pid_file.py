@@ -1,9 +1,10 @@
 """
-Pid files that a killed node has left behind.
+Removes stale pid files that were left behind by a killed node.
 
-``twistd`` writes its process id into a file, and refuses to start while a process of
-that number runs. After a crash this may be any other process. In a container it is
-usually the new node itself, since each start begins with the same numbers.
+``twistd`` writes its process id to a file, and refuses to start while a process with
+that id is running. After a crash the id may belong to an unrelated process. In a
+container it usually belongs to the new node itself, because process ids are the same on
+every start.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def remove_if_stale(pid_file: Path) -> None:
     except OSError:
         return
     if content and not (content.isdigit() and _is_stale(int(content))):
-        # twistd says what is wrong, or removes the file.
+        # Leave it to twistd to report the problem or remove the file.
         return
     try:
         pid_file.unlink()
@@ -49,7 +50,7 @@ def remove_if_stale(pid_file: Path) -> None:
 
 
 def _is_stale(pid: int) -> bool:
-    # Not only a part of an argument, as in: sh -c "twistd -n hraftd".
+    # Match whole arguments, so that sh -c "twistd -n hraftd" does not count.
     return pid == os.getpid() or not any(
         re.fullmatch(r"(.*[/.])?twistd(\.py)?", word) for word in _command_line(pid)
     )

@@ -1,8 +1,8 @@
 """
-What ``--secure`` adds to a node: TLS below its HTTP port, a memory, and warnings.
+What ``--secure`` adds to a node: TLS on its HTTP port, a marker file and warnings.
 
-The certificates and users are in :mod:`hraftd.security`; the Raft port and the links to
-peers get them directly, and :mod:`hraftd.web` checks what users may do. A node without
+The certificates and users are in :mod:`hraftd.security`. The Raft port and the links to
+peers use them directly, and :mod:`hraftd.web` checks users' rights. A node without
 ``--secure`` does not import them.
 """
 
@@ -39,12 +39,16 @@ _DAY = 86_400.0
 
 _log = Logger()
 
-#: The file in the data directory of a node that serves nobody without TLS and a user.
+#: A file that marks the data directory of a node that requires TLS and authentication.
 _MARK = "hraftd.sqlite3-secure"
 
 
 def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
-    """Return the certificates and users of a node; ``None`` without ``--secure``."""
+    """
+    Return the certificates and users of a node; ``None`` without ``--secure``.
+
+    :raises CannotStart: if the secure directory cannot be used.
+    """
     if settings.secure is None:
         return None
     from hraftd.security.credentials import NodeSecurity
@@ -68,11 +72,12 @@ def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
 
 def remember_security(settings: Settings) -> None:
     """
-    Mark the data directory of a secure node, and refuse to open its ports to everybody.
+    Mark a secure node's data directory, so that it cannot start insecure by accident.
 
     ``--insecure-too`` and ``--insecure`` remove the mark.
 
-    :raises CannotStart: if the node was secure, and the options do not say what it is.
+    :raises CannotStart: if the node was secure and neither ``--secure`` nor
+        ``--insecure`` is given, or if the mark cannot be changed.
     """
     if settings.data_dir is None:
         return
@@ -97,7 +102,7 @@ def remember_security(settings: Settings) -> None:
 
 
 def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
-    """Return what weakens the protection of a node, each in a sentence."""
+    """Return a warning for each weakness in a node's security."""
     if security is not None:
         found = [*security.weaknesses]
         if settings.insecure_too:
@@ -118,14 +123,14 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
         return []
     return [
         f"anyone who can reach the {' or the '.join(reachable)} port over the network "
-        "has full access; --secure demands a password"
+        "has full access; use --secure to require a password"
     ]
 
 
 def reminders(
     clock: IReactorTime, find_weaknesses: Callable[[], list[str]]
 ) -> Periodic:
-    """Return what logs these weaknesses when a node starts, and then daily."""
+    """Return a service that logs the weaknesses at startup and then daily."""
 
     def remind() -> None:
         for what in find_weaknesses():
@@ -142,6 +147,7 @@ def _is_reachable(endpoint: str) -> bool:
 
 
 def behind_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory:
+    """Wrap the HTTP site in TLS, with throttled logging of failed handshakes."""
     from hraftd.security.fairness import TimeSlicer
     from hraftd.security.tls import TlsFactory
 
@@ -152,7 +158,7 @@ def behind_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory
             host,
             reason,
             lambda more: _log.warn(
-                "no TLS with the client at {host}: {reason}{more}",
+                "TLS failed with the client at {host}: {reason}{more}",
                 host=host,
                 reason=reason,
                 more=more,
@@ -165,6 +171,7 @@ def behind_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory
         accepts_plain=security.insecure_too,
         answer_to_plain=site.answer_to_plain,
         failed=failed,
-        # Not the site's, as its clients would wait for those who are not clients yet.
+        # Separate from the site's, so that established clients do not wait for
+        # handshakes.
         time_slicer=TimeSlicer(clock),
     )

@@ -29,7 +29,7 @@ VOTES = VotePolicy(dead_after=60.0, forget_after=86_400.0)
 class Settings:
     """The options of a node, checked and complete."""
 
-    #: Its id, the addresses that it tells others, and whether it wants a vote.
+    #: The node's id, its advertised addresses, and whether it should be a voter.
     me: Server
     #: Endpoint strings of the two ports.
     raft_endpoint: str
@@ -42,22 +42,22 @@ class Settings:
     read_level: ReadLevel = ReadLevel.LOCAL
     snapshots: SnapshotPolicy = field(factory=SnapshotPolicy)
     limits: Limits = field(factory=Limits)
-    #: Of web pages of other sites that may read and write.
+    #: The origins of other web sites whose pages may read and write.
     allowed_origins: tuple[str, ...] = ()
     trusted_proxies: tuple[Network, ...] = ()
     #: The directory with the certificates and users of a secure cluster.
     secure: Path | None = None
-    #: Whether a secure node also serves those without TLS or user.
+    #: Whether a secure node also serves clients without TLS or authentication.
     insecure_too: bool = False
     #: Whether a node that was secure may start without ``secure``.
     insecure: bool = False
     #: When silent members lose their vote, and their place in the cluster.
     votes: VotePolicy = VOTES
-    #: How many nodes without data begin a cluster together; 0 for none.
+    #: How many nodes without data bootstrap a cluster together; 0 to disable.
     expect: int = 0
-    #: What reads by lease may assume about clocks.
+    #: What lease reads may assume about clocks.
     leases: LeasePolicy = field(factory=LeasePolicy)
-    #: The file of the audit log, if there is to be one.
+    #: The path of the audit log; ``None`` to disable it.
     audit_log: Path | None = None
     #: The election timeout, and the other timeouts and limits of the algorithm.
     timing: Timing = field(factory=Timing)

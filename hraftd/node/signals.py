@@ -1,8 +1,9 @@
 """
 What a node does with the signals that operators, terminals and supervisors send.
 
-Without this, most of them would end the process at once, and a leader could not hand
-over. ``docs/reference.rst`` lists what each does. Windows has only a few of them.
+By default most of these signals would end the process immediately, before a leader
+could transfer its leadership. ``docs/reference.rst`` lists what each signal does.
+Windows has only a few of them.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: Signals that would end the process, besides the three that Twisted knows. Among them
-#: are Ctrl-\\, a limit of processor time, and a failing power supply.
+#: Signals that would end the process, besides the three that Twisted handles. They
+#: include Ctrl-\\, the CPU time limit, and a power failure.
 STOPPING = ("SIGQUIT", "SIGUSR2", "SIGALRM", "SIGXCPU", "SIGPWR")
 
 
@@ -32,12 +33,10 @@ def _number(name: str) -> signal.Signals | None:
 
 
 def keep_running(writers: Iterable[LogWriter]) -> None:
-    """Let signals that are no reason to stop do what operators expect."""
+    """Reopen the logs on SIGHUP, rotate them on SIGUSR1, and ignore SIGTTOU."""
 
     def reopen(number: int, frame: FrameType | None) -> None:
-        _log.info(
-            "SIGHUP: the log file, if any, is opened again; new options need a restart"
-        )
+        _log.info("SIGHUP: reopening the log file, if any; new options need a restart")
         for writer in writers:
             writer.reopen()
 
@@ -48,12 +47,12 @@ def keep_running(writers: Iterable[LogWriter]) -> None:
     for name, action in (
         ("SIGHUP", reopen),
         ("SIGUSR1", rotate),
-        # Else ``stty tostop`` would suspend a node in the background that logs a line.
+        # Otherwise ``stty tostop`` would suspend a background node when it logs.
         ("SIGTTOU", signal.SIG_IGN),
     ):
         number = _number(name)
-        # After nohup, SIGHUP is ignored. An observer of the log that the operator has
-        # chosen may have functions of its own here.
+        # Replace even SIG_IGN, which nohup sets for SIGHUP, but keep any handler that
+        # the operator's log observer has installed.
         if number is not None and not callable(signal.getsignal(number)):
             signal.signal(number, action)
 
@@ -63,17 +62,17 @@ def ending_at_once() -> Iterator[None]:
     """
     Let SIGINT and SIGTERM end the process at once, until the reactor handles them.
 
-    That is safe, since a node that still starts has promised nothing. Without this,
+    This is safe because a node that is still starting has promised nothing. Without it,
     Ctrl-C would show a traceback, and process 1 of a container would ignore SIGTERM.
     """
 
     def end(number: int, frame: FrameType | None) -> None:
         signal.signal(number, signal.SIG_DFL)
         os.kill(os.getpid(), number)
-        # Process 1 is not ended by its own signal.
+        # Process 1 is not killed by a signal that it sends to itself.
         os._exit(128 + number)
 
-    # A shell lets what it starts in the background ignore SIGINT.
+    # A shell starts background jobs with SIGINT ignored; keep it that way.
     before = {
         number: action
         for number in (signal.SIGINT, signal.SIGTERM)
@@ -91,9 +90,9 @@ def ending_at_once() -> Iterator[None]:
 
 def stop_once() -> None:
     """
-    Let all signals that stop the node do it the same way, and only the first one.
+    Make every stop signal shut the node down cleanly, and ignore all but the first.
 
-    Call it when the reactor runs, since Twisted installs its own functions before that.
+    Call this once the reactor is running, after Twisted has installed its handlers.
     """
     # A signal that was ignored when the process started stays ignored.
     stops: dict[int, Callable[[int, FrameType | None], object]] = {
@@ -111,7 +110,7 @@ def stop_once() -> None:
         for each in (*stops, *others):
             signal.signal(each, signal.SIG_IGN)
         if number not in stops:
-            _log.info("{name} stops the node", name=signal.Signals(number).name)
+            _log.info("stopping on {name}", name=signal.Signals(number).name)
             number = signal.SIGTERM
         stops[number](number, frame)
 

@@ -124,7 +124,8 @@ class Controller:
         """
         Start an empty node, and return its HTTP address.
 
-        :raises HostError: after several failures in a row, and from then on at once.
+        :raises HostError: after several consecutive failures, and immediately on every
+            later call.
         """
         while self._failures < _ATTEMPTS:
             try:
@@ -154,6 +155,6 @@ class Controller:
         try:
             return self._host.request(request)
         except BaseException:
-            # After an interruption, a late response would answer the next request.
+            # After an interruption, a late response would be taken for the next one.
             self.close()
             raise

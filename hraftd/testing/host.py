@@ -33,7 +33,7 @@ _REMEMBERED = 4096
 #: How many free ports to try before one is reused after all.
 _PORT_ATTEMPTS = 100
 
-#: Seconds between checks whether a new node leads.
+#: Seconds between checks of whether a new node has become the leader.
 _POLL_INTERVAL = 0.002
 
 
@@ -69,8 +69,8 @@ def _respond(response: str) -> None:
 
 
 def _read_requests(reactor: Any, requests: DeferredQueue[str]) -> None:
-    """Pass requests to the reactor; exit at any other line, or at the end."""
-    # Not sys.stdin: the interpreter would wait at exit for its lock.
+    """Pass requests to the reactor; exit on any other line, or at end of file."""
+    # Avoid sys.stdin: the interpreter would wait for its lock at exit.
     with open(0, "rb", buffering=0) as pipe:
         while (request := pipe.readline().decode().strip()) in (START, STOP):
             reactor.callFromThread(requests.put, request)

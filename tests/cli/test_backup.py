@@ -64,7 +64,7 @@ def test_a_backup_replaces_no_device(tmp_path: Path) -> None:
     for place in places:
         refused = shell.run(f"backup {place} --force")
         assert refused.status == FAILED
-        assert "cannot be a file" in refused.err
+        assert "cannot be used as a file" in refused.err
         assert not place.is_file()
 
 
@@ -183,7 +183,7 @@ def test_what_is_no_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         (lambda data: data.replace(b"\n", b"\r\n"), "hraftd backup FILE"),
         (lambda data: b"\xef\xbb\xbf" + data, "hraftd backup FILE"),
         (lambda data: data.decode("cp437").encode("utf-16"), "hraftd backup FILE"),
-        (lambda data: b'{"a": "b", "c": "d"}', "is not a backup of hraftd"),
+        (lambda data: b'{"a": "b", "c": "d"}', "is not a hraftd backup"),
     ],
     ids=["empty", "gzip", "crlf", "bom", "utf16", "json"],
 )

@@ -213,7 +213,7 @@ def test_ctrl_c_leaves_a_write_in_doubt(start: Callable[..., Process]) -> None:
         assert asked.wait(DEADLINE)
         write.ctrl_c()
         assert write.ended() == INTERRUPTED
-        assert write.lines == ["hraftd set: interrupted; it may or may not be done"]
+        assert write.lines == ["hraftd set: interrupted; the outcome is unknown"]
 
 
 # What becomes of the nodes.

@@ -75,7 +75,7 @@ def test_conditions(shell: Shell) -> None:
     index = json.loads(shell.run("set lock node1 --if-absent --json").out)["index"]
     again = shell.run("set lock node2 --if-absent")
     assert (again.status, again.out) == (NOT_MET, "")
-    assert f"'lock' exists already, with index {index}" in again.err
+    assert f"'lock' already exists, with index {index}" in again.err
     wrong = shell.run(f"delete lock --if-index {index - 1}")
     assert wrong.status == NOT_MET
     assert shell.run("get lock").out == "node1\n"
@@ -101,7 +101,7 @@ def test_a_value_from_the_standard_input() -> None:
     for data, said in (
         (b"\xff", "not UTF-8"),
         ("a".encode("utf-16"), "is UTF-16, as Windows writes it; save it as UTF-8"),
-        (bytes((8 << 20) + 1), "more than"),
+        (bytes((8 << 20) + 1), "exceeds"),
     ):
         with pytest.raises(CommandError, match=said) as stopped:
             read_value("-", io.BytesIO(data))
@@ -198,9 +198,9 @@ def test_watch(shell: Shell) -> None:
 
 def test_somebody_who_waits_is_told() -> None:
     """At a terminal, after a while and once; a script reads nothing but the end."""
-    told = "no answer yet from localhost:11000; trying for 8 s\n"
+    told = "no response yet from localhost:11000; trying for 8 s\n"
     shell = Shell(output=Terminal)
-    assert "no answer yet" not in shell.run("set a b").err
+    assert "no response yet" not in shell.run("set a b").err
     shell.group.cut("node1", "node2")
     assert shell.run("set a b --timeout 8s").err.startswith(told)
     shell.output = io.StringIO
@@ -216,7 +216,8 @@ def test_nobody_to_wait_for(shell: Shell, command: str) -> None:
     assert ran == Ran(
         UNAVAILABLE,
         "",
-        "localhost:1: connection refused; try again, or other nodes with --endpoint",
+        "localhost:1: connection refused; try again, or choose other nodes with "
+        "--endpoint",
     )
 
 
@@ -228,7 +229,7 @@ def test_no_majority() -> None:
     # The leader has not noticed yet.
     unknown = shell.run("set a b --timeout 15s")
     assert (unknown.status, unknown.out) == (UNKNOWN, "")
-    assert "before you repeat it" in unknown.err
+    assert "before you retry" in unknown.err
     refused = shell.run("set a b --timeout 15s")
     assert refused.status == UNAVAILABLE
     assert refused.err.count("try again") == 1

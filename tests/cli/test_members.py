@@ -96,7 +96,7 @@ def test_status_names_weaknesses() -> None:
     ]
     assert _troubles(members) == [
         "node1: the port is open",
-        "node1 and node0, node2 have different users; copy the file users to "
+        "node1 and node0, node2 have different users; copy the users file to "
         "every node",
     ]
     assert "users" not in shell.run("status").out
@@ -205,7 +205,12 @@ def test_two_who_think_that_they_lead() -> None:
     ("tolerated", "silence", "said", "why"),
     [
         (1, 25, "; can lose 1 more", None),
-        (0, 3000, "; can lose no more", "since the leader does not hear node1, node2"),
+        (
+            0,
+            3000,
+            "; can lose no more",
+            "since the leader has not heard from node1, node2",
+        ),
         (0, 25, "; can lose no more", "since not all voters keep up with the log"),
         (None, 25, "", None),
     ],
@@ -278,7 +283,7 @@ def test_another_node_at_the_address() -> None:
     sites = shell.network.sites
     sites["localhost:11001"] = sites["localhost:11002"]
     ran = shell.run("status")
-    assert "another node, node2, answers" in ran.out
+    assert "another node, node2, responds" in ran.out
     assert "2 of 3 members answer" in ran.out
 
 
@@ -328,7 +333,9 @@ def test_remove() -> None:
     shell = Shell()
     ran = shell.run("remove node2 --endpoint localhost:11001")
     assert (ran.status, ran.err) == (0, "")
-    assert ran.out.startswith("node2 is no longer a member; if it still runs, stop it")
+    assert ran.out.startswith(
+        "node2 is no longer a member; stop it if it is still running"
+    )
     again = shell.run("remove node2 --json")
     assert (again.status, again.out) == (FAILED, "")
     assert "no member of this cluster is called node2" in again.err
@@ -374,7 +381,7 @@ def test_a_request_that_ends_without_an_answer() -> None:
     ran = shell.run("remove node2 --timeout 2s")
     assert writes
     assert ran.status == 4, ran
-    assert "before you repeat it" in ran.err
+    assert "before you retry" in ran.err
 
 
 @pytest.mark.parametrize(

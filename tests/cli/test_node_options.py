@@ -76,7 +76,7 @@ class TestSettings:
         """When silent members lose their vote and their place; 0 is never."""
         settings = settings_of("--dead-after", "5m", "--forget-after", "0")
         assert settings.votes == VotePolicy(300, 0)
-        assert "--dead-after: 10ms is too short; take 0" in refusal_of(
+        assert "--dead-after: 10ms is too short; use 0" in refusal_of(
             "--dead-after", "10ms"
         )
 
@@ -87,7 +87,7 @@ class TestSettings:
         for value, reason in (
             ("499ms", "lease reads at other nodes rely on at least 500ms"),
             ("1000", "a number without a unit means seconds"),
-            ("soon", "is not a time"),
+            ("soon", "is not a duration"),
         ):
             assert reason in refusal_of("--election-timeout", value)
 
@@ -180,7 +180,7 @@ class TestSettings:
         for last in (), ("--join", "localhost:1"), ("--insecure-too", "--secure=x"):
             settings = settings_of("--id", "node0", *last, "node0")
             assert settings.data_dir == Path("node0")
-        assert "'data' is no command" in refusal_of("--id", "node0", "data")
+        assert "unknown command 'data'" in refusal_of("--id", "node0", "data")
         (tmp_path / "data").mkdir()
         assert settings_of("--id", "node0", "data").data_dir == Path("data")
 
@@ -229,7 +229,10 @@ WRONG = [
     (["--id", "a b"], "--id: 'a b' is not a valid node id"),
     (["--id", "a" * 129], "is not a valid node id; use up to 128"),
     (["--haddr", ""], "--haddr: '' is not host:port"),
-    (["--haddr", "localhost:http"], "--haddr: 'http' in 'localhost:http' is no port"),
+    (
+        ["--haddr", "localhost:http"],
+        "--haddr: 'http' in 'localhost:http' is not a port number",
+    ),
     (["--haddr", "0.0.0.0:80"], "name one with --hadv HOST:PORT"),
     (["--raddr", "[::]:80"], "name one with --radv HOST:PORT"),
     (["--raddr", ":0"], "name one with --radv HOST:PORT"),
@@ -237,29 +240,32 @@ WRONG = [
     (["--raddr", "tcp:eighty"], "--raddr: 'eighty'"),
     (["--haddr", "unix:/run/x"], "name one with --hadv HOST:PORT"),
     (["--hadv", "0.0.0.0"], "--hadv: '0.0.0.0' is not host:port"),
-    (["--hadv", "db:0"], "--hadv: nobody can dial port 0"),
-    (["--hadv", "0.0.0.0:80"], "--hadv: nobody can dial '0.0.0.0:80'"),
-    (["--radv", "[::]:80"], "--radv: nobody can dial '[::]:80'"),
+    (["--hadv", "db:0"], "--hadv: cannot connect to port 0"),
+    (
+        ["--hadv", "0.0.0.0:80"],
+        "--hadv: cannot connect to the wildcard address '0.0.0.0:80'",
+    ),
+    (["--radv", "[::]:80"], "--radv: cannot connect to the wildcard address '[::]:80'"),
     (["--haddr", ":1", "--raddr", ":1"], "--haddr and --raddr are both localhost:1"),
     (["--join", ""], "--join: '' has no address; write host:port"),
     (["--join", " , "], "--join: ' , ' has no address"),
     (["--join", "https://a:1"], "--join: a node speaks HTTPS only with --secure DIR"),
     (["--hadv", "https://a:1"], "--hadv: a node speaks HTTPS only with --secure DIR"),
     (["--secure", ""], "--secure is empty"),
-    (["--insecure-too"], "--insecure-too changes only what --secure DIR does"),
-    (["--insecure", "--secure", "x"], "--insecure is for a node without --secure"),
-    (["--insecure", "--insecure-too"], "for a node without --secure and --insecure-to"),
-    (["--on-follower", "proxy"], "'proxy' is none of: error, redirect, forward"),
-    (["--read-level", "Weak"], "'Weak' is none of: none, local, weak, lease,"),
+    (["--insecure-too"], "--insecure-too has no effect without --secure DIR"),
+    (["--insecure", "--secure", "x"], "--insecure cannot be combined with --secure"),
+    (["--insecure", "--insecure-too"], "combined with --secure or --insecure-to"),
+    (["--on-follower", "proxy"], "'proxy' is not one of: error, redirect, forward"),
+    (["--read-level", "Weak"], "'Weak' is not one of: none, local, weak, lease,"),
     (["--audit-log", ""], "--audit-log is empty"),
-    (["--log-level", "verbose"], "'verbose' is none of: debug, info, warn, error"),
+    (["--log-level", "verbose"], "'verbose' is not one of: debug, info, warn, error"),
     (["--nonvoter=perhaps"], "--nonvoter: 'perhaps' is neither true nor false"),
     (["--nonvoter", "false"], "write --nonvoter=false, or ./false for a new data dir"),
     (["--join", "a:1", "b:1"], "with commas, as in --join a:1,b:1"),
     (["--join=a:1", "b:1"], "with commas, as in --join a:1,b:1"),
     (["\u2013id", "node0"], "the dash of '\u2013id' is not a hyphen; type --id"),
     (["\u2014\u2014inmem"], "is not a hyphen; type --inmem"),
-    (["ls"], "'ls' is no command; did you mean list?"),
+    (["ls"], "unknown command 'ls'; did you mean list?"),
     (["--snapshot-threshold", "0"], "--snapshot-threshold: '0' is not a number"),
     (["--snapshot-trailing", "0"], "'0' is not a number of entries"),
     (["--max-key-bytes", "0"], "--max-key-bytes: '0' is not a number of bytes"),

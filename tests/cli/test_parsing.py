@@ -123,20 +123,20 @@ def test_endpoint_may_be_singular_or_plural(monkeypatch: pytest.MonkeyPatch) -> 
         ("get a --level soon", "invalid choice: 'soon'"),
         ("get a --endpoint nowhere", "--endpoint"),
         ("get a --endpoint ,", "',' has no address"),
-        ("get a --endpoint a:0", "nobody can dial port 0"),
+        ("get a --endpoint a:0", "cannot connect to port 0"),
         ("get a --timeout 0", "'0' is not a time"),
-        ("get a --timeout nan", "'nan' is not a time"),
+        ("get a --timeout nan", "'nan' is not a duration"),
         ("set a", "required: VALUE"),
-        ("set a b --ttl 1y", "'1y' is not a time"),
+        ("set a b --ttl 1y", "'1y' is not a duration"),
         ("set a b --ttl -1", "--ttl"),
         ("set a b --if-index x", "'x' is not an index"),
         ("set a b --if-index 1 --if-absent", "not allowed with"),
         ("list --limit 0", "'0' is not a number above 0"),
         ("watch --after -1", "--after"),
         ("remove", "required: ID"),
-        ("dev --nodes 0", "take 1 to 9, not '0'"),
-        ("dev --nodes 10", "take 1 to 9, not '10'"),
-        ("dev --port 65000", "take 1 to 64000"),
+        ("dev --nodes 0", "expected 1 to 9, not '0'"),
+        ("dev --nodes 10", "expected 1 to 9, not '10'"),
+        ("dev --port 65000", "expected 1 to 64000"),
         ("dev --port 1 --free-ports", "not allowed with"),
         ("dev data", "unrecognized arguments: data"),
         # A key in another encoding than the system's.
@@ -228,7 +228,7 @@ def test_options_without_a_command(
         __main__.main()
     assert ended.value.code == USAGE
     [line] = capsys.readouterr().err.splitlines()
-    assert line.endswith(f"type for example: {example}")
+    assert line.endswith(f"for example: {example}")
 
 
 @pytest.mark.parametrize(
@@ -241,7 +241,7 @@ def test_options_without_a_command(
         (["del", "k"], "did you mean delete?"),
         (["recovery"], "did you mean recover?"),
         (["start"], "hraftd without a command runs a node"),
-        (["node0"], "hraftd --help lists all"),
+        (["node0"], "hraftd --help lists the commands"),
     ],
 )
 def test_unknown_word(
@@ -259,7 +259,7 @@ def test_unknown_word(
         __main__.main()
     assert ended.value.code == USAGE
     [line] = capsys.readouterr().err.splitlines()
-    assert line.startswith(f"hraftd: {words[0]!r} is no command; ")
+    assert line.startswith(f"hraftd: unknown command {words[0]!r}; ")
     assert said in line
     assert line.endswith(f" type ./{words[0]}")
     assert list(tmp_path.iterdir()) == []
@@ -311,7 +311,7 @@ def test_help_of_the_node_names_the_commands(
     listed = re.findall(r"^  hraftd (\w+) +\w", text, re.M)
     assert listed == [*COMMANDS]
     assert max(map(len, text.splitlines())) <= 80
-    assert "written ./get" in text
+    assert "as a path: ./get" in text
 
 
 def test_help_of_the_plugin_does_not(

@@ -92,7 +92,7 @@ def test_recovers_on_yes(
     assert found == (
         f"{NODE}, of cluster {CLUSTER}, has a log that ends at entry 2 of term 1; with "
         "all of its entries there are 2 keys.\n"
-        "Its members have been:\n"
+        "Its current members are:\n"
         "  node0: voter, Raft at localhost:12000, HTTP at localhost:11000\n"
         "They will be:\n"
         "  node0: voter, Raft at new:12000, HTTP at new:11000\n"
@@ -177,7 +177,7 @@ def test_left_out_of_recovery(
     assert operator.recovers("--yes") == FAILED
     said, error = capsys.readouterr()
     assert said == ""
-    assert "not to be a member" in error
+    assert "not among the new members" in error
     assert operator.members is None
 
 

@@ -82,7 +82,7 @@ def test_user(directory: Path) -> None:
     assert not found.may_write("config/x")
     assert user.partition(":")[2] not in text
     told = run("user", str(directory), "b", output=Terminal)
-    assert "not shown again" in told.err
+    assert "not be shown again" in told.err
     assert json.loads(run("user", str(directory), "c", "--json").out)["name"] == "c"
 
 
@@ -94,7 +94,7 @@ def test_another_password(directory: Path) -> None:
     assert "still works, and has its own rights (write)" in again.err
     assert f"hraftd user {where} --set-rights app RIGHT..." in again.err
     assert f"hraftd user {where} --remove-old app" in again.err
-    for said in ("", "app has one password, which stays; first add another\n"):
+    for said in ("", "app has only one password; add another first\n"):
         removed = run("user", where, "--remove-old", "app")
         assert (removed.status, removed.err) == (DONE, said)
         assert run("user", where, "--list").out.endswith("  read\n")
@@ -119,7 +119,7 @@ def test_another_password(directory: Path) -> None:
 def test_anyone(directory: Path) -> None:
     """Requests without a user have rights, but no password."""
     made = run("user", str(directory), ANYONE, "read:public/")
-    assert made.out == "done; requests without a user have these rights\n"
+    assert made.out == "done; anonymous requests have these rights\n"
     users = Users.parse(read_directory(directory).text("users"), ())
     assert users.anyone.may_read("public/x")
 
@@ -216,7 +216,7 @@ def test_a_user(ask: Ask, secure: Path) -> None:
         ran = ask(*words, **told)
         assert (ran.status, ran.out) == (FAILED, "")
         assert "app may not" in ran.err
-        assert ran.err.endswith("the administrator may, with --secure DIR")
+        assert ran.err.endswith("use --secure DIR to act as the administrator")
 
 
 def test_what_to_type(ask: Ask, secure: Path, tmp_path: Path) -> None:
@@ -229,8 +229,8 @@ def test_what_to_type(ask: Ask, secure: Path, tmp_path: Path) -> None:
     for ran, said in (
         (ask("get", "x"), how),
         (ask("get", "x", CA=ca), how),
-        (ask("get", "x", CA=ca, USER="app:secret"), "no app with this password"),
-        (ask("get", "x", SECURE=other), f"does not know the password in {other}"),
+        (ask("get", "x", CA=ca, USER="app:secret"), "no user app with this password"),
+        (ask("get", "x", SECURE=other), f"rejects the password in {other}"),
         (ask("get", "x", USER="app:secret"), "HRAFTD_CA"),
         (ask("get", "x", USER="secret"), "HRAFTD_USER in the environment is not"),
         (ask("get", "x", CA=ca, SECURE=secure), "unset one of them"),

@@ -82,14 +82,14 @@ def test_the_first_failure_ends_it(run: Run) -> None:
     assert err == ["hraftd shell: line 2: hraftd get: there is no key 'nothing'"]
     status, out, err = run(text, "--keep-going")
     assert (status, len(out)) == (NOT_MET, 2)
-    assert err[1] == "line 4: 'statsu' is no command; did you mean status?"
+    assert err[1] == "line 4: unknown command 'statsu'; did you mean status?"
 
 
 @pytest.mark.parametrize(
     ("text", "said"),
     [
         ("set a -\n1", "line 1: hraftd set: there is no standard input"),
-        ("set a '\n1", "the quotation in line 1 has no end quote"),
+        ("set a '\n1", "the quote opened on line 1 is never closed"),
         (b"get \xff", "line 1 is not UTF-8"),
         ("dev", "dev works only outside of this shell"),
         ("get a b", "unrecognized arguments: b"),
@@ -144,7 +144,7 @@ def test_ctrl_c(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hraftd.cli.shell._Shell.close", lambda _: None)
     status, out, [line] = run("set a 1\nset b 1\n", "--keep-going")
     assert (status, out) == (INTERRUPTED, [])
-    assert line.endswith("line 1: hraftd set: interrupted; it may or may not be done")
+    assert line.endswith("line 1: hraftd set: interrupted; the outcome is unknown")
 
 
 def test_at_a_prompt(
@@ -168,7 +168,7 @@ def test_at_a_prompt(
     assert out[1:3] == ["a", "b"]
     assert err == [
         "hraftd get: there is no key 'nothing'",
-        "'gett' is no command; did you mean get?",
+        "unknown command 'gett'; did you mean get?",
     ]
     assert prompts[2] == "> "
     assert set(prompts) == {"hraftd> ", "> "}

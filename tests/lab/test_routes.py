@@ -199,8 +199,8 @@ def test_node_with_hung_disk_can_be_killed_healed_and_stopped() -> None:
         hang_a_save()
     finally:
         output = laboratory.end()
-    assert "all have stopped" in output
-    for complaint in ("Traceback", "was killed", "not everything has stopped"):
+    assert "all nodes stopped" in output
+    for complaint in ("Traceback", "was killed", "shutdown has not finished"):
         assert complaint not in output
 
 

@@ -118,7 +118,7 @@ def test_standard_output_is_shared_with_the_log(tmp_path: Path) -> None:
         node.stop()
     finally:
         node.kill()
-    assert "begins cluster" in node.log
+    assert "created cluster" in node.log
     [line] = (line for line in node.log.splitlines() if '"keys"' in line)
     assert json.loads(line)["outcome"] == "done"
 

@@ -33,7 +33,7 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 def test_too_few_descriptors(limits: list[int]) -> None:
     """A node that could not work does not start, and says what to do."""
     limits[:] = [47, 47]
-    with pytest.raises(CannotStart, match="and may open 47"):
+    with pytest.raises(CannotStart, match="but may open only 47"):
         connection_limits(REACTOR)
 
 

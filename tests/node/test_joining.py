@@ -387,7 +387,7 @@ class NotJoinedTests(Joining):
         assert member.server.newcomers == []
         assert self.joined == []
         [warning] = self.warnings
-        assert "take another --id" in warning
+        assert "use another --id" in warning
         assert f"curl -XDELETE 'http://{ME.http}/nodes/node2?forward'" in warning
         # It goes on asking, so it joins once the operator has removed it.
         member.server.configuration = BEFORE
@@ -496,7 +496,7 @@ class NotJoinedTests(Joining):
     def test_half_an_answer(self) -> None:
         """It is none, even if it could be read, and one without an end is not read."""
         for site, words in (
-            (Half(breaks_off=True), "before the end of the answer"),
+            (Half(breaks_off=True), "before the end of the response"),
             (Fixed(200, b"x" * (1 << 22)), "too long"),
         ):
             self.events.clear()
@@ -641,7 +641,7 @@ class MovingTests(Joining):
         self.newcomer.configuration = Configuration((ME, LEADER, MOVED))
         self.network.settle(*[1.0] * 3)
         assert len(self.joined) == 1
-        assert all("not joined" in warning for warning in self.warnings)
+        assert all("cannot join" in warning for warning in self.warnings)
 
 
 class MemberTests(Joining):

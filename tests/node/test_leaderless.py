@@ -34,9 +34,12 @@ def answer(*members: str, leader: str | None = "node1", commit: int = 9) -> Any:
         ({"node1": answer("node1")}, "was removed from the cluster and"),
         ({"node1": answer("node1")}, "start it with --join localhost:11001"),
         ({"node2": answer("node0", "node1")}, "node1 leads the cluster, but this node"),
-        ({"node1": answer("node1", commit=4)}, "a majority of the voters answers"),
-        ({"node1": answer("node1", leader=None)}, "a majority of the voters answers"),
-        ({}, "since only 1 of 3 voters can be reached, and not node1, node2"),
+        ({"node1": answer("node1", commit=4)}, "a majority of the voters is reachable"),
+        (
+            {"node1": answer("node1", leader=None)},
+            "a majority of the voters is reachable",
+        ),
+        ({}, "since only 1 of 3 voters can be reached (cannot reach node1, node2)"),
     ],
 )
 def test_conclusions(answers: dict[str, Any], reason: str) -> None:
@@ -101,7 +104,7 @@ class InquiryTests(SynchronousTestCase):
         self.group.cut(*"abc")
         self.network.sites.clear()
         self.seconds(LONG - 5)
-        assert "start it with --join" in (self.c.status().leaderless or "")
+        assert "start this node with --join" in (self.c.status().leaderless or "")
         assert advice() == 0
         self.seconds(20)
         assert advice() == 1

@@ -363,7 +363,7 @@ class TestOnDisk:
         del events[:]
         self.run(evolve(settings, join=("elsewhere:1",)))
         assert any("node0 is back in cluster" in event for event in events)
-        assert not any("wants to join" in event for event in events)
+        assert not any("is joining" in event for event in events)
         assert any("--join has no effect" in event for event in events)
         assert not any("knows" in event for event in events)
 
@@ -387,7 +387,7 @@ class TestOnDisk:
         self.run(moved, until=lambda: any("has changed its" in one for one in events))
         said = [event for event in events if "knows" in event]
         assert len(said) == 2
-        assert all("is asked to change that" in event for event in said)
+        assert all("will be asked to update it" in event for event in said)
         assert not any("has no effect" in event for event in events)
         del events[:]
         self.run(moved)
@@ -403,7 +403,7 @@ class TestOnDisk:
         """A node without a vote has no cluster to begin."""
         me = evolve(ME, suffrage=Suffrage.NONVOTER)
         node = Node(evolve(SETTINGS, me=me, data_dir=tmp_path), Reactor(), fail)
-        with pytest.raises(CannotStart, match="with --nonvoter it cannot begin"):
+        with pytest.raises(CannotStart, match="with --nonvoter it cannot create"):
             node.startService()
 
     @pytest.fixture
@@ -424,7 +424,7 @@ class TestOnDisk:
         self.run(evolve(settings, join=("localhost:9",)))
         for _ in range(2):
             node = Node(settings, Reactor(), fail)
-            with pytest.raises(CannotStart, match="was to join a cluster and has not"):
+            with pytest.raises(CannotStart, match="has not finished joining"):
                 node.startService()
             # Its process would end now; here it must let go of its files.
             del node
@@ -441,7 +441,7 @@ class TestOnDisk:
     def test_removed_joins_again(self, removed: Settings, events: list[str]) -> None:
         """Told to join, it asks for its place again."""
         self.run(evolve(removed, join=("localhost:9",)))
-        assert any("node0 wants to join a cluster" in event for event in events)
+        assert any("node0 is joining a cluster" in event for event in events)
 
     def test_never_a_member(self, settings: Settings) -> None:
         """A node that knows a cluster and is not its member has to be told to join."""

@@ -201,4 +201,6 @@ def test_failed_handshakes(directory: Path) -> None:
             assert transport.disconnecting
     lines = [str(formatEvent(event)) for event in events]
     assert len(lines) == 5
-    assert lines[0] == ("no TLS with the client at 192.168.1.1: it speaks without TLS")
+    assert lines[0] == (
+        "TLS failed with the client at 192.168.1.1: it speaks without TLS"
+    )

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.client import Client
 
-#: How often an import starts over because another client has changed one of its keys.
+#: How many times an import is attempted if other clients keep changing its keys.
 ATTEMPTS = 5
 
 
@@ -44,6 +44,7 @@ def prepare_import(options: Namespace) -> None:
 
 
 async def import_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    """Apply the file in one transaction, or show a diff for ``--dry-run``."""
     from hraftd.cli.config_files import report
     from hraftd.cli.config_files.reading import location
     from hraftd.cli.config_files.tree import InvalidFile
@@ -83,9 +84,9 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
         )
         if options.dry_run or not plan.changes:
             return plan, None
-        ran = await client.transact(plan.conditions, plan.operations)
-        if ran.succeeded:
-            return plan, ran.index
+        result = await client.transact(plan.conditions, plan.operations)
+        if result.succeeded:
+            return plan, result.index
     raise CommandError(
         NOT_MET, "nothing was imported: another client keeps changing these keys"
     )
@@ -95,7 +96,7 @@ def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
     """
     Describe the first setting that exceeds the default limits of a node.
 
-    A node may have higher limits, so only the node refuses the setting.
+    A node may have higher limits, so the result only explains a refusal or warns.
     """
     from hraftd.cli.config_files.reading import location
     from hraftd.cli.config_files.tree import line_number, quoted
@@ -114,6 +115,7 @@ def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
 
 
 async def export_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    """Print the keys with a prefix as one JSON object, from a consistent read."""
     from hraftd.cli.config_files.consistent_read import read_prefix
 
     prefix = options.prefix
@@ -130,7 +132,7 @@ async def export_keys(client: Client, options: Namespace, screen: Screen) -> int
         return DONE
     text = json.dumps(document, indent=2, ensure_ascii=False)
     if screen.is_terminal and not text.replace("\n", "").isprintable():
-        # JSON has its own escapes for what could move the cursor.
+        # Use JSON's own escapes for characters that could move the cursor.
         text = json.dumps(document, indent=2)
     screen.exact(f"{text}\n")
     return DONE

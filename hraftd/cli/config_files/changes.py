@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _LIMITS = Limits()
 _PAGE_KEYS = 1000
-#: For a key that is about to expire: a TTL cannot be 0.
+#: The TTL to keep for a key that is about to expire, since a TTL cannot be 0.
 _SHORTEST_TTL = 0.001
 
 
@@ -100,7 +100,7 @@ async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
 
 
 def _common_prefix(ordered: list[str]) -> str:
-    """Return what all of these sorted keys begin with."""
+    """Return the longest common prefix of these sorted keys."""
     if not ordered:
         return ""
     first, last = ordered[0], ordered[-1]
@@ -131,7 +131,7 @@ def _operation(change: Change) -> Operation:
         return Delete(change.key)
     if change.old is None or change.old.ttl is None:
         return Set(change.key, change.new)
-    # Not keep_ttl, which a cluster refuses while any member is older than 0.4.0.
+    # Avoid keep_ttl, which a cluster refuses while any member is older than 0.4.0.
     return Set(change.key, change.new, max(change.old.ttl, _SHORTEST_TTL))
 
 

@@ -1,12 +1,13 @@
 """
 Reads all keys with a prefix as they were at one moment.
 
-Each page of a listing has an index of its own. If these differ, replaying the changes
-between the first and the last of them brings every page to the last index. Unlike
-listing again, that finishes however busy the cluster is.
+Each page of a listing is read at its own index. If the indexes differ, replaying the
+changes between the first and the last brings every page up to the last index. Unlike
+retrying the listing, this finishes however busy the cluster is.
 
-A node tells a watch its index as soon as the watch has caught up, and then every 15
-seconds. If the node had not reached the last index yet, a new watch asks again.
+A node sends its index to a watch as soon as the watch has caught up, and then every 15
+seconds. If the node has not yet reached the last index, a new watch is opened to get a
+fresh index sooner.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ async def read_prefix(
     Return the keys with a prefix and their values, at a moment during this call.
 
     :param timeout: seconds to look for another node if the connection is lost.
-    :raises Compacted: if more was written meanwhile than a node remembers.
+    :raises Compacted: if the node no longer has the changes made during the listing.
     """
     listed = await _list(client, prefix)
     reached, last = listed[0].index, listed[-1].index
@@ -75,7 +76,7 @@ def _merge(listed: list[Page], events: list[Event]) -> dict[str, str]:
 async def _collect(
     events: list[Event], last: int, watch: Watch, clock: IReactorTime, silence: float
 ) -> int:
-    """Add the events up to an index, or until a silence; return the index reached."""
+    """Collect events up to ``last`` or until a silence; return the index reached."""
 
     async def collect() -> None:
         async for event in watch:

@@ -26,11 +26,12 @@ _TRUE = Scalar("true", is_string=False)
 
 
 def is_consul_entry(node: Node) -> bool:
-    # A list of keys and plain values from elsewhere has no flags.
+    # Requiring "flags" rules out key-value lists from other tools.
     return isinstance(node, dict) and node.keys() >= {"key", "flags", "value"}
 
 
 def from_consul(entries: list[Node]) -> Table:
+    """Decode the entries of a Consul export, or raise :exc:`InvalidFile`."""
     members = []
     for entry in entries:
         assert isinstance(entry, dict)

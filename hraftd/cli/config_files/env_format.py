@@ -26,12 +26,13 @@ if TYPE_CHECKING:
 
     from hraftd.cli.config_files.tree import Table
 
-#: python-dotenv takes anything for a name, even ``"A"``, ``A+`` or ``;A``.
+#: A valid name. python-dotenv accepts anything, even ``"A"``, ``A+`` or ``;A``.
 _NAME = re.compile(r"[\w./:-]+")
 
 
 def parse(text: str) -> Table:
-    # A line has a name and a value.
+    """Parse a ``.env`` file, or raise :exc:`InvalidFile`."""
+    # Each line counts as two nodes: a name and a value.
     if 2 * text.count("\n") > MAX_NODES:
         raise InvalidFile(TOO_MANY)
     return new_table(_members(text))
@@ -41,10 +42,10 @@ def _members(text: str) -> Iterator[tuple[str, Member]]:
     for name, value, original, is_broken in parse_stream(StringIO(text)):
         if name is None and not is_broken:
             continue
-        # The parser's line is that of the blank lines before the binding.
+        # The parser's line number points at the blank lines before the binding.
         blank = original.string.removesuffix(original.string.lstrip())
         line = original.line + blank.count("\n")
         if name is None or value is None or not _NAME.fullmatch(name):
-            # The line is not quoted, as it may hold a secret.
+            # Do not echo the line, as it may contain a secret.
             raise InvalidFile("expected NAME=VALUE, with balanced quotes", line)
         yield name, Member(Scalar(value), line)

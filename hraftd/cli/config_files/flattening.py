@@ -1,4 +1,4 @@
-"""Turns a tree into keys and values: nesting becomes ``/``, and a list JSON text."""
+"""Flattens a tree: nested names are joined with ``/``, and lists become JSON."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def _settings(table: Table, prefix: str, depth: int) -> Iterator[tuple[str, Sett
 def _as_json(node: Node, depth: int, line: Line) -> str:
     if isinstance(node, Scalar):
         if node == Scalar("", is_string=False):
-            # YAML's null, which has no spelling to keep.
+            # An empty YAML value means null, and has no spelling to preserve.
             return "null"
         return node.text if node.is_json_literal else _json_string(node.text)
     if depth > MAX_DEPTH:

@@ -32,7 +32,7 @@ _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[][{}:,]')
 def parse(text: str) -> Table:
     """Parse a JSON object, or the output of ``consul kv export`` or ``etcdctl``."""
     if not text.strip():
-        # What a failed export leaves in a file or a pipe.
+        # A failed export typically leaves an empty file or pipe.
         raise InvalidFile("the input is empty")
     lines = _lines_of_names(text)
     literal = partial(Scalar, is_string=False)
@@ -102,7 +102,7 @@ def _node(value: object, lines: Iterator[int]) -> Node:
         case list():
             return [_node(item, lines) for item in value]
         case tuple():
-            # A name takes its line before the names inside its value do.
+            # Consume the name's line number before those of the names inside its value.
             return new_table(
                 (name, Member(line=next(lines), value=_node(item, lines)))
                 for name, item in value

@@ -1,4 +1,4 @@
-"""Reads a file as people save it, and hands its text to the parser of its format."""
+"""Reads and decodes a file, and passes its text to the parser for its format."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _EXTENSIONS = {"yml": "yaml", **{name: name for name in FORMATS}}
 
-#: How an object or a list of objects begins, but not a TOML table.
+#: Matches the start of a JSON object or list of objects, but not a TOML table.
 _JSON_START = re.compile(r"\s*(\{|\[\s*[]{])")
 
 
@@ -31,7 +31,7 @@ def read_settings(
     Return the settings of a file, or of the standard input for ``-``.
 
     :param file_format: one of ``FORMATS``, or ``None`` to detect it.
-    :raises Stop: with the file, the line and what is wrong there.
+    :raises CommandError: naming the file, the line and the problem.
     """
     text = ""
     try:
@@ -45,7 +45,7 @@ def read_settings(
 
 
 def _hint(text: str, number: int) -> str:
-    """Point out what pasting may have left in a broken line."""
+    """Return a hint if a broken line contains a typical copy-and-paste artefact."""
     line = "".join(text.split("\n", number)[number - 1 : number])
     if line.startswith("```"):
         return "; remove the Markdown fence"
@@ -80,7 +80,7 @@ def _read(file: str) -> bytes:
 
 def _decode(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32, with or without a BOM; unify the line ends."""
-    # Despite its module, this only looks for a BOM or for zeros in the first bytes.
+    # This is not specific to JSON: it only looks for a BOM or leading zero bytes.
     encoding = json.detect_encoding(data).removesuffix("-sig")
     try:
         text = data.decode(encoding)
@@ -97,7 +97,7 @@ def _decode(data: bytes) -> str:
 
 
 def _format_of(file: str, text: str) -> str:
-    """Go by the last known extension, as in ``.env.production``, or recognize JSON."""
+    """Use the last known extension, as in ``.env.production``, or detect JSON."""
     _, *extensions = Path(file).name.lower().split(".")
     for extension in reversed(extensions):
         if extension in _EXTENSIONS:

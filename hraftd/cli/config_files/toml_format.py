@@ -29,6 +29,7 @@ MAX_CHARACTERS = 1 << 20
 
 
 def parse(text: str) -> Table:
+    """Parse a TOML file, or raise :exc:`InvalidFile`."""
     if len(text) > MAX_CHARACTERS:
         limit = f"{MAX_CHARACTERS >> 20} MiB"
         raise InvalidFile(f"a TOML file holds at most {limit}; split it, or use JSON")
@@ -45,7 +46,7 @@ def _invalid(error: TOMLKitError, text: str) -> InvalidFile:
     reason = re.sub(r"\.? at line \d+ col \d+$", "", str(error))
     line = error.line if isinstance(error, ParseError) else None
     if line is None or error.__cause__ is not None:
-        # tomlkit notices a duplicate only some lines later, and tomllib at once.
+        # tomlkit reports a duplicate several lines late; tomllib gives the exact line.
         try:
             tomllib.loads(text)
         except (ValueError, RecursionError) as exact:

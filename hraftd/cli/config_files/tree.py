@@ -10,12 +10,12 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-#: Levels of nesting. The parsers are recursive.
+#: The maximum depth of nesting, because the parsers are recursive.
 MAX_DEPTH = 50
-#: Names and values in a file, including those inside lists.
+#: The maximum number of names and values in a file, including those inside lists.
 MAX_NODES = 400_000
-#: Bytes in a file, and characters after expanding it. This is more than a transaction
-#: holds, since keys that are up to date are not written.
+#: The maximum size of a file in bytes, and in characters after expansion. It is larger
+#: than a transaction, because keys that are up to date are not written.
 MAX_SIZE = 32 << 20
 
 TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
@@ -25,7 +25,7 @@ _JSON_LITERAL = re.compile(
     r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?"
 )
 
-#: A line number from 1, or a function that finds it where that is expensive.
+#: A line number starting at 1, or a function that computes it if that is expensive.
 Line: TypeAlias = "int | Callable[[], int]"
 
 
@@ -43,7 +43,7 @@ class InvalidFile(Exception):
 
 @frozen
 class Scalar:
-    """A string, or a number, date or other word in the spelling of the file."""
+    """A string, or a number, date or other literal as it is spelled in the file."""
 
     text: str
     is_string: bool = True

@@ -40,6 +40,7 @@ _NOTHING = Scalar("", is_string=False)
 
 
 def parse(text: str) -> Table:
+    """Parse a YAML file with one document, or raise :exc:`InvalidFile`."""
     loader = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
     try:
         return _Composer(yaml.parse(text, loader)).document()
@@ -143,7 +144,7 @@ class _Composer:
                 reason = "a name cannot be a list or a mapping; quote {{ templates }}"
                 raise InvalidFile(reason, _line(event))
             if not name.is_string and name.text != name.text.strip():
-                # YAML does not take no-break spaces for indentation.
+                # YAML does not treat no-break spaces as indentation.
                 reason = f"the name {quoted(name.text)} begins or ends with a space"
                 raise InvalidFile(reason, _line(event))
             member = Member(self._node(next(self._events), depth), _line(event))

@@ -1,4 +1,4 @@
-"""The function of each command that runs a program."""
+"""Maps each command that runs a program to its function."""
 
 from __future__ import annotations
 

@@ -37,9 +37,10 @@ from typing import Any
 
 def now() -> float:
     """
-    Return seconds on a clock that all processes share, and that counts suspension.
+    Return seconds on a system-wide clock that keeps counting during suspend.
 
-    This is the clock of :func:`hraftd.clock.boottime_clock`, which needs Twisted.
+    It matches :func:`hraftd.clock.boottime_clock`, which the guard cannot import
+    because it needs Twisted.
     """
     if sys.platform == "linux":
         return time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -59,7 +60,7 @@ def share(descriptor: int) -> int:
 
 
 def adopt(number: int) -> int:
-    """Return the descriptor that the parent has shared, and keep it from children."""
+    """Return the descriptor that the parent shared, and make it non-inheritable."""
     if sys.platform == "win32":
         import msvcrt
 

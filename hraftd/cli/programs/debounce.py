@@ -15,7 +15,7 @@ _LONGEST_BURST = 10
 
 
 class Debouncer:
-    """Remembers that something has changed until its one consumer asks."""
+    """Records changes, and wakes a single consumer when a burst has ended."""
 
     def __init__(self, clock: IReactorTime, quiet: float) -> None:
         """:param quiet: seconds without a change that end a burst."""

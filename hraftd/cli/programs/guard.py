@@ -1,5 +1,5 @@
 """
-The guard process: runs one program, and stops its tree when that is due.
+The guard process: runs one program, and stops its process tree when required.
 
 The tree is stopped when the deadline arrives, when hraftd asks for it or dies, and when
 the program has ended but has left other processes behind. The messages are described in
@@ -40,7 +40,7 @@ class Tree(Protocol):
         """Start the program and return its process id; may raise :exc:`OSError`."""
 
     def wait(self) -> int:
-        """Wait for the program's exit status; :exc:`OSError` if it never ran."""
+        """Wait for the exit status; raise :exc:`OSError` if the program never ran."""
 
     def is_empty(self) -> bool:
         """Return whether all processes are gone. Call this only after ``wait``."""

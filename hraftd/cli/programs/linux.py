@@ -26,7 +26,8 @@ def without_coerced_locale(environment: Mapping[str, str]) -> dict[str, str]:
     """
     Return an environment without the ``LC_CTYPE`` that Python adds in the C locale.
 
-    See PEP 538. Where ``/proc`` does not tell what this process started with, it stays.
+    See PEP 538. The variable is kept if ``/proc`` does not reveal this process's
+    original environment.
     """
     restored = dict(environment)
     with suppress(OSError), open("/proc/self/environ", "rb") as file:

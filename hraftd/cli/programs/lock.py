@@ -2,8 +2,8 @@
 ``hraftd lock``: runs a program while holding a lock.
 
 The client's :class:`~hraftd.client.locks.Lock` acquires and renews the lock, and knows
-how long it is certainly held. After each renewal that time becomes the guard's new
-deadline, so the program is stopped unless renewals keep arriving.
+until when it is guaranteed to be held. After each renewal that time becomes the guard's
+new deadline, so the program is stopped unless renewals keep succeeding.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hraftd.client import Client
     from hraftd.client.locks import Lock
 
-#: The part of the TTL between SIGTERM and SIGKILL when renewals fail.
+#: The fraction of the TTL between SIGTERM and SIGKILL when renewals fail.
 _WARNING_SHARE = 1 / 6
 
 #: Seconds between two checks for the first renewal.
@@ -37,6 +37,12 @@ _POLL_SECONDS = 0.02
 
 
 async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
+    """
+    Run the program under the lock, and return its exit status.
+
+    :raises CommandError: if the lock is not acquired or is lost, or the program cannot
+        be started.
+    """
     # The client would log the loss of the lock, which is reported below.
     getLogger("hraftd.client").addHandler(NullHandler())
     holder = f"process {os.getpid()} on {platform.node()}"
@@ -48,7 +54,7 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     try:
         return await _run(lock, options)
     finally:
-        # A loss after the end of the program does no harm.
+        # Losing the lock after the program has ended does no harm.
         with suppress(LockLost):
             await lock.__aexit__(None, None, None)
 
@@ -56,7 +62,8 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
 async def _run(lock: Lock, options: Namespace) -> int:
     """Run the program, and return only when its whole tree is gone."""
     warning = options.ttl * _WARNING_SHARE
-    # If acquiring was slow, the program would be stopped as soon as it has started.
+    # After a slow acquisition, wait for a renewal, or the program would be stopped
+    # right after it starts.
     while lock.is_held and lock._seconds_left() < 2 * warning:
         await deferLater(options.reactor, _POLL_SECONDS)
     supervisor = Supervisor(options.reactor, options.signals, grace=options.grace)

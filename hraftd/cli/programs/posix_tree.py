@@ -44,7 +44,7 @@ def _is_in_foreground() -> bool:
 
 def _send(pids: Iterable[int], number: int) -> None:
     for pid in pids:
-        # It has ended, or it belongs to another user.
+        # The process may have ended, or may belong to another user.
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
 
@@ -114,7 +114,7 @@ class PosixTree:
         self._borrows_terminal = not self._shares_group and _is_in_foreground()
         self._original_group = os.getpgrp()
         self._pid = 0
-        #: A pipe with the error number, if the program cannot be executed.
+        #: A pipe that carries the errno if the program cannot be executed.
         self._exec_error = -1
 
     def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> int:

@@ -30,6 +30,11 @@ if TYPE_CHECKING:
 
 
 async def run_with_keys(client: Client, options: Namespace, screen: Screen) -> int:
+    """
+    Run the program, and return its exit status.
+
+    :raises CommandError: if the keys are unusable, or the program cannot be started.
+    """
     return await _Runner(client, options, screen).run()
 
 
@@ -90,7 +95,7 @@ class _Runner:
         return environment
 
     async def _supervise(self) -> int:
-        """Run the program until it ends for another reason than a restart."""
+        """Run the program until it ends for any reason other than a restart."""
         options = self._options
         while True:
             self._is_restarting = False
@@ -110,7 +115,7 @@ class _Runner:
                 self._environment = self._current_environment()
 
     async def _restart_on_change(self, supervisor: Supervisor) -> None:
-        """Wait for a usable environment that differs, and stop the program then."""
+        """Wait for a new, usable environment, and then stop the program."""
         while True:
             await self._changes.wait()
             try:

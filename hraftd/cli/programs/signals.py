@@ -1,4 +1,4 @@
-"""Receives the signals that hraftd forwards to a program, or ends on."""
+"""Receives the signals that hraftd forwards to a program, or that make it exit."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-#: Signals that ask for an end.
+#: Signals that request termination.
 _ENDING = ("SIGINT", "SIGTERM", "SIGQUIT", "SIGBREAK")
 
 #: Signals that many servers take as a request to reload.
@@ -30,7 +30,7 @@ _SI_KERNEL = 0x80
 @frozen
 class Signal:
     number: int
-    #: Whether the terminal has sent it, and so to hraftd's whole process group.
+    #: Whether it came from the terminal, and so reached hraftd's whole process group.
     from_terminal: bool = False
 
     @property
@@ -44,10 +44,10 @@ class Signals:
     The signals of this process, delivered on the reactor.
 
     :ivar listeners: called with each signal.
-    :ivar ending: the first signal that asked for an end. No program is started after
-        it.
-    :ivar allows_reload: whether SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, and do
-        not count as asking for an end.
+    :ivar ending: the first signal that requested termination. No program is started
+        after it.
+    :ivar allows_reload: whether SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, rather
+        than treated as requests to terminate.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -57,9 +57,9 @@ class Signals:
         self.allows_reload = False
 
     def install(self) -> None:
-        """Take over the signals for good. Call this before any thread is started."""
+        """Take over the signals permanently. Call this before any thread is started."""
         known = [getattr(signal, name, None) for name in (*_ENDING, *_RELOADING)]
-        # What is ignored, as under nohup, stays ignored for the program too.
+        # Signals that are ignored, as under nohup, stay ignored for the program too.
         numbers = [
             one for one in known if one and signal.getsignal(one) != signal.SIG_IGN
         ]
@@ -91,9 +91,9 @@ class Signals:
 
     async def interruptible(self, work: Coroutine[Any, Any, _T]) -> _T:
         """
-        Run a coroutine, and cancel it when a signal asks for an end.
+        Run a coroutine, and cancel it when a signal requests termination.
 
-        :raises Stop: with the signal's status, if the coroutine was cancelled.
+        :raises CommandError: with the signal's status, if the coroutine was cancelled.
         """
         running = Deferred.fromCoroutine(work)
 
@@ -106,7 +106,7 @@ class Signals:
         try:
             return await running
         except Exception:
-            # The client reports a cancelled request by several different errors.
+            # The client may report a cancelled request with any of several errors.
             if self.ending is None:
                 raise
             raise CommandError(self.ending.status, "") from None

@@ -92,10 +92,11 @@ class Supervisor:
 
         :return: fires when the whole tree is gone. It must not be cancelled.
         """
-        # If the guard dies, its orphans come to this process. Children from before are
-        # not the program's: a shell may have started them before it executed hraftd.
+        # If the guard dies, this process adopts its orphans. Existing children do not
+        # belong to the program: a shell may have started them before it executed
+        # hraftd.
         is_subreaper = not self._keep_leftovers and linux.become_subreaper()
-        strangers = linux.descendants() if is_subreaper else None
+        unrelated = linux.descendants() if is_subreaper else None
         try:
             self._guard, self._channel = spawn_guard()
         except OSError as error:
@@ -103,8 +104,8 @@ class Supervisor:
             return self._ended
         self._request = arguments, linux.without_coerced_locale(environment)
         self._signals.listeners.append(self._forward)
-        arguments_of_thread = self._guard, self._channel, strangers
-        Thread(target=self._follow, args=arguments_of_thread, daemon=True).start()
+        thread_args = self._guard, self._channel, unrelated
+        Thread(target=self._follow, args=thread_args, daemon=True).start()
         return self._ended
 
     def set_deadline(self, terminate_at: float, kill_at: float) -> None:
@@ -153,7 +154,7 @@ class Supervisor:
         self,
         guard: subprocess.Popen[bytes],
         channel: Channel,
-        strangers: Sequence[int] | None,
+        unrelated: Sequence[int] | None,
     ) -> None:
         """In a thread: read the guard's reports, and clean up if it dies."""
         pid = outcome = None
@@ -166,8 +167,8 @@ class Supervisor:
                 case ["ended", *fields]:
                     outcome = Outcome(*fields)
         guard.wait()
-        if outcome is None and strangers is not None:
-            posix_tree.kill_adopted(strangers)
+        if outcome is None and unrelated is not None:
+            posix_tree.kill_adopted(unrelated)
         elif outcome is None and pid is not None and sys.platform != "win32":
             posix_tree.kill_group(pid)
         self._reactor.callFromThread(self._finish, channel, outcome)

@@ -74,7 +74,7 @@ def to_variables(
 def _check_value(key: str, name: str, value: str) -> None:
     if "\0" in value:
         raise UnusableKeys(
-            f"the value of {key!r} contains a NUL character, which a variable cannot"
+            f"the value of {key!r} contains a NUL character, which is not allowed"
         )
     entry = f"{name}={value}"
     if sys.platform == "win32":

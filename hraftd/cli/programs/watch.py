@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 
 async def run_on_changes(client: Client, options: Namespace, screen: Screen) -> int:
+    """Run the program after each burst of changes, until a signal arrives."""
     _check_executable(options.command[0])
     # Changes that were missed arrive as a resync, which counts like any other change.
     watch = client.watch(options.prefix, after=options.after, resync=True)
@@ -45,7 +46,7 @@ async def run_on_changes(client: Client, options: Namespace, screen: Screen) -> 
 
 
 def _check_executable(name: str) -> None:
-    """Report a typing error now rather than at the first change."""
+    """Report a mistyped program name now rather than at the first change."""
     if shutil.which(name) is not None:
         return
     if os.path.dirname(name) and os.path.exists(name):
@@ -54,7 +55,7 @@ def _check_executable(name: str) -> None:
 
 
 async def _connect(client: Client, watch: Watch) -> None:
-    # A watch waits for nodes that are down. So find out first whether one is there.
+    # A watch waits for nodes that are down, so first check that one is reachable.
     await client.status()
     await watch.__aenter__()
 
@@ -83,7 +84,7 @@ async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
 
 
 async def _run_once(options: Namespace, screen: Screen) -> None:
-    # Leftovers stay, because a reload script may well start a daemon.
+    # Keep leftover processes, because a reload script may well start a daemon.
     supervisor = Supervisor(
         options.reactor, options.signals, grace=options.grace, keep_leftovers=True
     )

@@ -27,7 +27,7 @@ _EXTENDED_LIMIT_INFORMATION = 9
 #: The exit status of a killed process, as after SIGKILL elsewhere.
 _KILLED = 137
 
-#: What cmd.exe interprets in the arguments of a batch file, however they are quoted.
+#: Characters that cmd.exe interprets in a batch file's arguments, even if quoted.
 _CMD_SYNTAX = re.compile(r'[%!&|<>^"\r\n]')
 
 
@@ -75,8 +75,8 @@ def find_executable(arguments: Sequence[str]) -> str:
     """
     Return the path of the program, which may be named without its extension.
 
-    :raises OSError: if there is none, or if cmd.exe would interpret its arguments. It
-        would replace ``%NAME%`` by a key's value, and then run that as code.
+    :raises OSError: if it is a batch file whose arguments cmd.exe would interpret.
+        cmd.exe would replace ``%NAME%`` with a key's value, and then run that as code.
     """
     path = shutil.which(arguments[0]) or arguments[0]
     is_batch_file = path.rstrip(". ").lower().endswith((".bat", ".cmd"))
@@ -141,7 +141,7 @@ class WindowsTree:
         return not counts.active_processes
 
     def forward(self, number: int, from_terminal: bool) -> None:
-        """Do nothing: Windows has only the signals that the console sends to all."""
+        """Do nothing: on Windows the console delivers its signals to every process."""
 
     def terminate(self) -> None:
         """Kill the tree, as Windows has no general way to ask a process to end."""

@@ -1,16 +1,15 @@
 """
 A node of ``hraftd dev``, as a child process that never outlives its parent.
 
-The standard input is a pipe from the parent, which says there what to do with the disk
-and the wires to other nodes, and how slowly to go: a line of JSON for each change. The
-node stops when the pipe is closed. That happens when the parent closes it, and also
-when the parent has ended for whatever reason, even if it was killed. It works on all
-systems alike, Windows included, which has no signals for that. The node itself deletes
-temporary data, since the parent may no longer exist.
+The standard input is a pipe on which the parent sends one line of JSON for each change
+to the disk, the wires to other nodes, or the speed. The node stops when the pipe is
+closed, either deliberately or because the parent has exited or been killed. This works
+the same on all systems, including Windows, which has no suitable signals. The node
+deletes its temporary data itself, because the parent may no longer exist.
 
-The standard error is a pipe for reports to the parent, see
-:mod:`hraftd.lab.node`. What a program would write there goes to the standard
-output, as the log does.
+The standard error is a pipe for reports to the parent (see :mod:`hraftd.lab.node`).
+Anything that would normally be written there goes to the standard output, along with
+the log.
 """
 
 from __future__ import annotations
@@ -28,20 +27,23 @@ from hraftd.lab.children import TEMPORARY
 from hraftd.lab.node.instrumentation import Instrumentation
 from hraftd.lab.node.reports import Reports
 
-#: Seconds after which the process ends in any case. A node stops within two seconds,
-#: unless the machine is busy.
-_LAST = 10.0
+#: Seconds after the pipe is closed at which the process exits regardless. A node stops
+#: within two seconds, unless the machine is busy.
+_EXIT_TIMEOUT = 10.0
 
 
 def main() -> None:
-    bench = Instrumentation(Reports(os.dup(2)))
+    """Run an instrumented node until the parent closes the standard input."""
+    instrumentation = Instrumentation(Reports(os.dup(2)))
     os.dup2(1, 2)
-    bench.furnish()
+    instrumentation.furnish()
     pipe_ended = threading.Event()
-    threading.Thread(target=_obey, args=[bench, pipe_ended], daemon=True).start()
+    threading.Thread(
+        target=_read_commands, args=[instrumentation, pipe_ended], daemon=True
+    ).start()
     sys.argv[0] = "hraftd"
     is_temporary = sys.argv[1] == TEMPORARY
-    options = sys.argv[1 + is_temporary :]
+    options = sys.argv[2:] if is_temporary else sys.argv[1:]
     run_node(options)
     if is_temporary and pipe_ended.is_set():
         directory = Path(options[-1])
@@ -52,18 +54,17 @@ def main() -> None:
             directory.parent.rmdir()
 
 
-def _obey(bench: Instrumentation, ended: threading.Event) -> None:
-    """Do what the parent says, and stop the node when it says nothing more."""
-    # Not sys.stdin: the interpreter would wait at exit for its lock, which read()
-    # holds.
+def _read_commands(instrumentation: Instrumentation, ended: threading.Event) -> None:
+    """Apply the parent's commands, and stop the node when the pipe is closed."""
+    # Avoid sys.stdin: read() would hold its lock, which Python waits for at exit.
     text = b""
     while read := os.read(0, 1024):
         *lines, text = (text + read).split(b"\n")
         for line in lines:
-            bench.obey(**json.loads(line))
+            instrumentation.obey(**json.loads(line))
     ended.set()
     stop_node()
-    threading.Event().wait(_LAST)
+    threading.Event().wait(_EXIT_TIMEOUT)
     os._exit(1)
 
 

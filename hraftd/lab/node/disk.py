@@ -14,11 +14,11 @@ from enum import Enum
 
 from attrs import define, field
 
-#: How much longer a save takes on a slow disk, at full speed.
+#: The extra time that a save takes on a slow disk, without slow motion.
 SLOW_SECONDS = 0.3
 
-#: The limit for that in slow motion. Timeouts between nodes are not slowed down, and
-#: a longer save would make the leader drop its connection.
+#: The maximum delay in slow motion. Timeouts between nodes are not slowed down, and a
+#: longer save would make the leader drop its connection.
 SLOWEST_SECONDS = 9.0
 
 
@@ -55,7 +55,7 @@ class Disk:
             self._changed.notify_all()
 
     def release(self) -> None:
-        """Stop delaying saves for good, so that the node can shut down."""
+        """Stop delaying saves permanently, so that the node can shut down."""
         with self._changed:
             self._is_released = True
             self._changed.notify_all()

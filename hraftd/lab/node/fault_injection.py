@@ -1,9 +1,9 @@
 """
-The wires from this node to the other members, which one can cut or slow down.
+Simulated connections ("wires") to the other members, which can be cut or slowed down.
 
-A cut wire is silent. A connection that is closed or refused would be noticed at once,
-but a real network often just loses what is sent. So requests get no answer until their
-timeout, and connections stay open.
+A cut wire drops messages silently. A closed or refused connection would be noticed
+immediately, but a real network often just loses packets. So connections stay open, and
+requests time out without a response.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 #: How much longer a message takes on a slow wire, each way.
 SLOW_SECONDS = 0.2
 
-#: What a message takes on a whole wire, each way, in slow motion.
+#: The one-way delay of a healthy wire, before it is multiplied for slow motion.
 _USUAL_SECONDS = 0.04
 
 _T = TypeVar("_T")
@@ -50,18 +50,19 @@ class Wires:
     _states: dict[str, Wire] = field(factory=dict)
     #: When each wire was cut.
     _cut_at: dict[str, float] = field(factory=dict)
-    #: Who waits for an answer that does not come: at which wire, and its error.
+    #: Requests whose response will never arrive, each with its peer and its error.
     _lost: dict[Deferred[Any], tuple[str, Exception]] = field(factory=dict)
 
     def __getitem__(self, other: str) -> Wire:
         return self._states.get(other, Wire.WHOLE)
 
     def change(self, other: str, state: Wire) -> None:
+        """Set the state of the wire to another member."""
         if state is not self[other]:
             self._cut_at[other] = self.clock.seconds()
         self._states[other] = state
         if state is not Wire.CUT:
-            # Whoever waits may try again at once.
+            # Fail the lost requests now, so that their callers can retry immediately.
             for answer, (end, error) in list(self._lost.items()):
                 if end == other:
                     answer.errback(error)
@@ -71,21 +72,21 @@ class Wires:
         slow = SLOW_SECONDS if self[other] is Wire.SLOW else 0.0
         if self.times == 1:
             return slow
-        # No two ways are equally long, so that one sees who answers first.
+        # Give each wire a different delay, so that responses arrive in a visible order.
         length = 0.75 + crc32(other.encode()) % 11 / 20
         return self.times * (slow + _USUAL_SECONDS * length)
 
     def seems_open(self, other: str) -> bool:
-        """Return whether nobody can have noticed yet that the wire is cut."""
+        """Return whether the wire is intact, or was cut too recently to notice."""
         since = self.clock.seconds() - self._cut_at.get(other, 0.0)
         return self[other] is not Wire.CUT or since < ANSWER_SECONDS
 
     def lose(self, other: str, seconds: float, error: Exception) -> Deferred[_T]:
         """
-        Return what a caller gets whose message or answer is lost.
+        Return a Deferred for a request whose message or response is lost.
 
         :param seconds: the timeout, after which it fails.
-        :param error: what it fails with.
+        :param error: the exception with which it fails.
         """
         answer: Deferred[_T] = Deferred()
         timeout = self.clock.callLater(seconds, answer.errback, error)
@@ -107,29 +108,29 @@ class Wires:
         error: Exception,
     ) -> Deferred[_T]:
         """
-        Send a request over a wire, and bring its answer back.
+        Send a request over a wire, and return its response.
 
-        :param send: sends it, and returns the answer.
-        :param seconds: when the caller gives up if nothing comes back, and with which
-            error.
+        :param send: sends the request, and returns the response.
+        :param seconds: the timeout if either message is lost.
+        :param error: the exception to fail with after that timeout.
         """
 
-        async def there_and_back() -> _T:
+        async def round_trip() -> _T:
             await self._pass(other, seconds, error)
             result = await send()
             await self._pass(other, seconds, error)
             return result
 
-        return Deferred.fromCoroutine(there_and_back())
+        return Deferred.fromCoroutine(round_trip())
 
     async def _pass(self, other: str, seconds: float, error: Exception) -> None:
         """Wait for as long as a message takes, or for the timeout if it is lost."""
-        if held_back := self.seconds(other):
-            await deferLater(self.clock, held_back)
+        if delay := self.seconds(other):
+            await deferLater(self.clock, delay)
         if self[other] is Wire.CUT:
             await self.lose(other, seconds, error)
 
     def stop(self) -> None:
-        """Answer all who still wait."""
+        """Fail all the lost requests that are still pending."""
         for answer, (_, error) in list(self._lost.items()):
             answer.errback(error)

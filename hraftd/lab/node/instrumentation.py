@@ -1,9 +1,8 @@
 """
-The parts of a node that report what they do, and that reach others through wires.
+Node components that report their activity and communicate over simulated wires.
 
-They are the ordinary parts with a little around them, so that what one sees is what a
-node does. :meth:`Instrumentation.furnish` puts them in the place of the ordinary ones,
-before the node is made.
+They are thin subclasses of the ordinary components, so the page shows what a real node
+does. :meth:`Instrumentation.furnish` substitutes them before the node is created.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ _T = TypeVar("_T")
 
 
 class Instrumentation:
-    """What the parts of one node share: reports, wires, disk and server."""
+    """The state shared by one node's components: reports, wires, disk and server."""
 
     wires: Wires
     _clock: Any
@@ -65,16 +64,16 @@ class Instrumentation:
         self._has_wires = threading.Event()
         self._role: dict[str, object] = {}
         self._commit = 0
-        self._asked = 0
-        self._looks = False
-        self._told_at = 0.0
+        self._reported_index = 0
+        self._is_poll_scheduled = False
+        self._state_reported_at = 0.0
 
     def furnish(self) -> None:
-        """Have nodes of this process made with the parts below."""
-        made: Any = cast("Any", node)
-        made.PeerLinks = partial(_Links, self)
-        made.RaftServer = partial(_Server, self)
-        made.SqliteStorage = partial(_Storage, self)
+        """Patch the node's modules to use the instrumented classes below."""
+        node_module: Any = cast("Any", node)
+        node_module.PeerLinks = partial(_Links, self)
+        node_module.RaftServer = partial(_Server, self)
+        node_module.SqliteStorage = partial(_Storage, self)
         cast("Any", raft_server).Distances = partial(_Distances, self)
 
     def obey(
@@ -83,10 +82,10 @@ class Instrumentation:
         """
         Change the disk, or change a wire or the speed as soon as the node has wires.
 
-        This is for other threads than the reactor's.
+        Call this from a thread other than the reactor's.
 
-        :param other: where the wire ends that is to be in this :class:`Wire` state.
-        :param times: how many times longer ticks and messages are to take.
+        :param other: the member whose wire is set to the :class:`Wire` value ``state``.
+        :param times: the slow-motion factor for ticks and messages.
         :param disk: the new :class:`DiskState`.
         """
         if disk:
@@ -99,20 +98,20 @@ class Instrumentation:
             self.disk.change_speed(times)
             self._clock.callFromThread(setattr, self.wires, "times", times)
 
-    # What the parts call.
+    # Called by the instrumented components.
 
     def connect(self, clock: IReactorTime) -> Wires:
-        """Return the wires, all of them whole."""
+        """Create and return the wires, all of them intact."""
         self._clock = clock
         self.wires = Wires(clock)
         self._has_wires.set()
         return self.wires
 
     def watch(self, server: RaftServer) -> None:
-        """Report what becomes of a server."""
+        """Start reporting a server's changes."""
         self._server = server
         self._commit = server.consensus.commit_index
-        self._asked = server.consensus.log.last_index
+        self._reported_index = server.consensus.log.last_index
         server.on_change(self._check_role)
         self._check_role()
 
@@ -128,8 +127,9 @@ class Instrumentation:
         """
         Report that a message was sent, has arrived or is lost.
 
-        Of those without words only heartbeats are worth a report: their arrival, and in
-        slow motion, in which one sees them on their way, that they were sent.
+        Messages without a label are not reported, except for heartbeats. A heartbeat's
+        arrival is always reported. Its departure is reported only if it is delayed, as
+        in slow motion, so that the page can show it in flight.
         """
         what, words = shown
         if kind != "arrived":
@@ -144,29 +144,35 @@ class Instrumentation:
         if not entries or core.led_term != entries[-1].term:
             return
         for entry in entries:
-            if entry.index <= self._asked or not isinstance(entry.payload, bytes):
+            if entry.index <= self._reported_index or not isinstance(
+                entry.payload, bytes
+            ):
                 continue
-            self._asked = entry.index
-            told = {"index": entry.index, "term": entry.term, "entry": in_words(entry)}
-            self.reports.detail("asked", node=core.server_id, **told)
+            self._reported_index = entry.index
+            fields = {
+                "index": entry.index,
+                "term": entry.term,
+                "entry": in_words(entry),
+            }
+            self.reports.detail("asked", node=core.server_id, **fields)
 
     def poll_soon(self) -> None:
-        """Report how far the log is committed, once the algorithm knows it."""
-        if not self._looks:
-            self._looks = True
+        """Report the commit index after the consensus module has updated it."""
+        if not self._is_poll_scheduled:
+            self._is_poll_scheduled = True
             self._clock.callLater(0, self._poll)
 
     def _poll(self) -> None:
-        self._looks = False
+        self._is_poll_scheduled = False
         core = self._consensus
-        # Its log may have become shorter, and then have got other entries.
-        self._asked = min(self._asked, core.log.last_index)
+        # The log may have been truncated, and may then receive different entries.
+        self._reported_index = min(self._reported_index, core.log.last_index)
         if core.commit_index > self._commit:
             index = self._commit = core.commit_index
             term = core.log.term_at(index)
             self.reports.detail("commit", node=core.server_id, index=index, term=term)
-            if self._clock.seconds() > self._told_at + 0.01:
-                # It may be killed before the next report.
+            if self._clock.seconds() > self._state_reported_at + 0.01:
+                # The node may be killed before its next periodic report.
                 self.report_state()
 
     @property
@@ -181,12 +187,12 @@ class Instrumentation:
             self.reports.send("role", node=status.server_id, **now, before=before)
 
     def report_state(self) -> None:
-        """Report what the server is and has."""
-        # A server is not told when it gets a vote.
+        """Report the server's role, log and timers."""
+        # Becoming a voter does not trigger a change notification.
         self._check_role()
         status, core = self._server.status(), self._consensus
         left, tick = core.ticks_to_election, 1000 * TICK * self.wires.times
-        self._told_at = self._clock.seconds()
+        self._state_reported_at = self._clock.seconds()
         self.reports.send(
             "state",
             node=status.server_id,
@@ -200,14 +206,14 @@ class Instrumentation:
 
 
 class _Links(PeerLinks):
-    """Links that consist of wires."""
+    """Peer links that send their messages over the simulated wires."""
 
     def __init__(
-        self, bench: Instrumentation, server_id: str, reactor: Any, **options: Any
+        self, lab: Instrumentation, server_id: str, reactor: Any, **options: Any
     ) -> None:
         super().__init__(server_id, reactor, **options)
-        self._bench = bench
-        self._wires = bench.connect(options["clock"])
+        self._lab = lab
+        self._wires = lab.connect(options["clock"])
 
     def stopService(self) -> Deferred[None]:
         self._wires.stop()
@@ -220,13 +226,13 @@ class _Links(PeerLinks):
         request, me, other = call.request, self._server_id, call.to
         is_lost = self._wires[other] is Wire.CUT or not self.is_linked(other)
         kind = "lost" if is_lost else "sent"
-        self._bench.appended(getattr(request, "entries", ()))
-        self._bench.message(kind, me, other, request.term, request_in_words(request))
+        self._lab.appended(getattr(request, "entries", ()))
+        self._lab.message(kind, me, other, request.term, request_in_words(request))
 
         def answered(response: Response) -> Response:
             words = answer_in_words(request, response)
-            self._bench.message("arrived", other, me, response.term, words)
-            self._bench.poll_soon()
+            self._lab.message("arrived", other, me, response.term, words)
+            self._lab.poll_soon()
             return response
 
         answer = self._wires.carry(
@@ -254,15 +260,15 @@ class _Links(PeerLinks):
 
 
 class _Distances(Distances):
-    """Round trips without slow motion, which lengthens the election timeout too."""
+    """Round-trip times with slow motion factored out, as the timeouts scale too."""
 
-    def __init__(self, bench: Instrumentation, *arguments: Any) -> None:
+    def __init__(self, lab: Instrumentation, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._bench = bench
+        self._lab = lab
 
     def round_trip(self, server_id: str) -> float | None:
         seconds = super().round_trip(server_id)
-        return None if seconds is None else seconds / self._bench.wires.times
+        return None if seconds is None else seconds / self._lab.wires.times
 
 
 class _DiskThread(DiskThread):
@@ -287,79 +293,79 @@ class _Storage(SqliteStorage):
 
     def __init__(
         self,
-        bench: Instrumentation,
+        lab: Instrumentation,
         data_dir: Path,
         node_id: str,
         reactor: IReactorFromThreads,
     ) -> None:
         super().__init__(data_dir, node_id, reactor)
-        self._thread = _DiskThread(bench.disk, reactor, self._database.sweep)
-        self._bench = bench
+        self._thread = _DiskThread(lab.disk, reactor, self._database.sweep)
+        self._lab = lab
         self._node = node_id
 
     def save(
         self, hard_state: Any, entries: Sequence[Entry], *rest: Any, **more: Any
     ) -> Deferred[None]:
-        self._bench.appended(entries)
+        self._lab.appended(entries)
         saving = super().save(hard_state, entries, *rest, **more)
 
         def saved(_: None) -> None:
             if entries:
                 last = {"last": entries[-1].index, "term": entries[-1].term}
-                self._bench.reports.detail("saved", node=self._node, **last)
-            self._bench.poll_soon()
+                self._lab.reports.detail("saved", node=self._node, **last)
+            self._lab.poll_soon()
 
         return saving.addCallback(saved)
 
     def check_free_space(self) -> Deferred[int | None]:
-        """Keep no reserve: the directory may be in memory, and goes soon."""
+        """Keep no reserve: the directory is short-lived, and may be in memory."""
         return succeed(None)
 
 
 class _Server(RaftServer):
-    """A server that reports what it is, and which messages reach it."""
+    """A server that reports its state and the messages that it receives."""
 
-    def __init__(self, bench: Instrumentation, *arguments: Any, **options: Any) -> None:
+    def __init__(self, lab: Instrumentation, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        self._bench = bench
+        self._lab = lab
         self._ticks = 0
-        bench.watch(self)
+        lab.watch(self)
 
     def stopService(self) -> Deferred[None]:
-        self._bench.disk.release()
+        self._lab.disk.release()
         return super().stopService()
 
     def _tick(self) -> None:
-        # In slow motion the algorithm sees only some of the ticks. Leases are counted
-        # in seconds, so they only end earlier than they had to.
+        # In slow motion the algorithm sees only some of the ticks. Leases are measured
+        # in seconds, so they merely expire earlier than necessary.
         self._ticks += 1
-        if self._ticks % self._bench.wires.times == 0:
+        if self._ticks % self._lab.wires.times == 0:
             super()._tick()
         if self._ticks % _TICKS == 0:
-            self._bench.reports.renew()
-            self._bench.report_state()
+            self._lab.reports.renew()
+            self._lab.report_state()
 
     def handle(self, request: Request) -> Deferred[Response]:
-        bench, me = self._bench, self.server_id
+        lab, me = self._lab, self.server_id
         sender = (
             request.candidate_id
             if isinstance(request, RequestVote)
             else request.leader_id
         )
-        if bench.wires[sender] is Wire.CUT:
-            # It was sent before the wire was cut, or before the sender knew of it.
+        if lab.wires[sender] is Wire.CUT:
+            # The message was sent before the wire was cut, or before the sender knew.
             error = Stopped(f"the wire to {sender} is cut")
-            return bench.wires.lose(sender, ANSWER_SECONDS, error)
+            return lab.wires.lose(sender, ANSWER_SECONDS, error)
         shown = request_in_words(request)
-        bench.message("arrived", sender, me, request.term, shown)
+        lab.message("arrived", sender, me, request.term, shown)
         why = {}
         if isinstance(request, RequestVote):
             why["why"] = self.consensus.why_no_vote(request)
 
         def answer(response: Response) -> Response:
             words = answer_in_words(request, response)
-            bench.message("sent", me, sender, response.term, words, **why)
+            lab.message("sent", me, sender, response.term, words, **why)
             return response
 
-        bench.poll_soon()
+        lab.poll_soon()
         return super().handle(request).addCallback(answer)

@@ -1,4 +1,4 @@
-"""What one sees of a server, and the words beside the arrow of a message."""
+"""Describes servers and messages for the page: log contents and arrow labels."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Entry, Request, Response
 
-#: How many entries at the end of the log one sees, and how many characters of each.
+#: How many entries at the end of the log are shown, and how many characters of each.
 _TAIL, _TEXT = 16, 24
 
 
@@ -58,7 +58,7 @@ def seen(core: ConsensusModule) -> dict[str, Any]:
 
 
 def in_words(entry: Entry) -> str:
-    """Return what an entry does."""
+    """Return a short label for an entry."""
     if isinstance(entry.payload, NoOp):
         return "no-op"
     if not isinstance(entry.payload, bytes):
@@ -82,7 +82,7 @@ def _pairs(payload: bytes) -> Iterator[tuple[str, str]]:
 
 
 def request_in_words(request: Request) -> tuple[str, str]:
-    """Return the style of the arrow and the words; a heartbeat has none."""
+    """Return a request's arrow style and label; a heartbeat's label is empty."""
     match request:
         case RequestVote(pre_vote=True):
             return "pre-vote", "would you?"
@@ -102,7 +102,7 @@ def request_in_words(request: Request) -> tuple[str, str]:
 
 
 def answer_in_words(request: Request, response: Response) -> tuple[str, str]:
-    """Return the same for an answer; one to a heartbeat has words only for a no."""
+    """Return a response's arrow style and label; empty for a successful heartbeat."""
     match response:
         case RequestVoteResponse(vote_granted=granted):
             return "voted", "yes" if granted else "no"
