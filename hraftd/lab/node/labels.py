@@ -63,13 +63,15 @@ def in_words(entry: Entry) -> str:
         return "no-op"
     if not isinstance(entry.payload, bytes):
         return "config"
-    text = next((f"{key}={value}" for key, value in _pairs(entry.payload)), "…")
+    command = decode_command(entry.payload)
+    if isinstance(command, Timestamped) and command.command is None:
+        return "clock"
+    text = next((f"{key}={value}" for key, value in _pairs(command)), "write")
     return text if len(text) <= _TEXT else text[: _TEXT - 1] + "…"
 
 
-def _pairs(payload: bytes) -> Iterator[tuple[str, str]]:
+def _pairs(command: Command | None) -> Iterator[tuple[str, str]]:
     """Yield the keys that a command sets, with their values."""
-    command: Command | None = decode_command(payload)
     while isinstance(command, Timestamped | Idempotent):
         command = command.command
     writes: list[Command | None] = [command]

@@ -1,0 +1,20 @@
+"""The labels of log entries on the stage."""
+
+import pytest
+
+from hraftd.kv.codec import encode_command
+from hraftd.kv.commands import Delete, Set, Timestamped
+from hraftd.lab.node.labels import in_words
+from hraftd.raft.messages import Entry
+
+
+@pytest.mark.parametrize(
+    ("command", "label"),
+    [
+        (Timestamped(5), "clock"),
+        (Timestamped(5, Set((("x", "1"),), ttl=9)), "x=1"),
+        (Delete("x"), "write"),
+    ],
+)
+def test_every_kind_of_entry_has_a_label(command, label):
+    assert in_words(Entry(1, 1, encode_command(command))) == label
