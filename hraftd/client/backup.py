@@ -1,8 +1,8 @@
 """
 Backups and restores: streams of any length.
 
-Neither is ever in memory as a whole. Neither has a timeout for its whole duration, but
-each fails if it makes no progress for too long. The client does not look into a backup.
+A backup is never held in memory as a whole. There is no overall timeout, but a transfer
+fails if it stalls for too long. The client does not inspect a backup's contents.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 
     from hraftd.client.retry import Session
 
-#: Takes a piece of a backup. If it returns something to await, the next piece is read
-#: after that.
+#: Receives a piece of a backup. If it returns an awaitable, that is awaited before the
+#: next piece is read.
 Write: TypeAlias = Callable[[bytes], object]
 
-#: Returns at most that many bytes of a backup, or none at its end. May return something
-#: to await.
+#: Returns at most the given number of bytes of a backup, or ``b""`` at its end. May
+#: return an awaitable.
 Read: TypeAlias = Callable[[int], Awaitable[bytes] | bytes]
 
 #: Bytes to read from the program at a time.
@@ -45,7 +45,7 @@ _PIECE = 64 * 1024
 
 @frozen
 class Restored:
-    """A restore that was done."""
+    """The result of a completed restore."""
 
     index: int
     #: The number of keys after the restore.
@@ -53,7 +53,7 @@ class Restored:
 
 
 async def back_up(
-    requests: Session,
+    session: Session,
     address: str,
     query: Mapping[str, str],
     write: Write,
@@ -65,15 +65,16 @@ async def back_up(
     :param write: called with each piece.
     :param seconds: the timeout for each piece.
     :return: the size in bytes.
-    :raises Unavailable: if the backup is cut off. What was written is useless then.
-    :raises Refused: if the node does not give one.
+    :raises Unavailable: if the backup is cut short. The data written so far is
+        unusable.
+    :raises Refused: if the node refuses the request.
     """
-    connections = requests.connections
-    ask = Request(RequestKind.LOCAL, "GET", "/backup", query)
+    connections = session.connections
+    request = Request(RequestKind.LOCAL, "GET", "/backup", query)
     try:
-        response = await connections.open(address, ask, seconds)
+        response = await connections.open(address, request, seconds)
         if response.code != 200:
-            _decline(address, await connections.read(response, seconds))
+            _raise_for_status(address, await connections.read(response, seconds))
         body = ResponseBody()
         response.deliverBody(body)
         size = 0
@@ -84,26 +85,26 @@ async def back_up(
         finally:
             body.close()
     except (NotSent, ResponseLost, InvalidResponse) as error:
-        requests.has_failed(address, error)
+        session.has_failed(address, error)
         raise Unavailable(f"{address}: {error}") from error
     return size
 
 
 async def restore(
-    requests: Session, address: str, read: Read, seconds: float
+    session: Session, address: str, read: Read, seconds: float
 ) -> Restored:
     """
     Replace all keys and values with those of a backup.
 
     :param address: the address of any node.
     :param read: returns the backup, piece by piece.
-    :param seconds: the timeout for each piece, and for the answer.
-    :raises Unknown: if the whole backup was sent and the answer is missing.
+    :param seconds: the timeout for each piece, and for the response.
+    :raises OutcomeUnknown: if the whole backup was sent but no response arrived.
     :raises Unavailable: if the backup was not sent completely; nothing was changed.
-    :raises Refused: if it is no valid backup.
+    :raises Refused: if the data is not a valid backup.
     """
-    upload = BackupUpload(requests.reactor, read, seconds)
-    opened = requests.connections.open(
+    upload = BackupUpload(session.reactor, read, seconds)
+    opened = session.connections.open(
         address,
         Request(RequestKind.CHANGE, "POST", "/restore").forwarded(),
         None,
@@ -112,11 +113,11 @@ async def restore(
     upload.request = opened
     try:
         response = await opened
-        reply = await requests.connections.read(response, seconds)
+        reply = await session.connections.read(response, seconds)
         if reply.status == 200:
             return read_as(reply.content, Restored)
     except (NotSent, ResponseLost, InvalidResponse, CancelledError) as error:
-        requests.has_failed(address, error)
+        session.has_failed(address, error)
         if upload.failure is not None:
             upload.failure.raiseException()
         if isinstance(error, CancelledError) and not upload.is_stuck:
@@ -129,11 +130,11 @@ async def restore(
         upload.over()
     if reply.status in (500, 504):
         raise OutcomeUnknown(f"it may or may not be restored: {reply.sentence}")
-    _decline(address, reply)
+    _raise_for_status(address, reply)
 
 
-def _decline(address: str, reply: Reply) -> NoReturn:
-    """Raise the error for an answer that is no success."""
+def _raise_for_status(address: str, reply: Reply) -> NoReturn:
+    """Raise the error for an unsuccessful response."""
     if 400 <= reply.status < 500 and reply.status != 421 and reply.is_error:
         raise refusal(reply.sentence, reply.status)
     raise Unavailable(f"{address}: {reply.sentence}", retry_after(reply))
@@ -144,8 +145,8 @@ class BackupUpload:
     """
     The body of a request, read from the program while it is sent.
 
-    :ivar is_complete: whether its end may have been sent. While it is false, the
-        request has certainly not been done.
+    :ivar is_complete: whether the end of the body may have been sent. While it is
+        false, the restore has certainly not happened.
     :ivar is_stuck: whether there was no progress for too long.
     :ivar failure: the error of the program's ``read``, if there was one.
     """
@@ -156,17 +157,17 @@ class BackupUpload:
         """
         Prepare to read.
 
-        :param seconds: the timeout for each piece, and for the answer.
+        :param seconds: the timeout for each piece, and for the response.
         """
         self._read = read
         self._sending: Deferred[None] | None = None
         self._is_stopped = False
-        self._room: Deferred[None] | None = None
+        self._resumed: Deferred[None] | None = None
         self._is_paused = False
         self.is_complete = False
         self.is_stuck = False
         self.failure: Failure | None = None
-        #: The request, which is cancelled when there was no progress for too long.
+        #: The request, which is cancelled if the upload stalls for too long.
         self.request: Deferred[IResponse] | None = None
         self._seconds = seconds
         self._timer = reactor.callLater(seconds, self._stuck)
@@ -184,8 +185,8 @@ class BackupUpload:
         """
         Stop reading: the request has been answered, or has failed.
 
-        A node may answer before the whole body was sent. Twisted then does not stop the
-        body.
+        A node may respond before the whole body has been sent, and Twisted does not
+        stop the producer in that case.
         """
         if self._timer.active():
             self._timer.cancel()
@@ -196,7 +197,7 @@ class BackupUpload:
         sent: Deferred[None] = Deferred(lambda _: sending.cancel())
 
         def ended(result: Any) -> None:
-            # Twisted forbids to fire this Deferred after stopProducing.
+            # Twisted does not allow this Deferred to fire after stopProducing.
             if not self._is_stopped:
                 sent.callback(result)
 
@@ -219,17 +220,17 @@ class BackupUpload:
             consumer.write(piece)
             self._progress()
             if self._is_paused:
-                self._room = Deferred()
-                await self._room
+                self._resumed = Deferred()
+                await self._resumed
 
     def pauseProducing(self) -> None:
         self._is_paused = True
 
     def resumeProducing(self) -> None:
         self._is_paused = False
-        room, self._room = self._room, None
-        if room is not None:
-            room.callback(None)
+        resumed, self._resumed = self._resumed, None
+        if resumed is not None:
+            resumed.callback(None)
 
     def stopProducing(self) -> None:
         self._is_stopped = True

@@ -34,9 +34,9 @@ _T = TypeVar("_T")
 class CallerWaiter(ABC):
     """The :class:`~hraftd.client.waiters.Waiter` of one client in one process."""
 
-    def __init__(self, background: Background, requests: Session) -> None:
+    def __init__(self, background: Background, session: Session) -> None:
         self._background = background
-        self._requests = requests
+        self._session = session
         self._is_interrupted = False
         self._sockets: set[socket] = set()
         #: Keeps a caller from closing its socket during :meth:`interrupt`, which could
@@ -47,15 +47,15 @@ class CallerWaiter(ABC):
     async def send(self, call: Call[_T]) -> _T:
         """Make a request, with all its retries, and return its result."""
         self._background.check_usable()
-        if self._is_interrupted or self._requests.is_closed:
+        if self._is_interrupted or self._session.is_closed:
             raise Closed("the client is closed")
         try:
-            return await self._requests.attempts(call, self)
+            return await self._session.attempts(call, self)
         except CancelledError:
-            may_have_happened = call.ask.changes_something
+            may_have_happened = call.request.changes_something
             raise closed_meanwhile(may_have_happened=may_have_happened) from None
         except HraftdError as error:
-            # Where the client has noticed it says nothing about the program.
+            # The client's internal frames would tell the application nothing.
             raise error.with_traceback(None) from None
 
     def interrupt(self) -> None:
@@ -87,16 +87,16 @@ class CallerWaiter(ABC):
             return await work()
 
         try:
-            return await self._wait_for_reactor(lambda: self._requests.start(step()))
+            return await self._wait_for_reactor(lambda: self._session.start(step()))
         except HraftdError:
-            # No step fails like this, so the client is closed or the program is ending.
-            # Only the whole request knows whether its outcome is unknown.
+            # No step raises this by itself, so the client is closed or the program is
+            # exiting. Only the request as a whole knows whether its outcome is unknown.
             raise CancelledError from None
 
     @abstractmethod
     async def _poll(self, sock: socket, seconds: float, *, sending: bool) -> None:
-        """Wait for a socket, in the way of this client."""
+        """Wait for a socket, by blocking or on an event loop."""
 
     @abstractmethod
     async def _wait_for_reactor(self, work: Callable[[], Awaitable[_T]]) -> _T:
-        """Wait for work in the background thread, in the way of this client."""
+        """Wait for work in the background thread, by blocking or on an event loop."""

@@ -1,5 +1,5 @@
 """
-The client itself: everything that a program can ask of a cluster.
+The Twisted client, on which the blocking and asyncio clients are built.
 
 Most methods are in :mod:`hraftd.client.keys` and :mod:`hraftd.client.cluster`. How a
 request is retried is in :mod:`hraftd.client.retry`.
@@ -35,13 +35,13 @@ if TYPE_CHECKING:
 
 
 def _deferred(method: AnyMethod) -> Callable[..., Any]:
-    """Return a method as one that returns a Deferred."""
+    """Wrap a client method so that it returns a Deferred."""
     function = method.function
     if not isinstance(method, RequestMethod):
         return function
 
     def send(self: Client, /, *args: Any, **kwargs: Any) -> Deferred[Any]:
-        return self._requests.send(function(self, *args, **kwargs))
+        return self._session.send(function(self, *args, **kwargs))
 
     return described(send, function, f"Deferred[{result_type(function)}]")
 
@@ -52,8 +52,8 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
     Its methods return Deferreds, which can be awaited. Cancelling one closes its
     connection and ends its retries. They fail with the errors of
-    :mod:`hraftd.client.errors`, within ``timeout`` seconds, which each method takes
-    too; wrong arguments raise ``TypeError`` or ``ValueError`` at once.
+    :mod:`hraftd.client.errors` within ``timeout`` seconds, which each method can
+    override. Invalid arguments raise ``TypeError`` or ``ValueError`` immediately.
 
     Use the client as an asynchronous context manager, or call ``close``.
     """
@@ -72,7 +72,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         secure: str | Path | Latest | None = None,
     ) -> None:
         """
-        Prepare a client; it sends nothing yet.
+        Create a client. Nothing is sent until the first request.
 
         :param endpoints: the HTTP addresses of some nodes, ``host:port``, the nearest
             first. A single one is enough while that node runs and reaches the others:
@@ -83,17 +83,17 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param level: how fresh reads are unless a call says otherwise: ``none``,
             ``local``, ``weak``, ``lease``, ``linearizable``, ``strong`` or ``auto``. By
             default the node decides.
-        :param agent: makes the HTTP requests, and decides by itself whom it trusts. By
-            default the client makes them itself, which is faster.
-        :param wait_for_nodes: whether a request waits, up to its timeout, while nothing
-            listens at any of the addresses, as if all nodes were just being restarted.
-            Otherwise it fails at once.
+        :param agent: an agent to make the HTTP requests, with its own TLS trust
+            settings. By default the client makes them itself, which is faster.
+        :param wait_for_nodes: whether a request keeps trying, up to its timeout, while
+            nothing listens at any of the addresses, as when all nodes are restarting.
+            Otherwise it fails immediately.
         :param ca: the file ``ca.pem`` of a secure cluster, read again when it changes.
             Without it, the client trusts the authorities of the system.
         :param user: ``NAME:PASSWORD``.
         :param secure: the whole directory of a secure cluster, in place of ``ca`` and
             ``user``. It makes the client an administrator.
-        :raises ValueError: if one of these is wrong; the text says what.
+        :raises ValueError: if an argument is invalid.
         """
         if reactor is None:
             from twisted.internet import reactor as installed
@@ -101,7 +101,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             reactor = cast("IReactorTime", installed)
         known = Endpoints(endpoints)
         access = choose_access(https=known.https, ca=ca, user=user, secure=secure)
-        self._requests = Session(
+        self._session = Session(
             reactor,
             Connections(reactor, agent, access=access),
             known,
@@ -116,13 +116,13 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
         :return: fires when the connections are closed.
         """
-        return self._requests.close()
+        return self._session.close()
 
     async def __aenter__(self) -> Client:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await self._requests.leave(kind, self.close)
+        await self._session.leave(kind, self.close)
 
     def lock(
         self,
@@ -135,9 +135,9 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         """
         Return a lock, to be acquired with ``async with``.
 
-        :param name: the key that stands for the lock.
+        :param name: the key that represents the lock.
         :param ttl: seconds after which the lock is free if its holder has died.
-        :param holder: a name for the holder, shown to others who wait.
+        :param holder: a name for the holder, shown to programs that wait for the lock.
         :param wait: seconds after which acquiring the lock fails, with
             :exc:`~hraftd.client.errors.NotAcquired` if others hold it; 0 tries once,
             and ``None`` has no limit.
@@ -146,19 +146,20 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
     def present(self, key: str, value: str, ttl: Duration) -> Presence:
         """
-        Return a key that is there while a block runs, to be used with ``async with``.
+        Return a key that exists while an ``async with`` block runs.
 
         When the block ends, the key is removed. If the program dies, it expires.
 
-        :param ttl: seconds after which it expires; it is renewed three times in that.
+        :param ttl: seconds after which the key expires; it is renewed three times per
+            TTL.
         """
         return Presence(self, key, value, ttl)
 
     def election(self, name: str, candidate: str, ttl: Duration) -> Election:
         """
-        Return a candidate of an election, which is won with ``async with``.
+        Return a candidate for an election; ``async with`` waits until it wins.
 
-        :param name: the key that stands for the election.
+        :param name: the key that represents the election.
         :param candidate: the name of this candidate, shown to others while it leads.
         :param ttl: seconds after which another candidate can lead if the leader has
             died.

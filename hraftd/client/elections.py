@@ -26,45 +26,45 @@ class Elected:
 
     #: ``None`` if there is no leader.
     candidate: str | None
-    #: The index of the entry that says so.
+    #: The log index as of which this is known.
     index: int
 
 
 class Election(Lock):
     """
-    A candidate in an election; made by ``Client.election``.
+    A candidate in an election; returned by ``Client.election``.
 
-    It is the :class:`~hraftd.client.locks.Lock` whose holder leads. With ``async with``
-    it waits until the candidate does. Its ``token`` grows with each new leader, and its
-    ``lost`` fires when another candidate may lead.
+    An election is a :class:`~hraftd.client.locks.Lock` whose holder is the leader.
+    ``async with`` waits until this candidate is elected. ``token`` increases with each
+    new leader, and ``lost`` fires when another candidate may have taken over.
     """
 
     @property
     def lock(self) -> Lock:
-        """The lock itself: in earlier versions it was another object."""
+        """The election itself, for compatibility with earlier releases."""
         return self
 
     def leader(self) -> Deferred[str | None]:
-        """Ask for the present leader; ``None`` if there is none."""
+        """Return the current leader, or ``None`` if there is none."""
         return self._client.get(self.name, level="linearizable").addCallback(
             lambda found: None if found is None else holder_in(found.value)
         )
 
     async def observe(self) -> AsyncGenerator[Elected, None]:
-        """Iterate over the leaders: the present one, then each new one."""
+        """Iterate over the leaders: the current one, then each new one."""
         name = self.name
-        told = False
+        has_yielded = False
         value: str | None = None
         while True:
             try:
                 page = await self._client.list(name, limit=1, level="linearizable")
             except Unavailable:
-                if told:
+                if has_yielded:
                     continue
                 raise
             now = next((item.value for item in page.items if item.key == name), None)
-            if now != value or not told:
-                value, told = now, True
+            if now != value or not has_yielded:
+                value, has_yielded = now, True
                 yield _elected(value, page.index)
             try:
                 async with self._client.watch(name, after=page.index) as changes:
@@ -74,7 +74,7 @@ class Election(Lock):
                             value = change.value
                             yield _elected(value, change.index)
             except Compacted:
-                # Some changes are no longer known. Read the present leader instead.
+                # Some changes are no longer known. Read the current leader instead.
                 continue
             return
 

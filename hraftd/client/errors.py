@@ -37,11 +37,11 @@ __all__ = [
 
 
 class HraftdError(Exception):
-    """The base of all errors of the client. The text is for people."""
+    """The base class of all client errors. The message is meant for humans."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """
-        Let pools of processes bring an error from one process to another.
+        Support pickling, so that process pools can pass errors between processes.
 
         Without this Python would call ``__init__`` with the text alone.
         """
@@ -53,14 +53,14 @@ def _without_init(kind: type[HraftdError], *args: object) -> HraftdError:
 
 
 class Failed(HraftdError):
-    """The request was certainly not done, and will not be."""
+    """The request certainly had no effect, and never will."""
 
 
 class PreconditionFailed(Failed):
     """
     A condition does not hold: another client has changed the key, or created it first.
 
-    :ivar found: the present value of the key; ``None`` if there is no such key.
+    :ivar found: the current value of the key; ``None`` if there is no such key.
     """
 
     def __init__(self, text: str, found: VersionedValue | None) -> None:
@@ -89,19 +89,19 @@ class NotAllowed(Refused):
 
 
 def refusal(text: str, status: int) -> Refused:
-    """Return the error for a status code from 400 to 499."""
+    """Return the error for a 4xx status code."""
     kinds = {401: NotAuthenticated, 403: NotAllowed}
     return kinds.get(status, Refused)(text, status)
 
 
 class Unavailable(Failed):
     """
-    No node could do it before the timeout. A later attempt may succeed.
+    No node could handle the request in time. A later attempt may succeed.
 
     Either no node was reached, or there is no leader, or the nodes are overloaded.
 
-    :ivar retry_after: the seconds that a node has asked to wait; ``None`` if no node
-        has.
+    :ivar retry_after: the delay in seconds that a node requested before a retry, or
+        ``None``.
     """
 
     def __init__(self, text: str, retry_after: float | None = None) -> None:
@@ -116,8 +116,8 @@ class Compacted(Failed):
     Read all keys again and start a new watch from there, or have the watch do that
     (``resync``).
 
-    :ivar first: the first entry whose changes the node still has; ``None`` if it does
-        not say.
+    :ivar first: the index of the first entry whose changes the node still has; ``None``
+        if the node did not report it.
     """
 
     def __init__(self, text: str, first: int | None) -> None:

@@ -22,7 +22,7 @@ _log = getLogger("hraftd.client")
 
 
 class ExclusiveCoroutines:
-    """The decorator of clients whose locks are asynchronous."""
+    """Provides ``exclusive`` for the clients whose locks are asynchronous."""
 
     def exclusive(
         self,
@@ -63,7 +63,7 @@ class ExclusiveCoroutines:
 
 
 class ExclusiveFunctions:
-    """The decorator of the blocking client."""
+    """Provides ``exclusive`` for the blocking client."""
 
     def exclusive(
         self,
@@ -109,6 +109,6 @@ def _lock_of(
 ) -> Callable[[], Any]:
     """Return a function that makes a lock for each call."""
     new_lock = partial(client.lock, name, ttl, **options)
-    # Wrong arguments raise an error now.
+    # Create one lock now, so that invalid arguments fail immediately.
     new_lock()
     return new_lock

@@ -37,10 +37,10 @@ _CONTENT_LENGTH = re.compile(r"[0-9]{1,18}")
 _CHUNK_SIZE = re.compile(r"([0-9a-fA-F]{1,16})\s*(?:;|\Z)")
 _TARGET = re.compile(r"[!-~]+")
 
-_TOO_LONG = "the answer is too long"
+_TOO_LONG = "the response is too long"
 
 
-def encode_request(ask: Request, host: str, authorization: bytes | None) -> bytes:
+def encode_request(request: Request, host: str, authorization: bytes | None) -> bytes:
     """
     Return the bytes of a request.
 
@@ -49,12 +49,12 @@ def encode_request(ask: Request, host: str, authorization: bytes | None) -> byte
 
     :raises ValueError: if its target or a header would break out of its line.
     """
-    target = ask.target
-    lines = [f"{ask.method} {target} HTTP/1.1", f"Host: {host}"]
-    for name, value in ask.headers.items():
+    target = request.target
+    lines = [f"{request.method} {target} HTTP/1.1", f"Host: {host}"]
+    for name, value in request.headers.items():
         lines.append(f"{name}: {value}")
-    body = ask.body or b""
-    if body or ask.method != "GET":
+    body = request.body or b""
+    if body or request.method != "GET":
         lines.append(f"Content-Length: {len(body)}")
     if authorization is not None:
         lines.append(f"Authorization: {authorization.decode('ascii')}")
@@ -150,7 +150,7 @@ class ResponseParser:
             return bytearray()
         if "transfer-encoding" in headers:
             if headers["transfer-encoding"].lower() != "chunked":
-                raise InvalidResponse("the answer has an unknown transfer encoding")
+                raise InvalidResponse("the response has an unknown transfer encoding")
             return (yield from self._chunked_body())
         if "content-length" in headers:
             size = _parse_content_length(headers["content-length"])
@@ -164,7 +164,7 @@ class ResponseParser:
         while size := _parse_chunk_size((yield from self._read_line())):
             body += yield from self._read(size, self._max_body_bytes - len(body))
             if (yield from self._read_line()):
-                raise InvalidResponse("the answer has a chunk of the wrong size")
+                raise InvalidResponse("the response has a chunk of the wrong size")
         # Skip the trailers.
         while (yield from self._read_line()):
             pass
@@ -198,7 +198,7 @@ def _parse_status_line(line: str) -> tuple[int, int]:
     """Return the minor version of HTTP, and the status code."""
     parsed = _STATUS_LINE.match(line)
     if parsed is None:
-        raise InvalidResponse("the answer has an invalid status line")
+        raise InvalidResponse("the response has an invalid status line")
     return int(parsed[1]), int(parsed[2])
 
 
@@ -212,7 +212,7 @@ def _parse_headers(lines: list[str]) -> dict[str, str]:
             continue
         name, colon, value = line.partition(":")
         if not colon:
-            raise InvalidResponse("the answer has an invalid header")
+            raise InvalidResponse("the response has an invalid header")
         name, value = name.strip().lower(), value.strip()
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     return headers
@@ -222,14 +222,14 @@ def _parse_content_length(header: str) -> int:
     """Return the length. A proxy may repeat it, but all copies must agree."""
     length, *copies = header.split(", ")
     if not _CONTENT_LENGTH.fullmatch(length) or copies.count(length) < len(copies):
-        raise InvalidResponse("the answer has an invalid length")
+        raise InvalidResponse("the response has an invalid length")
     return int(length)
 
 
 def _parse_chunk_size(line: str) -> int:
     parsed = _CHUNK_SIZE.match(line)
     if parsed is None:
-        raise InvalidResponse("the answer has an invalid chunk size")
+        raise InvalidResponse("the response has an invalid chunk size")
     return int(parsed[1], 16)
 
 
@@ -249,7 +249,7 @@ def _decompress(body: bytearray, encoding: str, limit: int) -> bytearray:
     try:
         plain = decompressor.decompress(body, limit + 1)
     except zlib.error:
-        raise InvalidResponse("the answer is not valid gzip") from None
+        raise InvalidResponse("the response is not valid gzip") from None
     if len(plain) > limit:
         raise InvalidResponse(_TOO_LONG)
     if not decompressor.eof:

@@ -1,8 +1,8 @@
 """
-What ``with`` blocks have in common: they renew keys, and remove them at their end.
+Renews the keys of locks and presences, and removes them when a block exits.
 
-A lock is released although a timeout or Ctrl-C ends the waiting for that. Otherwise it
-would keep others out for its whole time to live.
+A lock is released even if a timeout or Ctrl-C interrupts the wait for the release.
+Otherwise it would keep other programs out for its whole TTL.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-#: Seconds that a reactor which stops waits for this.
+#: Seconds for which a stopping reactor waits for keys to be removed.
 _END_SECONDS = 1.5
 
 
@@ -43,8 +43,9 @@ async def renew(
     """
     Set a key again, and return its new index.
 
-    :param value: one that no other program sets.
-    :param index: that of the last time; ``None`` if there should be no such key.
+    :param value: a value that no other program sets.
+    :param index: the index of the previous renewal; ``None`` if the key should not
+        exist.
     :raises PreconditionFailed: if another program has changed the key, or it is gone.
     """
     while True:
@@ -60,19 +61,19 @@ async def renew(
         except PreconditionFailed as other:
             if other.found is None or other.found.value != value:
                 raise
-            # An earlier renewal was done, though its answer was lost.
+            # An earlier renewal succeeded, but its response was lost.
             index = other.found.index
 
 
 def shield(pending: Deferred[_T]) -> Deferred[_T]:
-    """Return a Deferred that fires as another one, which goes on if it is cancelled."""
+    """Return a Deferred with ``pending``'s result; cancelling it spares ``pending``."""
     waiting: Deferred[_T] = Deferred()
     pending.addBoth(waiting.callback)
     return waiting
 
 
 def await_at_shutdown(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
-    """Return a Deferred for which the reactor waits a little when it stops."""
+    """Make the reactor wait briefly for a Deferred at shutdown, and return it."""
     stopping: Any = reactor
     if pending.called or not IReactorCore(stopping, None):
         return pending
@@ -101,13 +102,13 @@ async def release_keys(
     timeout: float,
 ) -> None:
     """
-    Run a transaction that removes keys, also if the client is closed.
+    Run a transaction that removes keys, even if the client is closed.
 
-    If that fails, they expire.
+    Errors are ignored: if the transaction fails, the keys expire.
     """
-    requests = client._requests
-    ask = client._write("POST", "/txn", as_body(conditions, then, otherwise))
+    session = client._session
+    request = client._write("POST", "/txn", as_body(conditions, then, otherwise))
     with suppress(HraftdError):
-        await requests.attempts(Call(ask, lambda _: None, timeout), requests.waiter)
-    if requests.is_closed:
-        await requests.connections.close()
+        await session.attempts(Call(request, lambda _: None, timeout), session.waiter)
+    if session.is_closed:
+        await session.connections.close()

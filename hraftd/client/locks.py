@@ -1,9 +1,9 @@
 """
 Locks with fencing tokens.
 
-A lock is a key with a time to live. The program that sets it while it is absent holds
-the lock. The holder sets the key again three times in each time to live. If the holder
-dies, is cut off or hangs, the key expires and the lock is free.
+A lock is a key with a TTL. The program that creates the key holds the lock, and renews
+it three times per TTL. If the holder dies, is cut off or hangs, the key expires and the
+lock is free.
 
 A holder may hang for any time, between any two instructions, and continue without
 noticing. No lock over a network can prevent that. Two things help:
@@ -15,7 +15,7 @@ noticing. No lock over a network can prevent that. Two things help:
   have expired, without asking the cluster. ``is_held``, ``check``, ``lost`` and
   ``guard`` report that.
 
-Programs that wait for a lock stand in line (:mod:`hraftd.client.lock_queue`).
+Programs that wait for a lock form a queue (:mod:`hraftd.client.lock_queue`).
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ _log = getLogger("hraftd.client")
 #: Seconds between a failed renewal and the next.
 PAUSE = 0.05
 
-#: Seconds that an attempt to take a lock may last even if the program waits less.
+#: Seconds allowed for an attempt to acquire a lock, even if ``wait`` is shorter.
 SHORTEST_ATTEMPT = 1.0
 
 _TOO_LATE = "it was not renewed in time, and may have expired"
@@ -88,7 +88,7 @@ def holder_in(value: str) -> str:
 
 class Lock:
     """
-    A lock; made by ``Client.lock``.
+    A lock; returned by ``Client.lock``.
 
     Use it as an asynchronous context manager. After its block has ended it can be used
     again.
@@ -98,7 +98,7 @@ class Lock:
         lock is first acquired.
     """
 
-    #: For type checkers this is always a number, as it is in the block.
+    #: Typed as a number, which it always is inside the block.
     token: int
 
     def __init__(
@@ -113,33 +113,33 @@ class Lock:
         in_path(name)
         utf8(holder, "a holder")
         self._client = client
-        self._reactor = client._requests.reactor
-        #: Returns the time in seconds, also of a suspended machine.
-        self._seconds = client._requests.seconds
-        #: Seconds for each request.
-        self._timeout = client._requests.timeout
+        self._reactor = client._session.reactor
+        #: A clock, in seconds, that keeps counting while the machine is suspended.
+        self._seconds = client._session.seconds
+        #: The timeout for each request, in seconds.
+        self._timeout = client._session.timeout
         self.name = name
         self._ttl = renewable(ttl)
         self._holder = holder
         self._wait = inf if wait is None else in_seconds(wait)
         if wait is not None and self._wait:
             checked_timeout(wait)
-        #: How many seconds before it may have expired the lock is considered lost.
+        #: The lock is considered lost this many seconds before its key could expire.
         self._margin = min(1.0, self._ttl / 3)
         self.token = None  # type: ignore[assignment]
         self._value = ""
         self._index = 0
         self._valid_until = 0.0
-        #: Why the lock is not held; ``None`` while it is, as far as has been noticed.
+        #: Why the lock is not held; ``None`` while no loss has been detected.
         self._reason: str | None = "not taken yet"
         self._was_lost = False
-        self._keeping: Deferred[None] | None = None
-        self._looking: IDelayedCall | None = None
-        self._place = QueueEntry(client, name, holder, self._ttl)
+        self._renewing: Deferred[None] | None = None
+        self._poll_timer: IDelayedCall | None = None
+        self._queue_entry = QueueEntry(client, name, holder, self._ttl)
         self._removing: Deferred[Any] = succeed(None)
-        self._told: list[Deferred[LockLost | None]] = []
+        self._loss_waiters: list[Deferred[LockLost | None]] = []
         self._is_in_use = False
-        #: Called after each renewal; for ``hraftd lock``, as is ``_seconds_left``.
+        #: Called after each renewal. ``hraftd lock`` uses this and ``_seconds_left``.
         self._on_renewal: Callable[[], object] = lambda: None
 
     async def __aenter__(self) -> Lock:
@@ -147,13 +147,13 @@ class Lock:
         Wait until the lock is held.
 
         :raises NotAcquired: if others have held it for too long.
-        :raises HraftdError: if the cluster does not answer. After
-            :exc:`~hraftd.client.errors.OutcomeUnknown`, or if this is cancelled, it may
-            be that nobody can acquire the lock before its time to live is over.
+        :raises HraftdError: if the cluster does not respond. After
+            :exc:`~hraftd.client.errors.OutcomeUnknown` or a cancellation, the lock may
+            stay unavailable to everyone until its TTL runs out.
         """
         if self._is_in_use:
             raise RuntimeError(
-                f"this lock object for {self.name!r} is in use; make another one"
+                f"this lock object for {self.name!r} is in use; create another one"
             )
         self._is_in_use = True
         try:
@@ -164,8 +164,8 @@ class Lock:
         if self._was_lost:
             self._was_lost = False
             _log.info("the lock %r is held again", self.name)
-        self._keeping = Deferred.fromCoroutine(self._keep())
-        self._keeping.addErrback(self._not_kept)
+        self._renewing = Deferred.fromCoroutine(self._renew_periodically())
+        self._renewing.addErrback(self._renewal_ended)
         self._poll()
         return self
 
@@ -176,11 +176,11 @@ class Lock:
         If the cluster does not answer, the key expires by itself. Cancelling this does
         not stop the release.
 
-        :raises LockLost: if the lock was lost before, and the block has not failed
-            anyway.
+        :raises LockLost: if the lock was lost, unless the block raised an exception of
+            its own.
         """
         lost = self._loss()
-        await self._client._requests.leave(kind, self._release)
+        await self._client._session.leave(kind, self._release)
         if lost is not None and error is None:
             raise lost
 
@@ -188,11 +188,11 @@ class Lock:
         """
         Release the lock, if it is held.
 
-        :return: fires when its key is removed, or could not be. Cancelling it does not
-            stop that.
+        :return: fires when the key has been removed, or the removal has failed.
+            Cancelling it does not stop the removal.
         """
         self._is_in_use = False
-        self._stop_keeping()
+        self._stop_renewing()
         if self._reason is None:
             if self._loss() is None:
                 self._end("released", None)
@@ -202,11 +202,11 @@ class Lock:
                 self._lose(_TOO_LATE)
         return shield(self._removing)
 
-    # Whether it is held.
+    # Checking whether the lock is held.
 
     @property
     def condition(self) -> HasValue:
-        """A condition for transactions: that this program holds the lock."""
+        """A transaction condition that is true while this program holds the lock."""
         return HasValue(self.name, self._value)
 
     @property
@@ -216,7 +216,7 @@ class Lock:
 
     def check(self) -> None:
         """
-        Do nothing if the lock is certainly held.
+        Check that the lock is certainly still held.
 
         :raises LockLost: if it may have been lost.
         """
@@ -226,22 +226,22 @@ class Lock:
 
     def lost(self) -> Deferred[LockLost | None]:
         """
-        Wait for the end of the lock.
+        Wait until the lock is lost or released.
 
         :return: fires with the error if the lock is lost, and with ``None`` when it is
             released. It may be cancelled.
         """
-        told: Deferred[LockLost | None] = Deferred(self._told.remove)
+        waiter: Deferred[LockLost | None] = Deferred(self._loss_waiters.remove)
         loss = self._loss()
         if loss is not None:
-            told.callback(loss)
+            waiter.callback(loss)
         else:
-            self._told.append(told)
-        return told
+            self._loss_waiters.append(waiter)
+        return waiter
 
     def guard(self, work: Awaitable[_T]) -> Deferred[_T]:
         """
-        Run something while the lock is held, and cancel it if the lock is lost.
+        Await ``work`` while the lock is held; cancel it if the lock is lost.
 
         :param work: a coroutine or a Deferred.
         :return: fires as ``work`` does, or fails with
@@ -255,13 +255,13 @@ class Lock:
             elif isinstance(work, Deferred):
                 work.addErrback(lambda _: None).cancel()
             return fail(loss)
-        doing: Deferred[_T] = ensureDeferred(work)  # type: ignore[arg-type]
+        running: Deferred[_T] = ensureDeferred(work)  # type: ignore[arg-type]
         losses: list[LockLost] = []
 
         def ended(error: LockLost | None) -> None:
             text = f"the lock {self.name!r} was released in the meantime"
             losses.append(error or LockLost(text))
-            doing.cancel()
+            running.cancel()
 
         def done(result: Any) -> Any:
             lost.cancel()
@@ -269,14 +269,14 @@ class Lock:
 
         lost = self.lost()
         lost.addCallbacks(ended, lambda failure: failure.trap(CancelledError))
-        return doing.addBoth(done)
+        return running.addBoth(done)
 
     def _seconds_left(self) -> float:
         """Return how long the lock is certainly held without another renewal."""
         return self._valid_until - self._seconds() if self._reason is None else 0.0
 
     def _loss(self) -> LockLost | None:
-        """Return why the lock is not held. Any thread may ask: this changes nothing."""
+        """Return why the lock is not held, or ``None``. Safe in any thread."""
         reason = self._reason
         if reason is None:
             if self._seconds() < self._valid_until:
@@ -285,7 +285,7 @@ class Lock:
         return LockLost(f"the lock {self.name!r} is not held: {reason}")
 
     def _lose(self, reason: str) -> None:
-        self._stop_keeping()
+        self._stop_renewing()
         self._was_lost = True
         _log.warning("the lock %r is lost: %s", self.name, reason)
         self._end(reason, LockLost(f"the lock {self.name!r} is not held: {reason}"))
@@ -293,19 +293,19 @@ class Lock:
     def _end(self, reason: str, loss: LockLost | None) -> None:
         """Remember why the lock is not held any more, and fire ``lost``."""
         self._reason = reason
-        told, self._told = self._told, []
-        for one in told:
-            one.callback(loss)
+        waiters, self._loss_waiters = self._loss_waiters, []
+        for waiter in waiters:
+            waiter.callback(loss)
 
-    # How it is taken and kept.
+    # Acquiring and renewing the lock.
 
     async def _acquire(self) -> None:
-        """Take the lock if it is free, and otherwise stand in line for it."""
+        """Acquire the lock if it is free, and otherwise queue for it."""
         self._value = f"{uuid4().hex} {self._holder}"
         deadline = self._seconds() + self._wait
-        place = self._place
+        entry = self._queue_entry
         condition: Condition = Absent(self.name)
-        #: What another program had set when the lock was last tried, and when that was.
+        #: The other holder's value at the last attempt, and that attempt's index.
         other: VersionedValue | None = None
         index = 0
         taking: Deferred[Any] = succeed(None)
@@ -318,61 +318,61 @@ class Lock:
                 elif left <= 0:
                     holder = holder_in(other.value) or "another program"
                     raise NotAcquired(f"{self.name!r} is held by {holder}")
-                elif not place.key:
-                    place.choose(index)
+                elif not entry.key:
+                    entry.choose(index)
                 taking = self._client.transact(
                     [condition],
-                    [Set(self.name, self._value, self._ttl), *place.removed()],
-                    [Get(self.name), *place.renewed()],
+                    [Set(self.name, self._value, self._ttl), *entry.removed()],
+                    [Get(self.name), *entry.renewed()],
                     timeout=min(self._timeout, left),
                 )
                 try:
-                    # Not cancelled with this coroutine: only after its end is it
-                    # certain that the key is not set any more.
-                    ran = await shield(taking)
+                    # Shielded from cancellation: until the request ends, it may still
+                    # set the key, so the cleanup has to wait for it.
+                    outcome = await shield(taking)
                 except (Unavailable, OutcomeUnknown):
-                    if not place.key:
+                    if not entry.key:
                         raise
-                    # Whoever stands in line stays there while there is no majority.
+                    # A queued program keeps waiting while there is no majority.
                     await deferLater(self._reactor, PAUSE)
                     continue
-                if ran.succeeded:
-                    self._taken(ran.index, began)
+                if outcome.succeeded:
+                    self._record_renewal(outcome.index, began)
                     if self.is_held:
                         break
-                    # The answer took so long that the key may have expired.
+                    # The response took so long that the key may have expired.
                     condition = self.condition
                     continue
-                [found, *_] = cast("tuple[VersionedValue | None]", ran.results)
+                [found, *_] = cast("tuple[VersionedValue | None]", outcome.results)
                 if found is None:
                     condition = Absent(self.name)
                 elif found.value == self._value:
-                    # An earlier attempt has set the key, though its answer was lost.
+                    # An earlier attempt has set the key, though its response was lost.
                     condition = self.condition
                 else:
-                    condition, other, index = Absent(self.name), found, ran.index
-                    if place.key:
-                        await place.wait(index, deadline - self._seconds())
+                    condition, other, index = Absent(self.name), found, outcome.index
+                    if entry.key:
+                        await entry.wait(index, deadline - self._seconds())
         except BaseException as error:
-            if place.key or not isinstance(error, Failed):
-                # The key would keep others out until it expires, and the place would
-                # delay them. Nothing that a coroutine waits for may fire while it is
-                # being closed.
+            if entry.key or not isinstance(error, Failed):
+                # The key would keep others out until it expires, and the queue entry
+                # would delay them. The cleanup is deferred, because nothing that a
+                # coroutine awaits may fire while it is being closed.
                 remove = self._removal()
                 later: Deferred[Any] = deferLater(self._reactor, 0)
                 later.addCallback(lambda _: taking)
                 later.addBoth(lambda _: Deferred.fromCoroutine(remove()))
                 self._removing = await_at_shutdown(self._reactor, later)
             raise
-        place.leave()
-        self.token = ran.index
+        entry.leave()
+        self.token = outcome.index
 
-    def _taken(self, index: int, began: float) -> None:
+    def _record_renewal(self, index: int, began: float) -> None:
         """
-        Take note that the key was set.
+        Record that the key was set.
 
-        :param began: when the request was made. The key was set after that, and so it
-            does not expire earlier than is assumed here.
+        :param began: when the request was sent. The key was set later, so it cannot
+            expire earlier than is assumed here.
         """
         self._index = index
         self._valid_until = began + self._ttl - self._margin
@@ -380,34 +380,35 @@ class Lock:
 
     def _removal(self) -> Callable[[], Coroutine[Any, Any, None]]:
         """
-        Leave the line.
+        Leave the queue.
 
-        :return: a function that removes the key, if this program has set it, and its
-            place in line.
+        :return: a function that removes the queue entry, and the lock's key if this
+            program set it.
         """
-        place = self._place.removed()
-        self._place.leave()
+        entry = self._queue_entry.removed()
+        self._queue_entry.leave()
         return partial(
             release_keys,
             self._client,
             [self.condition],
-            [Delete(self.name), *place],
-            place,
+            [Delete(self.name), *entry],
+            entry,
             timeout=min(self._timeout, self._ttl),
         )
 
     def _poll(self) -> None:
-        """Tell when the lock may have expired, even while a renewal is under way."""
+        """Report the loss once the key may have expired, even during a renewal."""
         left = self._valid_until - self._seconds()
         if left > 0:
-            # A timer stands still while the machine is suspended.
-            self._looking = self._reactor.callLater(min(left, 1.0), self._poll)
+            # Timers stop while the machine is suspended, so poll the clock.
+            self._poll_timer = self._reactor.callLater(min(left, 1.0), self._poll)
         else:
             self._lose(_TOO_LATE)
 
-    async def _keep(self) -> None:
-        """Renew the key, again and again."""
-        # Counted from the request that took the lock, whose answer may have been slow.
+    async def _renew_periodically(self) -> None:
+        """Renew the key periodically."""
+        # Counted from the request that took the lock, whose response may have been
+        # slow.
         requested = self._valid_until + self._margin - self._ttl
         renewal = requested + self._ttl / 3
         while True:
@@ -429,23 +430,23 @@ class Lock:
                 renewal = self._seconds() + PAUSE
             else:
                 if self.is_held:
-                    self._taken(index, began)
+                    self._record_renewal(index, began)
                     self._on_renewal()
-                # Otherwise the program may know already that the lock is lost.
+                # Otherwise the program may already have seen the lock as lost.
 
-    def _stop_keeping(self) -> None:
-        if self._looking is not None and self._looking.active():
-            self._looking.cancel()
-        keeping, self._keeping = self._keeping, None
-        if keeping is not None:
-            keeping.cancel()
+    def _stop_renewing(self) -> None:
+        if self._poll_timer is not None and self._poll_timer.active():
+            self._poll_timer.cancel()
+        renewing, self._renewing = self._renewing, None
+        if renewing is not None:
+            renewing.cancel()
 
-    def _not_kept(self, failure: Failure) -> None:
+    def _renewal_ended(self, failure: Failure) -> None:
         """Handle the end of the renewals."""
-        if self._keeping is None:
+        if self._renewing is None:
             failure.trap(CancelledError)
             return
-        self._keeping = None
+        self._renewing = None
         reason = failure.getErrorMessage()
         if failure.check(CancelledError) is not None:
             reason = "the client was closed"

@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
     from hraftd.client.watching import Watch
 
-#: Called with a mirror that has changed. May return something to await.
+#: Called with a mirror that has changed. May return an awaitable.
 OnChange: TypeAlias = Callable[[Any], object]
 
-#: How errors are reported that have no caller to go to.
+#: Messages for errors that have no caller to be raised to.
 CALLBACK_FAILED = "Unhandled error in a mirror's on_change"
 MIRROR_FAILED = "A mirror has stopped following changes"
 
@@ -42,12 +42,12 @@ class Mirrored(Mapping[str, str]):
     """
     Keys and their values, read without asking a node.
 
-    Once it cannot follow the changes any more, it raises the reason instead.
+    Once the mirror can no longer follow changes, reads raise the error that stopped it.
     """
 
     @abstractmethod
     def _now(self) -> dict[str, str]:
-        """Return all keys. They are replaced, and never changed, for other threads."""
+        """Return the current keys, in a dictionary that is replaced, never mutated."""
 
     def __getitem__(self, key: str) -> str:
         return self._now()[key]
@@ -69,9 +69,9 @@ class Mirrored(Mapping[str, str]):
 
 class Mirror(Mirrored):
     """
-    A local copy of keys; made by ``Client.mirror``.
+    A local copy of keys; returned by ``Client.mirror``.
 
-    Use it with ``async with``, or call ``start`` to keep it.
+    Use it with ``async with``, or call ``start`` to keep it running.
 
     :ivar on_change: called after each change of a value.
     """
@@ -144,7 +144,7 @@ class Mirror(Mirrored):
     async def _load(self) -> None:
         arrived = self._watch.arrived()
         if self._inherited is not None:
-            arrived.addTimeout(_RELOAD_SECONDS, self._watch._requests.reactor)
+            arrived.addTimeout(_RELOAD_SECONDS, self._watch._session.reactor)
         try:
             await arrived
         except StopAsyncIteration:
@@ -159,11 +159,13 @@ class Mirror(Mirrored):
 
     async def follow(self, notify: Callable[[OnChange], Awaitable[object]]) -> None:
         """
-        Apply changes until the mirror is closed; return if another call does already.
+        Apply changes until the mirror closes; do nothing if already following.
 
-        :param notify: calls ``on_change`` where the program expects it.
-        :raises Exception: whatever else ends it. Reading a key then raises the same
-            error, so that the program never takes old values for current ones.
+        :param notify: calls ``on_change`` in the thread or event loop where the program
+            expects it.
+        :raises Exception: any other error that stops the mirror. Reading a key then
+            raises the same error, so that the program never mistakes stale values for
+            current ones.
         """
         if self._is_followed:
             return
@@ -174,7 +176,8 @@ class Mirror(Mirrored):
             while True:
                 if has_changed and self.on_change is not None:
                     await notify(self.on_change)
-                # A watch gives up only on its first connection: here, after a fork.
+                # A watch gives up only on its first connection, which happens here
+                # after a fork.
                 with suppress(Unavailable):
                     await self._watch.arrived()
                 has_changed = self._update()
@@ -195,7 +198,7 @@ class Mirror(Mirrored):
         return isinstance(error, Closed) and self._watch.is_closed
 
     def _update(self) -> bool:
-        """Take all changes that have arrived, and return whether any value changed."""
+        """Apply all changes that have arrived; return whether any value changed."""
         values = self._values.copy()
         while (event := self._watch.take()) is not None:
             if event.kind == "resync":

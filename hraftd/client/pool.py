@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 #: How many idle connections to one node are kept.
 MAX_IDLE = 32
 
-#: Seconds after which an idle connection is not used again. The next sweep closes it,
-#: at most as long after that. A node closes it after 75 seconds.
+#: Seconds after which an idle connection is no longer reused. The next sweep closes it,
+#: within the same time again. A node closes idle connections after 75 seconds.
 IDLE_SECONDS = 30.0
 
 #: Connections with the time at which each expires, the oldest first.
@@ -77,7 +77,7 @@ class ConnectionPool:
                     connection.close()
 
     def close(self) -> None:
-        """Close all idle connections, and keep no more; in the reactor's thread."""
+        """Close all idle connections and accept no more. Reactor thread only."""
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()

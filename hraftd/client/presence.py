@@ -1,4 +1,4 @@
-"""Keys that are there as long as a program is, and tell others of it."""
+"""Keys that exist as long as a program runs, to announce it to others."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PAUSE = 0.5
 
 class Presence:
     """
-    A key that is there as long as a program is; made by ``Client.present``.
+    A key that exists while a program runs; returned by ``Client.present``.
 
     Use it as an asynchronous context manager.
     """
@@ -36,25 +36,25 @@ class Presence:
         in_path(key)
         utf8(value, "a value")
         self._client = client
-        self._reactor = client._requests.reactor
+        self._reactor = client._session.reactor
         self._key = key
         self._value = value
         self._ttl = renewable(ttl)
-        #: That of the last change of the key by this program; ``None`` if the key is
-        #: gone, or is another program's.
+        #: The index of this program's last write to the key; ``None`` if the key is
+        #: gone or another program has overwritten it.
         self._index: int | None = None
         self._renewing: Deferred[Any] = succeed(None)
 
     async def __aenter__(self) -> Presence:
-        """Set the key, whatever it is; fails if the cluster does not answer."""
+        """Set the key, overwriting any value; raise if the cluster does not respond."""
         self._index = await self._client.set(self._key, self._value, ttl=self._ttl)
         self._renewing = Deferred.fromCoroutine(self._renew())
         self._renewing.addErrback(lambda failure: failure.trap(CancelledError, Closed))
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        """Remove the key; cancelling this does not stop that."""
-        await self._client._requests.leave(kind, self._release)
+        """Remove the key. Cancelling this does not stop the removal."""
+        await self._client._session.leave(kind, self._release)
 
     def _release(self) -> Deferred[None]:
         self._renewing.cancel()
@@ -62,35 +62,35 @@ class Presence:
             self._client,
             [HasValue(self._key, self._value)],
             [Delete(self._key)],
-            timeout=min(self._client._requests.timeout, self._ttl),
+            timeout=min(self._client._session.timeout, self._ttl),
         )
         return shield(await_at_shutdown(self._reactor, Deferred.fromCoroutine(removal)))
 
     async def _renew(self) -> None:
-        """Set the key again and again, unless another program has changed it."""
-        seconds = self._client._requests.seconds
-        is_told = False
-        pause = self._ttl / 3
+        """Renew the key periodically, unless another program has changed it."""
+        seconds = self._client._session.seconds
+        has_warned = False
+        delay = self._ttl / 3
         while True:
-            await sleep_until(self._reactor, seconds, seconds() + pause)
-            pause = self._ttl / 3
+            await sleep_until(self._reactor, seconds, seconds() + delay)
+            delay = self._ttl / 3
             try:
                 self._index = await renew(
                     self._client, self._key, self._value, self._ttl, self._index
                 )
-                is_told = False
+                has_warned = False
             except PreconditionFailed as other:
                 self._index = None
                 if other.found is None:
                     # It has expired, after an outage for example.
-                    pause = 0
-                elif not is_told:
+                    delay = 0
+                elif not has_warned:
                     _log.warning("another program has changed %r", self._key)
-                    is_told = True
+                    has_warned = True
             except Closed:
                 raise
             except HraftdError as error:
-                if not is_told:
-                    _log.warning("%r is not renewed: %s", self._key, error)
-                    is_told = True
-                pause = min(PAUSE, pause)
+                if not has_warned:
+                    _log.warning("could not renew %r: %s", self._key, error)
+                    has_warned = True
+                delay = min(PAUSE, delay)

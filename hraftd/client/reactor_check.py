@@ -1,8 +1,8 @@
 """
-Tells a program that it runs no reactor, so that its requests are never sent.
+Warns a program whose requests are never sent because it runs no reactor.
 
-A program may make requests before it runs the reactor: ``task.react`` does. So only the
-end of the program shows that the reactor was forgotten.
+A program may make requests before it starts the reactor, as ``task.react`` does. So a
+forgotten reactor can only be detected when the program exits.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ _ADVICE = (
     "hraftd.client.aio"
 )
 
-#: Requests without an answer, and the line of the program that made each.
+#: Requests without a response, and the line of the program that made each.
 _unsent: dict[Deferred[Any], tuple[str, int]] = {}
 
 
 def is_running(reactor: Any) -> bool:
     """
-    Return whether a reactor runs already.
+    Return whether the reactor is already running.
 
     :raises RuntimeError: if asyncio runs in its place.
     """
-    # The clock of a test has no such attribute.
+    # A test clock has no such attribute.
     if getattr(reactor, "running", True):
         return True
     from asyncio import _get_running_loop

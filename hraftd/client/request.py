@@ -1,7 +1,7 @@
 """
 A request as a value: method, path, query, headers and body.
 
-:class:`RequestKind` says whether the request can be retried when its answer is lost.
+:class:`RequestKind` says whether the request can be retried when its response is lost.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ class RequestKind(Enum):
     #: Any node can answer it. Changes nothing, so it can be retried. Sent to the
     #: nearest node.
     LOCAL = "local read"
-    #: The same, but sent to the leader, which can answer it without asking another
+    #: Like ``LOCAL``, but sent to the leader, which can answer without asking another
     #: node.
     READ = "read"
     #: Changes keys. Has an idempotency key, so it can be retried.
     WRITE = "write"
-    #: Changes the cluster. Has no idempotency key, so if its answer is lost, it is not
-    #: retried.
+    #: Changes the cluster. Has no idempotency key, so if its response is lost, it is
+    #: not retried.
     CHANGE = "change"
 
 
 @frozen
 class Request:
-    """A request that any node may be asked, or asked to forward."""
+    """A request that can be sent to any node, to be handled or forwarded."""
 
     kind: RequestKind
     method: str
@@ -42,12 +42,12 @@ class Request:
     query: Mapping[str, str] = field(factory=dict)
     headers: Mapping[str, str] = field(factory=dict)
     body: bytes | None = None
-    #: The status codes that are an answer; all others are errors.
+    #: The status codes that carry a result; all others are errors.
     expected: tuple[int, ...] = (200,)
 
     @property
     def changes_something(self) -> bool:
-        """Whether its outcome can be unknown. That of a read cannot."""
+        """Whether it may change state, in which case its outcome can be unknown."""
         return self.kind in (RequestKind.WRITE, RequestKind.CHANGE)
 
     @property
@@ -63,5 +63,5 @@ class Request:
         return f"{self.path}?{urlencode(self.query, quote_via=quote)}"
 
     def forwarded(self) -> Request:
-        """Return the same request for a node that is to forward it to the leader."""
+        """Return a copy that asks the receiving node to forward it to the leader."""
         return evolve(self, query={**self.query, "forward": "true"})

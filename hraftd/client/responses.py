@@ -1,7 +1,7 @@
 """
-The answers of nodes: as Python objects, and how they are read from JSON.
+Nodes' responses as Python objects, and how they are parsed from JSON.
 
-Reading is strict. It raises :exc:`InvalidResponse` for an answer that does not come
+Parsing is strict. It raises :exc:`InvalidResponse` for a response that does not come
 from hraftd, or that comes from a much later version.
 """
 
@@ -26,7 +26,7 @@ _TTL = re.compile(r"[0-9]{1,17}(\.[0-9]{1,9})?")
 
 
 class InvalidResponse(Exception):
-    """An answer that hraftd does not give."""
+    """A response that hraftd would not send."""
 
 
 @frozen
@@ -53,7 +53,7 @@ class Item:
 
 @frozen
 class Page:
-    """Some keys, in order."""
+    """A page of keys, in order."""
 
     #: The index of the last change before the page was read.
     index: int
@@ -66,13 +66,13 @@ async def pages(
     read: Callable[[str | None], Awaitable[Page]],
 ) -> AsyncGenerator[Page, None]:
     """
-    Yield all pages of a list, each read when it is needed.
+    Yield all pages of a listing, reading each on demand.
 
     :param read: reads the page after a key; the first page for ``None``.
     """
     page = await read(None)
     yield page
-    # An empty page that promises more would be read again for ever.
+    # An empty page that promises more would be read again forever.
     while page.more and page.items:
         page = await read(page.items[-1].key)
         yield page
@@ -80,7 +80,7 @@ async def pages(
 
 @frozen
 class Deleted:
-    """A deletion that was done."""
+    """The result of deleting a key."""
 
     index: int
     #: Whether there was such a key.
@@ -89,7 +89,7 @@ class Deleted:
 
 @frozen
 class DeletedKeys:
-    """The deletion of a prefix."""
+    """The result of deleting a prefix."""
 
     index: int
     #: How many keys had that prefix.
@@ -118,7 +118,7 @@ class SnapshotInfo:
 
 @frozen
 class Reply:
-    """A complete HTTP answer of a node."""
+    """A complete HTTP response from a node."""
 
     status: int
     #: By lowercase name. The values of a repeated header are joined with commas.
@@ -144,40 +144,40 @@ class Reply:
 
     @property
     def sentence(self) -> str:
-        """The text of the error, for people."""
+        """The human-readable error message."""
         error = self.content.get("error")
         if isinstance(error, str):
             return error
-        return f"an answer of status {self.status} that hraftd does not give"
+        return f"unexpected response with status {self.status}, not from hraftd"
 
 
 def read(part: object, kind: type[_T]) -> _T:
     """
-    Return a part of an answer as an object of a class.
+    Convert part of a response to the given type.
 
-    :raises InvalidResponse: if it is anything else.
+    :raises InvalidResponse: if it does not match the type.
     """
     try:
         return msgspec.convert(part, kind)
     except msgspec.ValidationError as error:
-        raise InvalidResponse(f"the answer is not from hraftd: {error}") from None
+        raise InvalidResponse(f"the response is not from hraftd: {error}") from None
 
 
 def index_in(content: Mapping[str, Any], name: str = "index") -> int:
-    """Return a required whole number."""
+    """Return a required integer field."""
     return read(content.get(name), int)
 
 
 def value_of(key: str, reply: Reply) -> VersionedValue | None:
-    """Read the answer to ``GET /key/KEY``; ``None`` if there is no such key."""
+    """Read the response to ``GET /key/KEY``; ``None`` if there is no such key."""
     if reply.status == 404:
         return None
     parsed = _ETAG.fullmatch(reply.headers.get("etag", ""))
     if parsed is None:
-        raise InvalidResponse("the answer has no ETag, or not one of hraftd")
+        raise InvalidResponse("the response has a missing or invalid ETag")
     ttl = reply.headers.get("hraftd-ttl")
     if ttl is not None and not _TTL.fullmatch(ttl):
-        raise InvalidResponse("the TTL in the answer is not a number")
+        raise InvalidResponse("the TTL in the response is not a number")
     value = read(reply.content.get(key), str)
     return VersionedValue(
         value, int(parsed[1]), ttl=None if ttl is None else float(ttl)
@@ -185,18 +185,18 @@ def value_of(key: str, reply: Reply) -> VersionedValue | None:
 
 
 def found_or_none(content: Mapping[str, Any]) -> VersionedValue | None:
-    """Read a value and its index; ``None`` if they are null: there is no such key."""
+    """Parse a value and its index; return ``None`` if the key does not exist."""
     return None if content.get("value", "") is None else read(content, VersionedValue)
 
 
 def page(reply: Reply) -> Page:
-    """Read the answer to ``GET /key``."""
+    """Read the response to ``GET /key``."""
     return read({**reply.content, "items": reply.content.get("keys")}, Page)
 
 
 def leader(reply: Reply) -> Leader | None:
     """
-    Read the answer to ``GET /leader`` or ``POST /leader``.
+    Read the response to ``GET /leader`` or ``POST /leader``.
 
     :return: ``None`` if the node does not know the new leader yet.
     """
@@ -208,13 +208,13 @@ def leader(reply: Reply) -> Leader | None:
 
 
 def named_leader(reply: Reply) -> str | None:
-    """Return the HTTP address of the leader that a 421 or 307 names, if it does."""
+    """Return the leader's HTTP address from a 421 or 307, if it has one."""
     named = reply.content.get("leader")
     address = named.get("http") if isinstance(named, Mapping) else None
     return address if isinstance(address, str) and address else None
 
 
 def retry_after(reply: Reply) -> float | None:
-    """Return the seconds after which a node wants the next attempt, if it says so."""
+    """Return the ``Retry-After`` header in seconds, or ``None``."""
     seconds = reply.headers.get("retry-after", "")
     return float(seconds) if _SECONDS.fullmatch(seconds) else None

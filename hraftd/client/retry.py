@@ -1,21 +1,21 @@
 """
-The requests of one client, and all attempts to get each of them answered.
+A client's session, and the retry logic for each of its requests.
 
 A node that is down, cut off, or not the leader is no reason to fail while another node
-can answer. So the client asks the nodes one after another, the leader first if it is
-known, then pauses and starts again, until the timeout of the request.
+can respond. So the client tries the nodes in turn, the leader first if it is known,
+then backs off and starts another round, until the request times out.
 
 :class:`RetryingRequest` decides what is retried:
 
 - An attempt that certainly did nothing (connection refused, request not sent, status
   421 or 503) can always be retried.
-- If the answer to a write is lost, the outcome is *unknown*. The client retries the
+- If the response to a write is lost, the outcome is *unknown*. The client retries the
   write, which carries an ``Idempotency-Key`` and so is applied only once. It stops
-  after :data:`REPEATED_FOR` seconds, because a cluster forgets old keys. From the first
-  lost answer on, the request ends either with a definite answer of the cluster or with
-  :exc:`~hraftd.client.errors.OutcomeUnknown`, and never with an error that says that
-  nothing was done.
-- A change of the cluster has no such key, so after a lost answer it is not retried.
+  after :data:`REPEATED_FOR` seconds, because a cluster forgets old keys. Once a
+  response has been lost, the request ends either with a definite response from the
+  cluster or with :exc:`~hraftd.client.errors.OutcomeUnknown`, never with an error that
+  claims that nothing happened.
+- A cluster change has no such key, so it is not retried after a lost response.
 
 All three clients use this code. It runs in the caller's thread or event loop, so it
 must await nothing but its :class:`~hraftd.client.waiters.Waiter`.
@@ -69,24 +69,25 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-#: Seconds between two rounds: the first time, and at most.
+#: The initial and the maximum backoff between rounds, in seconds.
 SHORTEST_PAUSE = 0.05
 LONGEST_PAUSE = 1.0
 
-#: Seconds after which a write with an unknown outcome is not retried any more. The
-#: cluster remembers the last 131,072 idempotency keys, which is longer than this at
-#: 10,000 writes per second.
+#: Seconds after which a write with an unknown outcome is no longer retried. The cluster
+#: remembers the last 131,072 idempotency keys, which last longer than this at 10,000
+#: writes per second.
 REPEATED_FOR = 10.0
 
-#: Seconds after which another node is asked, or the only one on a new connection, since
-#: it has not begun to answer. It may be suspended or cut off, or a balancer may have
-#: forgotten the connection. The time doubles with each node that is too slow, since
-#: perhaps all are; and at last the only one is given all the time that is left.
-_PATIENCE = 1.0
-_LAST_PATIENCE = 4.0
+#: Seconds to wait for a response to begin before trying another node or, if none is
+#: left, a new connection to the same one. The node may be suspended or cut off, or a
+#: load balancer may have dropped the connection. The timeout doubles whenever a node is
+#: too slow, in case all of them are. Once it reaches the maximum, the last node of a
+#: round gets all the remaining time.
+_HEAD_TIMEOUT = 1.0
+_MAX_HEAD_TIMEOUT = 4.0
 
-#: Bytes that a node can take within a second at least. So a long request is given more
-#: time.
+#: The minimum rate at which a node is assumed to receive a request. Large requests get
+#: extra time accordingly.
 _BYTES_PER_SECOND = 1 << 20
 
 #: With fewer seconds left, no further attempt is made.
@@ -96,8 +97,8 @@ _SHORTEST_ATTEMPT = 0.02
 #: reports the node's reason from an earlier attempt, if there is one.
 _FAIR_ATTEMPT = 0.5
 
-#: How many rounds have to find no node, or none with which TLS works, before a client
-#: gives up. A single closed connection may be just a node that stops.
+#: The number of rounds after which a client gives up if it finds no node, or no node
+#: with working TLS. A single closed connection may just be a node shutting down.
 _ROUNDS_WITHOUT_NODES = 3
 
 #: The maximum number of nodes whose reasons an error lists.
@@ -108,12 +109,12 @@ _REASONS = 8
 class Call(Generic[_T]):
     """A call of a client's method that makes a single request."""
 
-    ask: Request
+    request: Request
     #: Turns a reply with an expected status into the result.
     read_reply: Callable[[Reply], _T]
     #: For all attempts together; ``None`` for the client's timeout.
     timeout: Duration | None
-    #: The only node to ask; ``None`` for any that can answer.
+    #: The only node to try; ``None`` allows any node.
     endpoint: str | None = None
 
 
@@ -127,14 +128,14 @@ class _RedirectToLeader(Exception):
 
 @define
 class _RetryLater(Exception):
-    """The attempt has failed, or its outcome is unknown. Ask the next node."""
+    """The attempt failed, or its outcome is unknown. Try the next node."""
 
-    #: The pause that the node asks for.
+    #: The delay that the node requested, in seconds.
     seconds: float | None = None
 
 
 def backoff(rounds: int) -> float:
-    """Return the seconds to pause after that many rounds without success."""
+    """Return the delay in seconds, with jitter, after this many failed rounds."""
     longest = min(LONGEST_PAUSE, SHORTEST_PAUSE * 2.0 ** min(rounds, 16))
     return uniform(longest / 2, longest)
 
@@ -142,40 +143,40 @@ def backoff(rounds: int) -> float:
 class RetryingRequest(Generic[_T]):
     """One request, and what its attempts have shown so far."""
 
-    def __init__(self, requests: Session, call: Call[_T], waiter: Waiter) -> None:
+    def __init__(self, session: Session, call: Call[_T], waiter: Waiter) -> None:
         """
         Prepare to make a request; its timeout starts now.
 
-        :param requests: those of the client: its nodes, its connections, its clock.
+        :param session: the client's nodes, connections and clock.
         """
-        self._requests = requests
-        self._ask = call.ask
+        self._session = session
+        self._request = call.request
         self._read_reply = call.read_reply
         self._waiter = waiter
-        self._deadline = requests.seconds() + requests.timeout_of(call.timeout)
-        #: The time since which the outcome is unknown, if it is.
+        self._deadline = session.seconds() + session.timeout_of(call.timeout)
+        #: When the outcome became unknown; ``None`` if it has not.
         self._unknown_since: float | None = None
         #: For each node, why its last attempt failed.
         self._reasons: dict[str, str] = {}
-        #: The pause that a node has asked for.
+        #: The delay that a node has requested, in seconds.
         self._retry_after: float | None = None
-        self._patience = _PATIENCE
-        #: Nodes that did not answer the last time.
+        self._head_timeout = _HEAD_TIMEOUT
+        #: The nodes that did not respond to their most recent attempt.
         self._unreached: dict[str, NotSent | ResponseLost] = {}
 
     async def make(self) -> _T:
         """
-        Ask one node after another, until one answers or the timeout expires.
+        Try the nodes in turn, until one responds or the timeout expires.
 
         :raises HraftdError: any error of :mod:`hraftd.client.errors`.
         """
-        by_leader = self._ask.kind is not RequestKind.LOCAL
+        by_leader = self._request.kind is not RequestKind.LOCAL
         rounds = 0
         while True:
-            wanted_pause = 0.0
-            route = self._requests.endpoints.route(by_leader=by_leader)
-            # Each with whether it is to forward the request, because the client cannot
-            # reach the leader.
+            requested_delay = 0.0
+            route = self._session.endpoints.route(by_leader=by_leader)
+            # Each address is paired with whether that node should forward the request,
+            # because the client cannot reach the leader.
             targets = deque((address, False) for address in route)
             asked: set[tuple[str, bool]] = set()
             while targets:
@@ -185,91 +186,93 @@ class RetryingRequest(Generic[_T]):
                 asked.add(target)
                 try:
                     return await self._attempt(*target, others_left=bool(targets))
-                except _RedirectToLeader as answer:
-                    if answer.leader in self._unreached:
+                except _RedirectToLeader as redirect:
+                    if redirect.leader in self._unreached:
                         targets.appendleft((target[0], True))
-                    elif answer.leader is not None:
-                        targets.appendleft((answer.leader, False))
-                except _RetryLater as answer:
-                    if answer.seconds is not None:
-                        self._retry_after = wanted_pause = answer.seconds
+                    elif redirect.leader is not None:
+                        targets.appendleft((redirect.leader, False))
+                except _RetryLater as outcome:
+                    if outcome.seconds is not None:
+                        self._retry_after = requested_delay = outcome.seconds
             rounds += 1
             if rounds >= _ROUNDS_WITHOUT_NODES and all(
-                self._is_useless(address) for address, _ in asked
+                self._is_hopeless(address) for address, _ in asked
             ):
-                self._end()
-            # For at most half of the time that is left.
-            left = self._deadline - self._requests.seconds()
+                self._give_up()
+            # Back off for at most half of the remaining time.
+            left = self._deadline - self._session.seconds()
             if left / 2 < _SHORTEST_ATTEMPT:
-                self._end("no success in time")
-            pause = min(max(backoff(rounds), wanted_pause), left / 2)
-            sleep = partial(deferLater, self._requests.reactor, pause)
+                self._give_up("timed out")
+            delay = min(max(backoff(rounds), requested_delay), left / 2)
+            sleep = partial(deferLater, self._session.reactor, delay)
             await self._waiter.run_in_reactor(sleep)
 
-    def _is_useless(self, address: str) -> bool:
-        """Return whether to ask a node again will never help."""
+    def _is_hopeless(self, address: str) -> bool:
+        """Return whether retrying a node cannot help."""
         error = self._unreached.get(address)
         if error is None:
             return False
-        no_node = error.is_no_node and not self._requests.wait_for_nodes
+        no_node = error.is_no_node and not self._session.wait_for_nodes
         return error.is_untrusted or no_node
 
     async def make_at(self, address: str) -> _T:
         """
-        Ask one particular node, once.
+        Make a single attempt at one particular node.
 
         :raises HraftdError: as :meth:`make`.
         """
-        self._patience = inf
+        self._head_timeout = inf
         try:
             return await self._attempt(address)
-        except _RedirectToLeader as answer:
-            self._record(address, f"not the leader, which is {answer.leader}")
-        except _RetryLater as answer:
-            self._retry_after = answer.seconds
-        self._end()
+        except _RedirectToLeader as outcome:
+            self._record(address, f"not the leader, which is {outcome.leader}")
+        except _RetryLater as outcome:
+            self._retry_after = outcome.seconds
+        self._give_up()
 
     async def _attempt(
         self, address: str, forward: bool = False, others_left: bool = False
     ) -> _T:
         """
-        Ask one node.
+        Make one attempt at one node.
 
-        :param forward: whether it is to forward the request to the leader.
-        :param others_left: whether there are other nodes to ask in this round. Then
-            this one gets only half of the time that is left, and has to begin its
-            answer soon.
+        :param forward: whether the node should forward the request to the leader.
+        :param others_left: whether other nodes remain in this round. If so, this node
+            gets only half of the remaining time, and has to begin its response
+            promptly.
         :raises _RedirectToLeader: if it is not the leader.
-        :raises _RetryLater: if it could not be reached, or cannot do it now.
+        :raises _RetryLater: if it is unreachable, or cannot handle the request now.
         :raises HraftdError: if there is nothing left to try.
         """
-        ask, requests = self._ask, self._requests
-        began = requests.seconds()
+        request, session = self._request, self._session
+        began = session.seconds()
         left = self._deadline - began
         if left < _SHORTEST_ATTEMPT:
-            self._end("no success in time")
+            self._give_up("timed out")
         if self._unknown_since is not None and (
             began - self._unknown_since > REPEATED_FOR
         ):
-            self._end("not retried any more")
-        share = patience = left
-        if ask.can_be_repeated and (others_left or self._patience < _LAST_PATIENCE):
+            self._give_up("stopped retrying")
+        share = head_timeout = left
+        if request.can_be_repeated and (
+            others_left or self._head_timeout < _MAX_HEAD_TIMEOUT
+        ):
             if others_left:
                 share = left / 2
-            sending = len(ask.body or b"") / _BYTES_PER_SECOND
-            patience = min(share, self._patience + sending)
-        sent = ask.forwarded() if forward else ask
+            sending = len(request.body or b"") / _BYTES_PER_SECOND
+            head_timeout = min(share, self._head_timeout + sending)
+        sent = request.forwarded() if forward else request
         try:
-            reply = await requests.connections.exchange(
-                address, sent, share, patience, self._waiter
+            reply = await session.connections.exchange(
+                address, sent, share, head_timeout, self._waiter
             )
         except (NotSent, ResponseLost) as error:
-            requests.has_failed(address, error)
+            session.has_failed(address, error)
             self._unreached[address] = error
             reason = str(error)
             if error.is_late:
-                self._patience *= 2
-                if patience < _FAIR_ATTEMPT:
+                self._head_timeout *= 2
+                if head_timeout < _FAIR_ATTEMPT:
                     reason = self._reasons.get(address, reason)
             if isinstance(error, ResponseLost):
                 self._outcome_unknown(address, reason, began)
@@ -277,23 +280,24 @@ class RetryingRequest(Generic[_T]):
             raise _RetryLater from None
         self._unreached.pop(address, None)
         if reply.status == 503 and reply.is_error and not others_left:
-            requests.connections.move_on(address)
+            session.connections.move_on(address)
         try:
             result = self._result(address, reply)
         except InvalidResponse as error:
             self._outcome_unknown(address, str(error), began)
-        if ask.kind is RequestKind.WRITE and not forward:
-            requests.endpoints.leads(address)
+        if request.kind is RequestKind.WRITE and not forward:
+            session.endpoints.leads(address)
         return result
 
     def _result(self, address: str, reply: Reply) -> _T:
         """
-        Return the result that a node has answered, or raise what else it means.
+        Return the result in a node's reply, or raise the error that it implies.
 
-        :raises InvalidResponse: if it does not say whether the request was done.
+        :raises InvalidResponse: if the reply does not say whether the request
+            succeeded.
         """
-        endpoints = self._requests.endpoints
-        if reply.status in self._ask.expected and (
+        endpoints = self._session.endpoints
+        if reply.status in self._request.expected and (
             reply.status == 200 or reply.is_error
         ):
             result = self._read_reply(reply)
@@ -315,32 +319,32 @@ class RetryingRequest(Generic[_T]):
                 self._record(address, reply.sentence)
                 raise _RetryLater(retry_after(reply))
             case 412:
-                # This is definite even if an earlier answer was lost: the cluster
+                # This is definite even if an earlier response was lost: the cluster
                 # answers all attempts with the same idempotency key alike.
                 endpoints.has_answered(address)
                 raise PreconditionFailed(reply.sentence, found_or_none(reply.content))
             case status if 400 <= status < 500:
-                # Only this node has refused. If an earlier answer was lost, another
-                # node may have done it.
+                # Only this node has refused. If an earlier response was lost, another
+                # node may have applied the request.
                 self._record(address, reply.sentence)
                 if self._unknown_since is not None:
-                    self._end()
+                    self._give_up()
                 raise refusal(reply.sentence, status)
             case _:
                 raise InvalidResponse(reply.sentence)
 
     def _outcome_unknown(self, address: str, reason: str, since: float) -> NoReturn:
         """
-        Continue after an attempt that may or may not have done something.
+        Retry or give up after an attempt that may or may not have taken effect.
 
-        :param since: the time at which it began.
+        :param since: when the attempt began.
         """
         self._record(address, reason)
-        if self._ask.changes_something:
+        if self._request.changes_something:
             if self._unknown_since is None:
                 self._unknown_since = since
-            if not self._ask.can_be_repeated:
-                self._end()
+            if not self._request.can_be_repeated:
+                self._give_up()
         raise _RetryLater
 
     def _record(self, address: str, reason: str) -> None:
@@ -350,28 +354,28 @@ class RetryingRequest(Generic[_T]):
         if len(self._reasons) > _REASONS:
             del self._reasons[next(iter(self._reasons))]
 
-    def _end(self, reason: str | None = None) -> NoReturn:
+    def _give_up(self, reason: str | None = None) -> NoReturn:
         """
         Give up.
 
-        :raises Unknown: if the request may have been done.
-        :raises Unavailable: if it certainly was not.
+        :raises OutcomeUnknown: if the request may have taken effect.
+        :raises Unavailable: if it certainly did not.
         """
         reasons = "; ".join(f"{node}: {why}" for node, why in self._reasons.items())
         text = ": ".join(filter(None, (reason, reasons)))
         if self._unknown_since is not None:
             raise OutcomeUnknown(f"it may or may not have happened: {text}")
-        raise Unavailable(text or "there was no time to ask a node", self._retry_after)
+        raise Unavailable(text or "timed out before trying any node", self._retry_after)
 
 
 class Session:
     """
-    What all requests of one client share. None of them outlives it.
+    The state that a client's requests share. No request outlives its session.
 
-    :ivar seconds: returns the time in seconds; never set back or forward.
-    :ivar timeout: seconds for each request, unless a call says otherwise.
+    :ivar seconds: a steady clock, in seconds, that never jumps.
+    :ivar timeout: the default timeout for a request, in seconds.
     :ivar waiter: for requests that are made in the reactor's thread.
-    :ivar watches: closed with the client.
+    :ivar watches: the watches to close along with the client.
     """
 
     def __init__(
@@ -385,10 +389,10 @@ class Session:
         wait_for_nodes: bool,
     ) -> None:
         """
-        Prepare to ask these nodes over these connections.
+        Create a session that reaches these nodes over these connections.
 
         :param level: how fresh reads are, unless a call says otherwise.
-        :param wait_for_nodes: whether to go on asking while no node runs at any of the
+        :param wait_for_nodes: whether to keep retrying while no node runs at any of the
             addresses.
         """
         self.reactor = reactor
@@ -415,9 +419,9 @@ class Session:
 
     async def leave(self, kind: object, close: Callable[[], Deferred[None]]) -> None:
         """
-        End a ``with`` block of the client.
+        Call ``close`` on exit from an ``async with`` block.
 
-        :param kind: of the error that has ended the block; ``None`` without one.
+        :param kind: the type of the exception that ended the block, or ``None``.
         """
         if kind is GeneratorExit:
             # The coroutine is being closed. It cannot wait, and nothing that it waits
@@ -427,7 +431,7 @@ class Session:
             await close()
 
     def has_failed(self, address: str, error: Exception) -> None:
-        """Ask others from now on, and this address on another connection."""
+        """Prefer other nodes from now on, and reconnect before reusing this address."""
         self.endpoints.has_failed(address, error)
         self.connections.move_on(address)
 
@@ -445,7 +449,7 @@ class Session:
 
     def attempts(self, call: Call[_T], waiter: Waiter) -> Coroutine[Any, Any, _T]:
         """
-        Return the coroutine that makes a request; in any thread.
+        Return the coroutine that makes a request. Safe in any thread.
 
         :raises ValueError: if the call's timeout or endpoint is invalid.
         """

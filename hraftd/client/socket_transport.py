@@ -64,7 +64,7 @@ class SocketTransport:
         Start without connections.
 
         :param connect: opens a connection to an address, in the reactor's thread.
-        :param access: for the nodes of a secure cluster.
+        :param access: the TLS settings and credentials for a secure cluster.
         """
         self._reactor = reactor
         self._seconds = steady_seconds(reactor)
@@ -76,33 +76,35 @@ class SocketTransport:
     async def exchange(
         self,
         address: str,
-        ask: Request,
+        request: Request,
         seconds: float,
-        patience: float,
+        head_timeout: float,
         waiter: Waiter,
     ) -> Reply:
         """See :meth:`hraftd.client.connections.Connections.exchange`."""
         began = self._seconds()
-        connection = self.pool.take(address) if ask.can_be_repeated else None
+        connection = self.pool.take(address) if request.can_be_repeated else None
         if connection is None:
-            opening = partial(self._open, address, ask, patience)
+            opening = partial(self._open, address, request, head_timeout)
             connection = await waiter.run_in_reactor(opening)
         try:
             response = await self._request(
-                connection, ask, began, seconds, patience, waiter
+                connection, request, began, seconds, head_timeout, waiter
             )
         except BaseException:
             connection.close()
             raise
-        if response.keep_alive and ask.can_be_repeated:
+        if response.keep_alive and request.can_be_repeated:
             self.pool.put(address, connection)
         else:
             connection.close()
         return Reply.read(response.status, response.headers, response.body)
 
-    def _open(self, address: str, ask: Request, seconds: float) -> Deferred[Connection]:
-        """Open a connection for a request; fails as the request then does."""
-        is_unsent = ask.changes_something
+    def _open(
+        self, address: str, request: Request, seconds: float
+    ) -> Deferred[Connection]:
+        """Open a connection; fail with ``NotSent`` or ``ResponseLost``."""
+        is_unsent = request.changes_something
 
         def failed(failure: Failure) -> Failure:
             assert failure.value is not None
@@ -117,24 +119,24 @@ class SocketTransport:
     async def _request(
         self,
         connection: Connection,
-        ask: Request,
+        request: Request,
         began: float,
         seconds: float,
-        patience: float,
+        head_timeout: float,
         waiter: Waiter,
     ) -> Response:
         """Send a request and read its response. Both timeouts count from ``began``."""
         elapsed = self._seconds() - began
         if elapsed >= seconds:
-            raise timed_out(seconds, is_unsent=ask.changes_something)
-        if elapsed >= patience:
+            raise timed_out(seconds, is_unsent=request.changes_something)
+        if elapsed >= head_timeout:
             # The connection was opened in time, but the caller's event loop was
             # blocked. That says nothing about the node, so its time starts again.
-            patience = min(elapsed + patience, seconds)
+            head_timeout = min(elapsed + head_timeout, seconds)
         parser = ResponseParser(self._max_answer_bytes)
-        timeout = patience
+        timeout = head_timeout
         try:
-            self._write(connection, ask)
+            self._write(connection, request)
             while True:
                 data = await connection.receive(waiter, began + timeout)
                 if (response := parser.feed(data)) is not None:
@@ -146,12 +148,12 @@ class SocketTransport:
         except NotHttp as error:
             # A server for another protocol has not applied a write. But on a reused
             # connection these bytes may just be the tail of the previous response.
-            is_unsent = ask.changes_something and not connection.is_reused
+            is_unsent = request.changes_something and not connection.is_reused
             raise classify(error, is_unsent=is_unsent) from None
         except _FAILURES as error:
             raise classify(error, is_unsent=False) from None
 
-    def _write(self, connection: Connection, ask: Request) -> None:
-        """Queue a request; apart, so that no waiting frame holds the password."""
+    def _write(self, connection: Connection, request: Request) -> None:
+        """Queue a request here, so that no suspended frame holds the password."""
         authorization = None if self._access is None else self._access().authorization
-        connection.write(encode_request(ask, connection.host, authorization))
+        connection.write(encode_request(request, connection.host, authorization))

@@ -73,7 +73,7 @@ class Connection:
         self.is_reused = False
 
     def close(self) -> None:
-        """Close the socket, but without a shutdown: a forked process may share it."""
+        """Close the socket without shutting it down: a forked process may share it."""
         self._socket.close()
 
     def __del__(self) -> None:
@@ -96,7 +96,7 @@ class Connection:
 
         A node may answer before it has read the whole request, to refuse a large one.
 
-        :return: no bytes if the connection is closed or broken.
+        :return: ``b""`` if the connection is closed or broken.
         :raises DeadlinePassed: if nothing has arrived by the deadline.
         """
         while (left := deadline - self._seconds()) > 0:
@@ -136,11 +136,11 @@ class Connection:
         while size < MAX_BYTES_PER_WAIT and (piece := self._read()):
             pieces.append(piece)
             size += len(piece)
-        # If the end follows some data, the next call finds it again.
+        # If end-of-file follows some data, the next call sees it again.
         return b"".join(pieces) if pieces else piece
 
     def _read(self) -> bytes | None:
-        """Return what has arrived: ``None`` if nothing has, and no bytes at the end."""
+        """Return the available bytes, ``None`` if there are none, ``b""`` at EOF."""
         try:
             return self._socket.recv(READ_BYTES)
         except BlockingIOError:

@@ -1,9 +1,9 @@
 """
-The answer to ``GET /watch``: server-sent events (``text/event-stream``), as changes.
+Parses the server-sent events (``text/event-stream``) of ``GET /watch`` into changes.
 
-All changes of one log entry are held back until the last of them has arrived. That one
-has the index of the entry as its id. So a watch that continues after this index, on
-another connection, neither repeats nor misses a change.
+The changes of one log entry are held back until the last of them has arrived, which
+carries the entry's index as its id. So a watch that resumes after that index on another
+connection neither repeats nor misses a change.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _KINDS = ("set", "delete", "expire")
 class Event:
     """A change of a key."""
 
-    #: ``set``, ``delete`` or ``expire``. Or ``resync``: forget all keys, the present
-    #: ones follow.
+    #: ``set``, ``delete``, ``expire`` or ``resync``. After ``resync``, discard all
+    #: keys: the current ones follow.
     kind: str
     #: Empty for ``resync``.
     key: str
     #: ``None`` unless the key was set.
     value: str | None
-    #: The index of the entry that has changed it.
+    #: The index of the entry that changed the key.
     index: int
 
 
@@ -45,19 +45,19 @@ class EventStreamParser:
         self._rest = bytearray()
         #: How many bytes of ``_rest`` are known to have no line feed.
         self._searched = 0
-        #: Bytes of the present message.
+        #: Bytes of the current message.
         self._size = 0
         self._fields: dict[str, str] = {}
-        #: The changes of the present entry.
+        #: The changes of the current entry.
         self._group: list[Event] = []
 
     def receive(self, piece: bytes) -> Iterator[tuple[tuple[Event, ...], int]]:
         """
         Add a piece of the stream, and yield what it completes.
 
-        :return: the changes of one entry or none, and an index: all changes up to it
-            have arrived.
-        :raises InvalidResponse: if it is no such stream, or an event is too long.
+        :return: pairs of one entry's changes, possibly none, and the index up to which
+            all changes have arrived.
+        :raises InvalidResponse: if the stream is malformed, or an event is too long.
         :raises Compacted: if the node does not have the next changes any more.
         """
         self._rest += piece
@@ -80,7 +80,7 @@ class EventStreamParser:
             raise InvalidResponse("an event is too long")
 
     def _add(self, line: bytes) -> None:
-        """Take a line of a message. Comments and unknown fields are ignored."""
+        """Add a line to the message. Comments and unknown fields are ignored."""
         try:
             name, _, value = line.decode("utf-8").partition(":")
         except UnicodeDecodeError:

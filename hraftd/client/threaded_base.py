@@ -1,7 +1,7 @@
 """
-What the clients have in common that work without a reactor of the program.
+The base classes of the clients for programs that run no reactor.
 
-They are :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`. Each has a
+These clients are :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`. Each has a
 :class:`hraftd.client.Client` in the thread of :mod:`hraftd.client.background`, which
 runs its locks, watches and backups. Ordinary requests share that client's nodes and
 connections, but run in the caller's thread (:mod:`hraftd.client.caller_waiter`).
@@ -49,7 +49,7 @@ _Made = TypeVar("_Made")
 
 @frozen
 class _Backend:
-    """The parts of a client that belong to one process, and are replaced by a fork."""
+    """The parts of a client that belong to one process; replaced after a fork."""
 
     background: Background
     client: Client
@@ -57,7 +57,7 @@ class _Backend:
 
 
 class ClientWithoutReactor(KeyMethods, ClusterMethods):
-    """The base of these clients."""
+    """The base class of the blocking and asyncio clients."""
 
     _waiter_class: ClassVar[type[CallerWaiter]]
 
@@ -73,11 +73,11 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         secure: str | Path | Latest | None = None,
     ) -> None:
         """
-        Prepare a client; it sends nothing yet.
+        Create a client. Nothing is sent until the first request.
 
         The arguments are those of :class:`hraftd.client.Client`.
 
-        :raises ValueError: if one of them is wrong; the text says what.
+        :raises ValueError: if an argument is invalid.
         """
         if not isinstance(endpoints, str):
             endpoints = tuple(endpoints)
@@ -95,7 +95,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
     def _new_backend(self) -> _Backend:
         thread = background()
         client = self._new_client(reactor=thread.reactor)
-        return _Backend(thread, client, self._waiter_class(thread, client._requests))
+        return _Backend(thread, client, self._waiter_class(thread, client._session))
 
     def _current_backend(self) -> _Backend:
         """Return the backend of this process."""
@@ -103,7 +103,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         if backend.background.leave_to_parent():
             # The process was forked since the last call. If two threads make a backend
             # now, both work.
-            is_closed = backend.client._requests.is_closed
+            is_closed = backend.client._session.is_closed
             backend = self._new_backend()
             if is_closed:
                 backend.client.close()
@@ -112,7 +112,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
 
     @property
     def _background(self) -> Background:
-        """The thread for the next call: another one after a fork."""
+        """The background thread of this process, which changes after a fork."""
         return background()
 
     def _twisted(self) -> Client:
@@ -137,37 +137,36 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         tell: Tell,
     ) -> Deferred[_T]:
         """
-        Call a method of the Twisted client; in the reactor's thread.
+        Call a method of the Twisted client. Runs in the reactor's thread.
 
-        :param tell: brings the calls of functions that are among the arguments to the
-            thread of the program.
+        :param tell: sends calls of any callback arguments to the caller's thread.
         """
 
-        def brought(argument: Any) -> Any:
+        def proxied(argument: Any) -> Any:
             if callable(argument):
                 return self._background.ask(argument, tell)
             return argument
 
-        named = {name: brought(argument) for name, argument in kwargs.items()}
+        named = {name: proxied(argument) for name, argument in kwargs.items()}
         result: Deferred[_T]
-        result = method.function(self._twisted(), *map(brought, args), **named)
+        result = method.function(self._twisted(), *map(proxied, args), **named)
         return result if method.may_change_something else result.addErrback(_closed)
 
     def _begin_closing(self) -> Callable[[], Deferred[None]]:
-        """Wake the callers that wait; return the rest of the work, for the reactor."""
+        """Wake waiting callers; return the function that finishes closing."""
         backend = self._current_backend()
         backend.waiter.interrupt()
         return backend.client.close
 
 
 def _closed(failure: Failure) -> Failure:
-    """Return an error of the client for a read that was cancelled by closing it."""
+    """Turn the cancellation of a read into ``Closed``."""
     failure.trap(CancelledError)
     return Failure(closed_meanwhile(may_have_happened=False))
 
 
 def reads(work: Callable[[], Awaitable[_T]]) -> Callable[[], Deferred[_T]]:
-    """Return work that changes nothing, so that its outcome is never unknown."""
+    """Wrap read-only work so that closing the client raises ``Closed``."""
 
     async def waited() -> _T:
         return await work()
@@ -181,10 +180,10 @@ def makes(
     like: Callable[..., Any] | None = None,
 ) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
     """
-    Return a method of the Twisted client as one that makes an object of another kind.
+    Wrap a method of the Twisted client so that its result is wrapped too.
 
-    :param kind: is given the thread, and the object that the Twisted client makes.
-    :param like: the method that has the description, if that is another one.
+    :param kind: called with the background thread and the method's result.
+    :param like: the method to copy the signature and docstring from, if not ``method``.
     """
 
     def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
@@ -219,14 +218,14 @@ class BaseWatch:
         """
         All changes up to this index have been returned; ``None`` while not known.
 
-        A program that stores it, and :attr:`cluster`, can later start a watch ``after``
-        it.
+        A program that stores it, along with :attr:`cluster`, can later resume with
+        ``after``.
         """
         return self._watch.index
 
     @property
     def cluster(self) -> str | None:
-        """The id of the cluster that the index is of; ``None`` while not known."""
+        """The id of the cluster that the index belongs to, or ``None`` if unknown."""
         return self._watch.cluster
 
     def __del__(self) -> None:
@@ -234,7 +233,7 @@ class BaseWatch:
         self._close()
 
     def _take(self) -> Event | None:
-        """Return the next change if it has arrived; none in a process of a fork."""
+        """Return the next change if it has arrived; always ``None`` after a fork."""
         return self._watch.take() if self._background.is_usable else None
 
     def _close(self) -> None:
@@ -251,8 +250,9 @@ class LocalMirror:
     is_inherited: bool = False
     #: Whether this process has started it.
     is_started: bool = False
-    #: In a forked process, what replaces this. A dictionary, because ``setdefault``
-    #: lets threads agree without a lock, which a fork could leave locked.
+    #: The replacement for this object in a forked process. A dictionary, because
+    #: ``setdefault`` lets threads agree without a lock, which a fork could leave
+    #: locked.
     successors: dict[Background, LocalMirror] = field(factory=dict)
 
     def is_shutdown(self, error: BaseException) -> bool:
@@ -302,7 +302,7 @@ class BaseMirror(Mirrored):
 
 
 class BaseKept:
-    """What is kept while a block of the program runs: a lock, or a presence."""
+    """A lock or a presence, which is kept alive while a block runs."""
 
     def __init__(self, background: Background, kept: Any) -> None:
         self._background = background
@@ -316,7 +316,7 @@ class BaseLock(BaseKept):
 
     @property
     def name(self) -> str:
-        """Its key."""
+        """The lock's key."""
         return self._kept.name
 
     @property
@@ -330,7 +330,7 @@ class BaseLock(BaseKept):
 
     @property
     def condition(self) -> HasValue:
-        """A condition for transactions: that this program holds the lock."""
+        """A transaction condition that is true while this program holds the lock."""
         return self._kept.condition
 
     @property
@@ -341,7 +341,7 @@ class BaseLock(BaseKept):
 
     def check(self) -> None:
         """
-        Do nothing if the lock is certainly held.
+        Check that the lock is certainly still held.
 
         :raises LockLost: if it may have been lost.
         """

@@ -86,8 +86,8 @@ class TlsConnection(Connection):
         """
         See :meth:`Connection.receive`.
 
-        A close without TLS's own goodbye is an ordinary end, since HTTP notices a
-        truncated response by itself.
+        Closing without a TLS ``close_notify`` counts as an ordinary end of the stream,
+        since HTTP detects a truncated response by itself.
 
         :raises ssl.SSLError: if a record is damaged, or is an alert.
         """

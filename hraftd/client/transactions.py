@@ -1,7 +1,7 @@
 """
 Transactions: conditions, operations and results.
 
-They have the names that ``POST /txn`` has in docs/http-api.rst.
+Their names follow those of ``POST /txn`` in docs/http-api.rst.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ Operation: TypeAlias = Set | Expire | Delete | Get
 
 @frozen
 class TransactionResult:
-    """A transaction that was run."""
+    """The result of a transaction."""
 
     index: int
     #: Whether all conditions held, so that the operations of ``then`` were run.
@@ -113,8 +113,8 @@ def as_body(
     """
     Return the body of the request for a transaction.
 
-    :raises TypeError: if it has anything but conditions, operations and strings.
-    :raises ValueError: for a time to live that no node accepts.
+    :raises TypeError: if a condition, operation, key or value has the wrong type.
+    :raises ValueError: for a TTL that no node accepts.
     """
     return in_json(
         {
@@ -128,60 +128,60 @@ def as_body(
 def _condition(condition: Condition) -> dict[str, object]:
     match condition:
         case Exists(key):
-            wanted: dict[str, object] = {"exists": True}
+            expected: dict[str, object] = {"exists": True}
         case Absent(key):
-            wanted = {"exists": False}
+            expected = {"exists": False}
         case HasValue(key, value):
             utf8(value, "a value")
-            wanted = {"value": value}
+            expected = {"value": value}
         case ChangedAt(key, index):
-            wanted = {"index": index}
+            expected = {"index": index}
         case _:
             raise TypeError(f"{condition!r} is not a condition")
     utf8(key, "a key")
-    return {"key": key, **wanted}
+    return {"key": key, **expected}
 
 
 def _operation(operation: Operation) -> dict[str, object]:
     match operation:
         case Set(key, value, ttl):
             utf8(value, "a value")
-            written: dict[str, object] = {"set": key, "value": value}
-            written |= ttl_options(ttl, keep_ttl=operation.keep_ttl)
+            encoded: dict[str, object] = {"set": key, "value": value}
+            encoded |= ttl_options(ttl, keep_ttl=operation.keep_ttl)
         case Expire(key, ttl):
-            written = {"expire": key, "ttl": None if ttl is None else checked_ttl(ttl)}
+            encoded = {"expire": key, "ttl": None if ttl is None else checked_ttl(ttl)}
         case Delete(key):
-            written = {"delete": key}
+            encoded = {"delete": key}
         case Get(key):
-            written = {"get": key}
+            encoded = {"get": key}
         case _:
             raise TypeError(f"{operation!r} is not an operation")
     utf8(key, "a key")
-    return written
+    return encoded
 
 
 def ran(
     reply: Reply, then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> TransactionResult:
-    """Read the answer to a transaction."""
+    """Read the response to a transaction."""
     branch: str = read(reply.content.get("ran"), Literal["then", "else"])  # type: ignore
     operations = then if branch == "then" else otherwise
-    answers = read(reply.content.get("results"), list[dict[str, Any]])
-    if len(answers) != len(operations):
-        raise InvalidResponse("the answer has another number of results")
-    results = tuple(map(_result, operations, answers))
+    raw_results = read(reply.content.get("results"), list[dict[str, Any]])
+    if len(raw_results) != len(operations):
+        raise InvalidResponse("the response has the wrong number of results")
+    results = tuple(map(_result, operations, raw_results))
     return TransactionResult(index_in(reply.content), branch == "then", results)
 
 
-def _result(operation: Operation, answer: Any) -> int | bool | VersionedValue | None:
+def _result(operation: Operation, raw: Any) -> int | bool | VersionedValue | None:
     match operation:
         case Set():
-            return index_in(answer)
+            return index_in(raw)
         case Delete():
-            return read(answer.get("deleted"), bool)
+            return read(raw.get("deleted"), bool)
         case Expire():
-            return read(answer.get("exists"), bool)
+            return read(raw.get("exists"), bool)
         case Get():
-            return found_or_none(answer)
+            return found_or_none(raw)
         case _:
             assert_never(operation)

@@ -19,12 +19,12 @@ from hraftd.client.responses import InvalidResponse
 
 class _NoReply(Exception):
     """
-    A request without a usable answer. The text says why.
+    A request without a usable response. The message says why.
 
     :ivar is_late: whether the only reason is the timeout.
-    :ivar is_no_node: whether no node serves clients at this address, as far as one can
-        see: nothing listens there, or not for HTTP.
-    :ivar is_untrusted: whether TLS has failed, as it will again.
+    :ivar is_no_node: whether there appears to be no node at this address: nothing
+        listens there, or it does not speak HTTP.
+    :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.
     """
 
     is_late = False
@@ -37,7 +37,7 @@ class NotSent(_NoReply):
 
 
 class ResponseLost(_NoReply):
-    """The node may have received the request; its answer is missing or unreadable."""
+    """The node may have received the request; its response is missing or unreadable."""
 
 
 class NoResponse(Exception):
@@ -61,7 +61,7 @@ class NotHttp(Exception):
 
 
 class DeadlinePassed(Exception):
-    """The time for a response is over."""
+    """The deadline for a response has passed."""
 
 
 def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
@@ -71,7 +71,7 @@ def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
     :param is_unsent: whether the node has certainly not received it.
     """
     kind = NotSent if is_unsent else ResponseLost
-    outcome = kind(f"no answer within {seconds:.3g} seconds")
+    outcome = kind(f"no response within {seconds:.3g} seconds")
     outcome.is_late = True
     return outcome
 
@@ -99,31 +99,31 @@ def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost
 
 
 def _describe(cause: BaseException) -> str:
-    """Return in a few words what went wrong with a connection."""
+    """Describe briefly what went wrong with a connection."""
     match cause:
         case twisted_errors.ConnectionRefusedError():
             return "connection refused"
         case twisted_errors.DNSLookupError():
-            return "this host name is not known"
+            return "unknown host name"
         case twisted_errors.TimeoutError() | defer.TimeoutError():
-            return "no connection in time"
+            return "connection timed out"
         case SSLError():
             return advice(cause)
         case InvalidResponse():
             return str(cause)
         case NotHttp():
-            said = cause.greeting[:40].decode("ascii", "backslashreplace")
-            return f"a program other than hraftd listens there, and says {said!r}"
+            greeting = cause.greeting[:40].decode("ascii", "backslashreplace")
+            return f"a program other than hraftd listens there, and says {greeting!r}"
         case NoResponse():
             return (
-                "it has closed the connection without an answer, as the Raft port of a "
-                "node does, or a server for HTTPS"
+                "it closed the connection without responding; this may be a node's "
+                "Raft port, or an HTTPS server"
             )
         case (
             TruncatedResponse()
             | twisted_errors.ConnectionDone()
             | twisted_errors.ConnectionLost()
         ):
-            return "the connection was lost before the end of the answer"
+            return "the connection was lost before the end of the response"
         case _:
-            return f"no answer: {str(cause) or type(cause).__name__}"
+            return f"no response: {str(cause) or type(cause).__name__}"

@@ -11,24 +11,24 @@ from urllib.parse import quote
 
 from hraftd.common.parsing import MAX_TTL_SECONDS, READ_LEVELS, parse_duration
 
-#: Seconds, a ``timedelta``, or a text such as ``500ms``, ``30s`` or ``10m``.
+#: Seconds, a ``timedelta``, or a string such as ``500ms``, ``30s`` or ``10m``.
 Duration: TypeAlias = float | timedelta | str
 
 
-#: The shortest time to live, in seconds, of a key that a program renews. A shorter one
-#: would expire whenever the answer to a renewal is a little late.
+#: The shortest TTL, in seconds, of a key that a program renews. A shorter one would
+#: expire whenever the response to a renewal is a little late.
 _SHORTEST_RENEWABLE = 1.0
 
 
 def utf8(value: object, what: str) -> bytes:
     """
-    Return a text in UTF-8.
+    Encode a string as UTF-8; ``what`` names the argument in errors.
 
     :raises TypeError: if it is not a string.
     :raises ValueError: if it has half of a surrogate pair.
     """
     if not isinstance(value, str):
-        raise TypeError(f"{what} has to be a string, not {type(value).__name__}")
+        raise TypeError(f"{what} must be a string, not {type(value).__name__}")
     try:
         return value.encode("utf-8")
     except UnicodeEncodeError:
@@ -51,13 +51,13 @@ def in_path(key: str, what: str = "a key") -> str:
 
 def checked_level(level: str | None) -> str | None:
     """
-    Return a read level.
+    Validate a read level, and return it.
 
     :raises ValueError: if there is no such level.
     """
     if level is not None and level not in READ_LEVELS:
         raise ValueError(
-            f"{level!r} is not a read level; there are {', '.join(READ_LEVELS)}"
+            f"{level!r} is not a read level; use one of {', '.join(READ_LEVELS)}"
         )
     return level
 
@@ -66,8 +66,8 @@ def in_seconds(duration: Duration) -> float:
     """
     Return a duration in seconds.
 
-    :raises TypeError: if it is not a number, a ``timedelta`` or a text.
-    :raises ValueError: if it is a text, but no duration.
+    :raises TypeError: if it is not a number, a ``timedelta`` or a string.
+    :raises ValueError: if it is a string that is not a valid duration.
     """
     if isinstance(duration, str):
         return float(parse_duration(duration))
@@ -75,7 +75,7 @@ def in_seconds(duration: Duration) -> float:
         return duration.total_seconds()
     if not isinstance(duration, Real):
         raise TypeError(
-            "a duration is a number of seconds, a timedelta or a text such as '30m', "
+            "a duration is a number of seconds, a timedelta or a string such as '30m', "
             f"not {type(duration).__name__}"
         )
     return duration
@@ -91,48 +91,46 @@ def checked_timeout(timeout: Duration) -> float:
     # Written so that a NaN fails too.
     if not 0 < seconds < inf:
         raise ValueError(
-            f"a timeout has to be a positive number of seconds, not {timeout!r}"
+            f"a timeout must be a positive number of seconds, not {timeout!r}"
         )
     return seconds
 
 
 def checked_ttl(ttl: Duration) -> float:
     """
-    Return a time to live in seconds, rounded to milliseconds.
+    Return a TTL in seconds, rounded to milliseconds.
 
     :raises ValueError: if no node accepts it.
     """
     rounded = round(in_seconds(ttl), 3)
     if not 0 < rounded <= MAX_TTL_SECONDS:
-        raise ValueError(
-            f"a time to live has to be 1 ms to ten years, not {rounded:g} s"
-        )
+        raise ValueError(f"a TTL must be between 1 ms and ten years, not {rounded:g} s")
     return rounded
 
 
 def ttl_options(ttl: Duration | None, *, keep_ttl: bool) -> dict[str, float]:
     """
-    Return what a set says about the TTL, by the names in the HTTP API.
+    Return the TTL options of a set, under their names in the HTTP API.
 
-    :raises ValueError: if it both gives a TTL and keeps the old one.
+    :raises ValueError: if both ``ttl`` and ``keep_ttl`` are given.
     """
     if ttl is None:
         return {"keep_ttl": True} if keep_ttl else {}
     if keep_ttl:
-        raise ValueError("ttl and keep_ttl exclude each other")
+        raise ValueError("ttl and keep_ttl are mutually exclusive")
     return {"ttl": checked_ttl(ttl)}
 
 
 def renewable(ttl: Duration) -> float:
     """
-    Return the time to live in seconds of a key that is renewed three times in it.
+    Return the TTL in seconds for a key that is renewed three times per TTL.
 
     :raises ValueError: if it is too short for that, or no node accepts it.
     """
     seconds = checked_ttl(ttl)
     if seconds < _SHORTEST_RENEWABLE:
         raise ValueError(
-            f"a time to live that is renewed has to be at least {_SHORTEST_RENEWABLE:g}"
+            f"a TTL that is renewed must be at least {_SHORTEST_RENEWABLE:g}"
             f" s, not {seconds:g} s"
         )
     return seconds
@@ -140,15 +138,15 @@ def renewable(ttl: Duration) -> float:
 
 def query(**parameters: str | float | None) -> dict[str, str]:
     """Return the parameters of a query, without those that are ``None``."""
-    said: dict[str, str] = {}
+    encoded_parameters: dict[str, str] = {}
     for name, value in parameters.items():
         if isinstance(value, float):
             # Without an exponent, which nodes do not accept.
-            said[name] = f"{value:.3f}".rstrip("0").rstrip(".")
+            encoded_parameters[name] = f"{value:.3f}".rstrip("0").rstrip(".")
         elif value is not None:
             utf8(str(value), name)
-            said[name] = str(value)
-    return said
+            encoded_parameters[name] = str(value)
+    return encoded_parameters
 
 
 def in_json(content: object) -> bytes:

@@ -3,10 +3,10 @@ Watching keys across failures of nodes.
 
 A :class:`Watch` works only while the program awaits a change: then it connects to a
 node and reads. If the connection is lost, or silent for too long, it asks the next node
-for the changes after the last one that it has. If no node has them any more, because
-too much has changed meanwhile, or since the nodes are of another cluster, the watch
-ends with :exc:`~hraftd.client.errors.Compacted`; or, with ``resync``, it lists all
-present keys and continues from there.
+for the changes after the last one received. No node may have them any more, because too
+much has changed meanwhile or because the nodes belong to another cluster. The watch
+then ends with :exc:`~hraftd.client.errors.Compacted` or, with ``resync``, lists all
+current keys and continues from there.
 """
 
 from __future__ import annotations
@@ -35,24 +35,24 @@ if TYPE_CHECKING:
     from hraftd.client.retry import Session
     from hraftd.client.validation import Duration
 
-#: Timeout in seconds for the beginning of an answer.
+#: Timeout in seconds for the beginning of a response.
 OPEN_SECONDS = 5.0
 
-#: Seconds without any data after which a connection is considered lost. A node without
-#: changes sends something every 15 seconds.
+#: Seconds without any data after which a connection is considered lost. An idle node
+#: sends a keep-alive every 15 seconds.
 SILENT_SECONDS = 40.0
 
 #: How many keys a resync asks for in one request.
 PAGE_KEYS = 1000
 
-#: The header that names the cluster: in the answers of nodes, except for those of
-#: earlier versions, and in the requests of a watch that continues.
+#: The header that identifies the cluster. Nodes send it in their responses, except in
+#: earlier versions, and a watch sends it when it resumes.
 _CLUSTER = "Hraftd-Cluster"
 
 
 @frozen
 class _Cursor:
-    """Where a watch continues: after an index, if known, of a cluster, if known."""
+    """Where a watch resumes: an index and its cluster. Either may be unknown."""
 
     index: int | None
     cluster: str | None
@@ -79,18 +79,18 @@ class _Listing:
 
 class Watch:
     """
-    An asynchronous iterator over changes; made by ``Client.watch``.
+    An asynchronous iterator over changes; returned by ``Client.watch``.
 
     Use it as an asynchronous context manager: then it starts when the block begins, and
     closes its connection when the block ends.
 
-    What arrives together is taken one by one, by :meth:`take`, and in any thread. So
-    only the waiting for more has to cross threads.
+    Changes that arrive together are buffered, and :meth:`take` returns them one by one
+    in any thread. So only waiting for more changes has to cross threads.
     """
 
     def __init__(
         self,
-        requests: Session,
+        session: Session,
         list_keys: Callable[..., Deferred[Page]],
         prefix: str,
         after: int | None,
@@ -108,24 +108,24 @@ class Watch:
         if cluster is not None:
             utf8(cluster, "the id of a cluster")
         if after is not None and (isinstance(after, bool) or after < 0):
-            raise ValueError(f"after has to be the index of a change, not {after!r}")
-        self._requests = requests
+            raise ValueError(f"after must be the index of a change, not {after!r}")
+        self._session = session
         self._list_keys = list_keys
         self._prefix = prefix
         self._resync = resync
-        self._reconnect_timeout: float | None = requests.timeout
+        self._reconnect_timeout: float | None = session.timeout
         self._later_reconnect_timeout = (
             None if reconnect_timeout is None else checked_timeout(reconnect_timeout)
         )
-        #: What has arrived, each with the place that is reached when it is taken, if it
-        #: is the last change of an entry.
+        #: Buffered changes. The last change of each entry is paired with the cursor
+        #: that taking it reaches.
         self._events: deque[tuple[Event, _Cursor | None]] = deque()
-        #: All changes up to this place have been taken.
+        #: All changes up to this cursor have been taken.
         self._taken = _Cursor(after, cluster)
-        #: All changes up to this place have been taken or are in ``_events``.
+        #: All changes up to this cursor have been taken or are in ``_events``.
         self._reached = self._taken
-        #: What the node sends, while there is a connection.
-        self._changes: EventStreamParser | None = None
+        #: The parser for the current connection; ``None`` while disconnected.
+        self._parser: EventStreamParser | None = None
         #: The cluster of the latest connection, if known.
         self._cluster = cluster
         self._body = ResponseBody()
@@ -136,9 +136,9 @@ class Watch:
         self.lists_first = False
         #: The latest such list, until the stream has passed its last page's index.
         self._listing: _Listing | None = None
-        #: How many rounds in a row were without success, and since when.
+        #: The number of consecutive failed rounds, and when they began.
         self._rounds = 0
-        self._trouble_since: float | None = None
+        self._failing_since: float | None = None
         self._pending: Deferred[Any] | None = None
         self._is_closed = False
 
@@ -147,15 +147,15 @@ class Watch:
         """
         All changes up to this index have been returned; ``None`` while not known.
 
-        That includes all changes of a transaction. A program that stores it, and
-        :attr:`cluster`, can later start a watch ``after`` it.
+        That includes all changes of a transaction. A program that stores it, along with
+        :attr:`cluster`, can later resume with ``after``.
         """
-        return self._place.index
+        return self._cursor.index
 
     @property
     def cluster(self) -> str | None:
-        """The id of the cluster that the index is of; ``None`` while not known."""
-        return self._place.cluster
+        """The id of the cluster that the index belongs to, or ``None`` if unknown."""
+        return self._cursor.cluster
 
     @property
     def is_closed(self) -> bool:
@@ -163,13 +163,13 @@ class Watch:
         return self._is_closed
 
     @property
-    def _place(self) -> _Cursor:
+    def _cursor(self) -> _Cursor:
         # Read first, since another thread may be adding changes.
         reached = self._reached
         return self._taken if self._events else reached
 
     async def __aenter__(self) -> Watch:
-        if self._changes is None and not self._is_closed and not self.lists_first:
+        if self._parser is None and not self._is_closed and not self.lists_first:
             await self._one_at_a_time(self._advance())
         return self
 
@@ -178,14 +178,14 @@ class Watch:
         self._disconnect()
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        await self._requests.leave(kind, self.close)
+        await self._session.leave(kind, self.close)
 
     def __aiter__(self) -> Watch:
         return self
 
     def __anext__(self) -> Deferred[Event]:
         """
-        Wait for the next change. Cancelling that closes the connection.
+        Wait for the next change. Cancelling the wait closes the connection.
 
         After that the iteration can still be continued, without a gap.
         """
@@ -193,18 +193,18 @@ class Watch:
         return self._one_at_a_time(self._next()) if event is None else succeed(event)
 
     def take(self) -> Event | None:
-        """Return the next change if it has arrived; in any thread."""
+        """Return the next change if it has arrived. Safe in any thread."""
         try:
-            event, place = self._events.popleft()
+            event, cursor = self._events.popleft()
         except IndexError:
             return None
-        if place is not None:
-            self._taken = place
+        if cursor is not None:
+            self._taken = cursor
         return event
 
     def arrived(self) -> Deferred[None]:
         """
-        Wait until there is something to take.
+        Wait until :meth:`take` has a change to return.
 
         :return: fails with ``StopAsyncIteration`` if the watch is closed.
         """
@@ -222,8 +222,8 @@ class Watch:
         if self._pending is not None:
             work.close()
             raise RuntimeError("another task is waiting for this watch already")
-        self._requests.watches.add(self)
-        pending = self._requests.start(work)
+        self._session.watches.add(self)
+        pending = self._session.start(work)
         if not pending.called:
             self._pending = pending
 
@@ -256,10 +256,10 @@ class Watch:
         try:
             if self.lists_first:
                 await self._list()
-            elif self._changes is None:
+            elif self._parser is None:
                 await self._begin(self._reached)
             else:
-                await self._read(self._changes)
+                await self._read(self._parser)
         except Compacted:
             self._disconnect()
             if not self._resync:
@@ -268,7 +268,7 @@ class Watch:
 
     async def _read(self, changes: EventStreamParser) -> None:
         """Read more of the stream, or disconnect if it has ended."""
-        connections = self._requests.connections
+        connections = self._session.connections
         arrived: list[tuple[tuple[Event, ...], int]] = []
         try:
             piece = await connections.next_piece(self._body, SILENT_SECONDS)
@@ -278,26 +278,28 @@ class Watch:
         except Compacted:
             if not arrived:
                 raise
-            # Otherwise the next connection says so again, after these changes.
+            # Deliver these changes first; the next connection reports the compaction
+            # again.
             self._disconnect()
         except (InvalidResponse, ResponseLost) as error:
             self._disconnect()
             self._failed_at = self._address
-            self._requests.has_failed(self._address, error)
+            self._session.has_failed(self._address, error)
         for events, index in arrived:
             if events or index != self._reached.index:
-                self._no_trouble()
-                self._requests.endpoints.has_answered(self._address)
+                self._reset_backoff()
+                self._session.endpoints.has_answered(self._address)
             if (listing := self._listing) is not None:
-                # The list has some of these changes already, and nothing goes back.
+                # The listing already reflects some of these changes, and neither a key
+                # nor the index may move backwards.
                 events = tuple(event for event in events if not listing.includes(event))
                 if index >= listing.indexes[-1]:
                     self._listing = None
                 index = max(index, listing.indexes[0])
-            self._hand_over(events, index)
+            self._buffer(events, index)
 
-    def _hand_over(self, events: Sequence[Event], index: int) -> None:
-        """Let the program take changes, which are all there are up to an index."""
+    def _buffer(self, events: Sequence[Event], index: int) -> None:
+        """Buffer changes for the program, completing the stream up to an index."""
         reached = _Cursor(index, self._cluster)
         if events:
             self._events.extend((event, None) for event in events[:-1])
@@ -305,16 +307,16 @@ class Watch:
         self._reached = reached
 
     def _disconnect(self) -> None:
-        self._changes = None
+        self._parser = None
         self._body.close()
 
     async def _list(self) -> None:
         """
-        Connect to a node for what changes from now on, and hand over all keys.
+        Open a stream of future changes, then list and buffer all current keys.
 
-        The connection comes first, and nothing waits for the program. Otherwise a node
-        could have forgotten changes by the time at which it is asked for them, or the
-        keys could be of another cluster.
+        The stream is opened first, and nothing here waits for the program. Otherwise a
+        node could discard changes before they are requested, or the keys could come
+        from another cluster.
         """
         await self._begin(_Cursor(None, None))
         listed = [page async for page in pages(self._page)]
@@ -329,10 +331,10 @@ class Watch:
         ]
         self.lists_first = False
         index = listed[0].index
-        self._hand_over([Event("resync", "", None, index), *events], index)
+        self._buffer([Event("resync", "", None, index), *events], index)
 
     async def _page(self, after: str | None) -> Page:
-        """Read a page of keys as soon as a node can give it."""
+        """Read a page of keys, retrying while the cluster is unavailable."""
         while True:
             try:
                 # Linearizable: not older than the changes that the program has taken.
@@ -342,14 +344,14 @@ class Watch:
             except Unavailable as error:
                 await self._wait(str(error))
             else:
-                self._no_trouble()
+                self._reset_backoff()
                 return page
 
     async def _begin(self, after: _Cursor) -> None:
         """
-        Connect to a node that has the changes after a place.
+        Connect to a node that has the changes after a cursor.
 
-        :raises Compacted: if there is none any more.
+        :raises Compacted: if those changes are no longer available.
         """
         self._disconnect()
         reasons = {"": "the connection broke again"} if self._rounds else {}
@@ -360,9 +362,9 @@ class Watch:
                 reasons.clear()
             for address in self._route():
                 try:
-                    self._changes = await self._connect(address, after)
+                    self._parser = await self._connect(address, after)
                 except (NotSent, ResponseLost, InvalidResponse, Unavailable) as error:
-                    self._requests.has_failed(address, error)
+                    self._session.has_failed(address, error)
                     reasons[address] = str(error)
                 else:
                     self._address = address
@@ -378,36 +380,36 @@ class Watch:
         The node whose stream was lost comes last. If it is cut off it still accepts a
         stream, and would keep this watch from ever trying the leader.
         """
-        endpoints = self._requests.endpoints
+        endpoints = self._session.endpoints
         known = [*endpoints.route(by_leader=False), *endpoints.route(by_leader=True)]
         return sorted(dict.fromkeys(known), key=lambda one: one == self._failed_at)
 
-    def _no_trouble(self) -> None:
-        """Reset the pauses and the timeout after a success."""
-        self._rounds, self._trouble_since = 0, None
+    def _reset_backoff(self) -> None:
+        """Reset the backoff and the reconnect timeout after a success."""
+        self._rounds, self._failing_since = 0, None
 
     async def _wait(self, reason: str) -> None:
         """
-        Pause before the next round through all nodes.
+        Back off before the next round through all nodes.
 
         :raises Unavailable: if the last success was too long ago.
         """
-        now = self._requests.seconds()
-        if self._trouble_since is None:
-            self._trouble_since = now
+        now = self._session.seconds()
+        if self._failing_since is None:
+            self._failing_since = now
         self._rounds += 1
-        pause = backoff(self._rounds)
+        delay = backoff(self._rounds)
         if self._reconnect_timeout is not None:
-            left = self._trouble_since + self._reconnect_timeout - now
+            left = self._failing_since + self._reconnect_timeout - now
             if left <= 0:
-                self._no_trouble()
+                self._reset_backoff()
                 raise Unavailable(f"cannot watch: {reason}")
-            pause = min(pause, left)
-        await deferLater(self._requests.reactor, pause)
+            delay = min(delay, left)
+        await deferLater(self._session.reactor, delay)
 
     async def _connect(self, address: str, after: _Cursor) -> EventStreamParser:
         named = {} if after.cluster is None else {_CLUSTER: after.cluster}
-        ask = Request(
+        request = Request(
             RequestKind.LOCAL,
             "GET",
             "/watch",
@@ -417,18 +419,18 @@ class Watch:
             ),
             {"Accept": "text/event-stream", **named},
         )
-        response = await self._requests.connections.open(address, ask, OPEN_SECONDS)
+        response = await self._session.connections.open(address, request, OPEN_SECONDS)
         [kind] = response.headers.getRawHeaders("Content-Type") or [""]
         if response.code == 200 and kind.startswith("text/event-stream"):
             self._body = ResponseBody()
             response.deliverBody(self._body)
             [self._cluster] = response.headers.getRawHeaders(_CLUSTER, [after.cluster])
             return EventStreamParser()
-        _decline(await self._requests.connections.read(response, OPEN_SECONDS))
+        _raise_for_status(await self._session.connections.read(response, OPEN_SECONDS))
 
 
-def _decline(reply: Reply) -> NoReturn:
-    """Raise the error for an answer that is no stream of changes."""
+def _raise_for_status(reply: Reply) -> NoReturn:
+    """Raise the error for a response that is not a stream of changes."""
     if reply.status == 410 and reply.is_error:
         first = None
         if "first" in reply.content:

@@ -95,9 +95,9 @@ def test_errors(client: blocking.Client) -> None:
         client.set("there", "2", if_absent=True)
     assert raised.value.found.value == "1"
     assert raised.traceback[0].path.name == "test_blocking.py"
-    with pytest.raises(TypeError, match="a key has to be a string"):
+    with pytest.raises(TypeError, match="a key must be a string"):
         client.get(5)
-    with pytest.raises(ValueError, match="exclude each other"):
+    with pytest.raises(ValueError, match="are mutually exclusive"):
         client.set("a", "1", if_absent=True, if_index=1)
     with pytest.raises(ValueError, match="host:port"):
         blocking.Client("nonsense")
@@ -346,7 +346,7 @@ def test_fork(client: blocking.Client) -> None:
         with os.fdopen(read) as file:
             told = file.read()
         os.waitpid(child, 0)
-        forked = "this was made before the process was forked"
+        forked = "this object was created before the process was forked"
         assert told == repr(["1", forked, forked])
         assert next(watch).value == "child"
         lock.check()

@@ -296,9 +296,9 @@ def test_failovers_are_logged(caplog: Any) -> None:
     world.result_of(world.client.set("a", "1"))
     texts = [record.getMessage().partition(",")[0] for record in caplog.records]
     assert texts == [
-        f"{A} does not answer",
-        f"{B} leads",
-        f"{B} does not answer",
-        f"{A} answers again",
-        f"{A} leads",
+        f"{A} is not responding",
+        f"{B} is the leader",
+        f"{B} is not responding",
+        f"{A} is responding again",
+        f"{A} is the leader",
     ]

@@ -70,7 +70,7 @@ async def test_the_leader_is_killed_while_writing(
             leader = await deferToThread(leader_among, trio)
             leader.kill()
             await until_more(100)
-            assert f"{leader.http} does not answer" in caplog.text
+            assert f"{leader.http} is not responding" in caplog.text
             await deferToThread(leader.start)
         await until_more(50)
         stopping = True

@@ -179,7 +179,7 @@ def test_a_leader_out_of_reach_is_asked_by_another_node() -> None:
     assert last.target == "/key/k?ttl=2&forward=true"
     assert len({asked.token for asked in world.asked}) == 1
     # What is known to be out of reach is asked first no more.
-    assert world.client._requests.endpoints.leader is None
+    assert world.client._session.endpoints.leader is None
 
 
 def test_retry_after_is_heeded() -> None:
@@ -240,7 +240,7 @@ def test_a_doubtful_write_is_not_repeated_for_ever() -> None:
     world = World(A, timeout=300.0)
     world[A].otherwise = LOST
     began = world.clock.seconds()
-    with pytest.raises(OutcomeUnknown, match="not retried any more"):
+    with pytest.raises(OutcomeUnknown, match="stopped retrying"):
         world.result_of(world.client.set("k", "v"), 20.0)
     assert 10 < world.clock.seconds() - began < 12
 
@@ -292,7 +292,7 @@ def test_nothing_is_repeated_behind_our_back() -> None:
         (
             LOST,
             OutcomeUnknown,
-            "as the Raft port of a node does, or a server for HTTPS",
+            "this may be a node.s Raft port, or an HTTPS server",
         ),
     ],
 )
@@ -356,7 +356,7 @@ def test_a_slow_body_gets_the_whole_timeout() -> None:
     for _ in range(4):
         world.pass_time(1.0)
         world[A].open[0].say(chunk(b" "))
-    with pytest.raises(OutcomeUnknown, match="no answer within 5 seconds"):
+    with pytest.raises(OutcomeUnknown, match="no response within 5 seconds"):
         world.result_of(writing, 1.1)
     assert len(world.asked) == 1
 
@@ -387,7 +387,7 @@ def test_where_reads_go() -> None:
     world.result_of(world.client.set("k", "v"))
     world[A].asked.clear()
     world[B].asked.clear()
-    world.client._requests.endpoints.has_answered(A)
+    world.client._session.endpoints.has_answered(A)
     for level in ("none", None, "linearizable"):
         world.result_of(world.client.get("k", level=level))
     assert [(asked.address, asked.target) for asked in world.asked] == [

@@ -169,7 +169,7 @@ def test_a_refusal_is_read_while_the_body_is_being_sent(
 def test_a_silent_node_times_out(caller: Caller) -> None:
     error = caller.start("get", "k", timeout=0.2).exception(DEADLINE)
     assert isinstance(error, Unavailable)
-    assert "no answer within" in str(error)
+    assert "no response within" in str(error)
 
 
 def test_a_huge_timeout_is_no_error(caller: Caller, listener: Listener) -> None:

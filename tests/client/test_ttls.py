@@ -38,7 +38,7 @@ def test_read_and_change_a_ttl(world: RealWorld) -> None:
     ran = result(client.transact([], [Expire("a", "1h"), Set("b", "", keep_ttl=True)]))
     assert ran.results == (True, ran.index)
     assert world.get("a").ttl > 3590
-    with pytest.raises(ValueError, match="exclude each other"):
+    with pytest.raises(ValueError, match="are mutually exclusive"):
         client.set("a", "2", ttl=1, keep_ttl=True)
 
 
