@@ -1,7 +1,7 @@
 """
-The ``HRAFTD_`` environment variables, as commands, clients and nodes all read them.
+The ``HRAFTD_`` environment variables that commands, clients and nodes read.
 
-An empty variable counts as not set. This module imports nothing of Twisted, so that a
+An empty variable counts as unset. This module does not import Twisted, so that a
 command can print its help quickly.
 """
 
@@ -21,11 +21,11 @@ USER = "HRAFTD_USER"
 
 #: What commands and ``Client.from_env`` read, and what each variable is for.
 CLIENT_VARIABLES = {
-    ENDPOINTS: "HTTP addresses of members with commas, in place of --endpoint",
+    ENDPOINTS: "comma-separated HTTP addresses of members, in place of --endpoint",
     ENDPOINT: f"the same, if {ENDPOINTS} is not set",
     SECURE: "the directory of a secure cluster, in place of --secure",
-    CA: "the file ca.pem of a secure cluster, for those who do not have the directory",
-    USER: "who asks a secure cluster, as NAME:PASSWORD",
+    CA: "the ca.pem file of a secure cluster, for clients without its directory",
+    USER: "the credentials for a secure cluster, as NAME:PASSWORD",
 }
 
 FENCING_TOKEN = "HRAFTD_FENCING_TOKEN"
@@ -78,9 +78,9 @@ def client_warnings(
     environment: Mapping[str, str], *, has_endpoints: bool
 ) -> Iterator[str]:
     """
-    Yield a sentence for each variable that seems meant for a client but is ignored.
+    Yield a warning for each variable that seems meant for a client but is ignored.
 
-    No sentence repeats a value, which may be a password.
+    Warnings never include a value, which may be a password.
 
     :param has_endpoints: whether an option or an argument names the cluster.
     """
@@ -89,7 +89,8 @@ def client_warnings(
     for name, value in sorted(environment.items()):
         if not value or not name.upper().startswith("HRAFT"):
             continue
-        # Container platforms set HRAFTD_PORT to a URL, and people to a number.
+        # Container platforms set HRAFTD_PORT to a URL, whereas users set it to a
+        # number.
         is_address = name == HADDR or (name == "HRAFTD_PORT" and value.isdecimal())
         if not is_known(name) or (is_address and uses_default):
             yield f"{name} in the environment is ignored{_suggestion(name)}"

@@ -1,11 +1,11 @@
 """
-Limits how often mistakes of callers are logged.
+Limits how often callers' mistakes are logged.
 
-Any program can connect to the Raft port, again and again. An operator should see its
-mistakes in the log, but they must not fill the disk. So for each caller and each kind
-of mistake, a *topic*, there are a few lines at first and then one a minute, which says
-how many were left out. There are at most ``MAX_TOPICS`` topics; when more are needed at
-a time, the rest share one.
+Any program can connect to the Raft port, over and over. An operator should see its
+mistakes in the log, but they must not fill the disk. So each *topic*, a caller and a
+kind of mistake, gets a few lines at first and then one line a minute, which says how
+many were suppressed. At most ``MAX_TOPICS`` topics are tracked at a time; any others
+share a single topic.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-#: The usual pause between two lines about one topic, after its first few.
+#: The default interval between lines about one topic, after its first few.
 PAUSE_SECONDS = 60.0
 
 #: How many topics have limits of their own.
@@ -31,13 +31,13 @@ MAX_TOPICS = 256
 class _Topic:
     """One kind of mistake of one caller."""
 
-    #: How many lines may be logged now, and the time at which one was last added.
+    #: How many lines may be logged now, and when that allowance last increased.
     lines: int
     since: float
     #: When the mistake was last made.
     latest: float
-    #: Lines that were not logged since the last one that was.
-    left_out: int = 0
+    #: The number of lines suppressed since the last one that was logged.
+    suppressed: int = 0
 
 
 @define(eq=False)
@@ -58,18 +58,18 @@ class LogThrottle:
 
         :param who: the caller: its host, and its id if it was accepted.
         :param kind: the kind of mistake, in words that the caller cannot choose.
-        :param write: logs the line. Its argument is to be added at the end: how many
-            lines were left out before, or nothing.
-        :param first: how many lines are logged at once before the limit of one in
-            a pause applies.
+        :param write: logs the line, and appends its argument: a note on how many lines
+            were suppressed, or an empty string.
+        :param first: how many lines may be logged in a burst before the limit of one
+            per interval applies.
         """
         topic = self._topic(who, kind, first)
         if topic.lines < 1:
-            topic.left_out += 1
+            topic.suppressed += 1
             return
         topic.lines -= 1
-        left_out, topic.left_out = topic.left_out, 0
-        write(f" ({left_out} more like it were not logged)" if left_out else "")
+        suppressed, topic.suppressed = topic.suppressed, 0
+        write(f" ({suppressed} more like it were not logged)" if suppressed else "")
 
     def _topic(self, who: str, kind: str, first: int) -> _Topic:
         now = self._clock.seconds()
@@ -86,7 +86,7 @@ class LogThrottle:
         return topic
 
     def _forget(self, now: float) -> None:
-        """Make room: forget topics without a mistake for a whole pause."""
+        """If the table is full, evict topics that have been quiet for an interval."""
         while len(self._topics) >= MAX_TOPICS:
             oldest, topic = next(iter(self._topics.items()))
             if now - topic.latest < self._pause:

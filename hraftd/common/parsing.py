@@ -1,5 +1,5 @@
 """
-Values as people write them: durations, truth values, whole numbers and read levels.
+Parses values as people write them: durations, booleans, integers, read levels.
 
 Options, queries, commands, files and clients all use these, so that ``30s`` means the
 same everywhere. Addresses are in :mod:`hraftd.common.addresses`.
@@ -15,17 +15,19 @@ from enum import Enum
 class ReadLevel(Enum):
     """Which writes a read may miss."""
 
-    #: Any: the read returns what this node knows, even right after a start.
+    #: May miss any write: the node returns what it knows, even right after starting.
     NONE = "none"
-    #: The latest ones. The node answers once it has caught up since its start.
+    #: May miss the latest writes. After starting, the node answers once it has caught
+    #: up.
     LOCAL = "local"
-    #: Writes at a new leader, while the old one does not know yet that it is deposed.
+    #: May miss writes to a new leader, while the old one does not yet know that it was
+    #: deposed.
     WEAK = "weak"
-    #: None that was answered before the read began, if clocks are as assumed.
+    #: Misses no write acknowledged before the read began, if clocks behave as assumed.
     LEASE = "lease"
-    #: None that was answered before the read began.
+    #: Misses no write acknowledged before the read began.
     LINEARIZABLE = "linearizable"
-    #: None either. The read waits for an entry of the log.
+    #: The same guarantee, obtained by waiting for a log entry.
     STRONG = "strong"
     #: Like ``weak`` where this node is a voter, and like ``local`` elsewhere.
     AUTO = "auto"
@@ -34,11 +36,11 @@ class ReadLevel(Enum):
 #: The read levels as people write them.
 READ_LEVELS = tuple(level.value for level in ReadLevel)
 
-#: The longest lifetime of a key: ten years.
+#: The longest TTL of a key: ten years.
 MAX_TTL_SECONDS = 10 * 365 * 24 * 60 * 60
 
-#: A decimal number without a sign. The exponent is short, so that no text becomes a
-#: number with millions of digits.
+#: An unsigned decimal number. The exponent is short, so that no input becomes a number
+#: with millions of digits.
 _NUMBER = r"(?:[0-9]{1,30}(?:\.[0-9]{0,30})?|\.[0-9]{1,30})(?:[eE][+-]?[0-9]{1,2})?"
 _WHOLE = re.compile(_NUMBER)
 _DURATION = re.compile(rf"({_NUMBER}) ?(ms|s|min|m|h|d|)")
@@ -64,10 +66,10 @@ def parse_duration(text: str) -> Decimal:
     """
     Return a duration in seconds: 0.5 for ``500ms``, 90 for ``1.5m`` or ``1m30s``.
 
-    It has 28 digits, so that a caller can round it as it likes. It may be 0, or longer
-    than a caller can use.
+    The result has 28 digits of precision, so that the caller can round it as needed. It
+    may be 0, or longer than the caller can use.
 
-    :raises ValueError: if it is no duration; the text says so.
+    :raises ValueError: if the text is not a duration.
     """
     parsed = _DURATION.fullmatch(text.strip())
     if parsed is None and text.strip() and (mixed := _MIXED.fullmatch(text.strip())):
@@ -75,18 +77,18 @@ def parse_duration(text: str) -> Decimal:
         return sum((int(count) * _UNITS[unit] for count, unit in counts), Decimal(0))
     if parsed is None:
         raise ValueError(
-            f"{quote_briefly(text)} is not a time; write for example 500ms, 30s or 10m"
+            f"{quote_briefly(text)} is not a duration, such as 500ms, 30s or 10m"
         )
     return Decimal(parsed[1]) * _UNITS[parsed[2]]
 
 
 def parse_truth(text: str) -> bool:
     """
-    Return whether a text such as ``true``, ``yes``, ``on`` or ``1`` means yes.
+    Parse a boolean, such as ``true``, ``yes``, ``on`` or ``1``.
 
-    An empty text is neither yes nor no: what it means is for the caller to say.
+    An empty string is neither true nor false: the caller has to decide what it means.
 
-    :raises ValueError: if it means neither; the text says so.
+    :raises ValueError: if the text is not a boolean.
     """
     word = text.strip().lower()
     if word not in _YES | _NO:
@@ -96,9 +98,9 @@ def parse_truth(text: str) -> bool:
 
 def parse_whole(text: str) -> int:
     """
-    Return a whole number from 0 on, also of ``17.0`` and ``1.7E1``, as programs write.
+    Parse a non-negative integer; programs may write 17 as ``17.0`` or ``1.7E1``.
 
-    :raises ValueError: if it is none; the text says so.
+    :raises ValueError: if the text is not such a number.
     """
     written = text.strip()
     if _WHOLE.fullmatch(written) and (number := Decimal(written)) == int(number):
@@ -107,5 +109,5 @@ def parse_whole(text: str) -> int:
 
 
 def quote_briefly(text: str) -> str:
-    """Quote a text, which may be very long, for an error."""
+    """Quote a string for an error message, truncating it if it is long."""
     return repr(text if len(text) <= 60 else text[:60] + "...")

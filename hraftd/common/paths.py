@@ -1,5 +1,5 @@
 """
-Checks of paths that raise :exc:`OSError` when they cannot tell.
+Path checks that raise :exc:`OSError` when the answer cannot be determined.
 
 From Python 3.14 on, ``Path.exists`` and its siblings return false for any error, so an
 unreadable directory or a failing disk would look like a missing file.

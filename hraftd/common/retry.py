@@ -23,7 +23,7 @@ RETRY_SECONDS = 0.05
 
 class Retrier:
     """
-    Retries what fails while there is no leader, for some seconds.
+    Retries, for a few seconds, an operation that fails while there is no leader.
 
     Retry only errors that guarantee that nothing has happened.
     """
@@ -43,9 +43,9 @@ class Retrier:
         *retry_on: type[Exception],
     ) -> Deferred[_T]:
         """
-        Make attempts until one succeeds, or fails for good.
+        Call a function until it succeeds, fails permanently, or time runs out.
 
-        :param retry_on: the errors after which there is another attempt.
+        :param retry_on: the errors that cause another attempt.
         :return: a Deferred with the outcome of the last attempt. Cancelling it cancels
             the attempt in progress.
         """
@@ -55,11 +55,11 @@ class Retrier:
     def insist(
         self, attempt: Callable[[], Deferred[_T]], *worth_another: type[Exception]
     ) -> Deferred[_T]:
-        """Do the same as :meth:`call`; this is its name in earlier releases."""
+        """Call :meth:`call`; this is its name in earlier releases."""
         return self.call(attempt, *worth_another)
 
     # These are methods because two closures that call each other would leave a
-    # reference cycle behind for every request.
+    # reference cycle behind forevery request.
 
     def _attempt(
         self,
@@ -67,7 +67,7 @@ class Retrier:
         retry_on: tuple[type[Exception], ...],
         last: float,
     ) -> Deferred[_T]:
-        # If the first attempt succeeds, this errback is all that a retry costs.
+        # If the first attempt succeeds, this errback is the only overhead.
         return attempt().addErrback(self._retry, attempt, retry_on, last)
 
     def _retry(

@@ -66,25 +66,25 @@ def with_timeout(
 
 
 class Waiting(Protocol):
-    """What waits until a :class:`TimeoutQueue`."""
+    """A request whose timeout a :class:`TimeoutQueue` tracks."""
 
     def on_timeout(self) -> object:
-        """Take note that the timeout has expired."""
+        """Handle the expiry of the timeout."""
 
 
 class TimeoutQueue:
     """
     One timeout for each of many requests, and one timer for all of them.
 
-    Thousands of requests wait at a time, and to start and cancel a timer for each would
-    cost too much. As all have the same timeout, the first request expires first, and
-    the timer only has to run for that one.
+    Thousands of requests may wait at a time, and starting and cancelling a timer for
+    each would cost too much. Since all have the same timeout, the oldest request
+    expires first, and only that one needs a timer.
     """
 
     def __init__(self, clock: IReactorTime, seconds: float) -> None:
         self._clock = clock
         self._seconds = seconds
-        #: When each expires, in this order.
+        #: The expiry time of each request, earliest first.
         self._waiting: dict[Waiting, float] = {}
         self._timer: IDelayedCall | None = None
 
@@ -96,7 +96,8 @@ class TimeoutQueue:
 
     def end(self, waiting: Waiting) -> bool:
         """Stop the timeout of a request; return whether it was still running."""
-        # The timer goes on: the next request needs it, and usually follows at once.
+        # Leave the timer running: the next request needs it, and usually follows
+        # immediately.
         return self._waiting.pop(waiting, None) is not None
 
     def _expire(self) -> None:
@@ -109,7 +110,7 @@ class TimeoutQueue:
                 break
             late.append(waiting)
         for waiting in late:
-            # One that is told may have stopped the timeout of another.
+            # An earlier callback may have stopped this request's timeout.
             if self.end(waiting):
                 waiting.on_timeout()
 
@@ -119,8 +120,8 @@ class TimeoutQueue:
         """
         Wait for an outcome until the timeout expires.
 
-        The pending outcome is cancelled then, or when the returned Deferred is. If it
-        fails after that for another reason, the failure is logged.
+        ``pending`` is cancelled when the timeout expires, or when the returned Deferred
+        is cancelled. If it then fails for another reason, the failure is logged.
 
         :param on_timeout: returns the error to fail with if the timeout expires.
         """
@@ -153,9 +154,7 @@ class _Pending:
         if self._deadline.end(self):
             self.outcome.errback(failure)
         elif failure.check(CancelledError) is None:
-            _log.failure(
-                "a request that nobody waits for any more failed", failure=failure
-            )
+            _log.failure("an abandoned request failed", failure=failure)
 
     def _abandon(self, _: Deferred[Any]) -> None:
         if self._deadline.end(self):

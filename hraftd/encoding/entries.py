@@ -1,5 +1,5 @@
 """
-The byte form of entries and configurations, which is the same on disk and on the wire.
+The encoding of entries and configurations, both on disk and on the wire.
 
 A *payload* is one byte for its kind, and a body. :mod:`hraftd.storage.log_table` stores
 these bytes in a row, and AppendEntries sends them as a part of *packed entries*. The
@@ -9,7 +9,7 @@ a snapshot, and on the wire. Packed entries begin with a format byte, which chan
 the layout does.
 
 A peer may send, and a damaged disk may return, any bytes at all. The functions here
-never execute what they read, and raise :class:`CodecError` for every malformed input.
+never execute what they read, and raise :class:`CodecError` forevery malformed input.
 They do not look into commands, which belong to the state machine
 (:mod:`hraftd.kv.commands`).
 """
@@ -31,19 +31,18 @@ if TYPE_CHECKING:
 
 
 class CodecError(ValueError):
-    """The bytes are malformed, or the value has no byte form; the text says why."""
+    """The bytes are malformed, or the value cannot be encoded."""
 
 
-#: The first byte of packed entries. A layout that older servers cannot read has to get
-#: another one.
+#: The first byte of packed entries. A layout that older servers cannot read must get a
+#: new value.
 FORMAT = 1
 
 _NO_OP = b"N"
 _COMMAND = b"C"
 _MEMBERS = b"M"
 
-#: Stands before each packed payload: the entry's term, and the payload's length in
-#: bytes.
+#: Precedes each packed payload: the entry's term, and the payload's length in bytes.
 _HEADER = Struct(">QI")
 
 #: The largest length that fits into the header.
@@ -56,7 +55,7 @@ _FORMAT_BYTE = bytes([FORMAT])
 
 
 class _Member(msgspec.Struct, forbid_unknown_fields=True):
-    # In the order of their names, in which they are also written.
+    # In alphabetical order, which is also the order in which they are encoded.
     http: str
     id: str
     raft: str
@@ -71,10 +70,10 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
 
 def encode_payload(payload: Payload) -> bytes:
     """
-    Return the byte form of an entry's payload.
+    Return the encoding of an entry's payload.
 
-    :raises CodecError: if a configuration has no byte form, since two members have the
-        same id or a text is not Unicode.
+    :raises CodecError: if a configuration cannot be encoded, because two members have
+        the same id or a string is not valid Unicode.
     """
     match payload:
         case bytes():
@@ -88,7 +87,7 @@ def encode_payload(payload: Payload) -> bytes:
 
 
 def decode_payload(data: bytes) -> Payload:
-    """Return the payload for what :func:`encode_payload` has returned."""
+    """Decode a payload; the inverse of :func:`encode_payload`."""
     kind = data[:1]
     if kind == _COMMAND:
         return data[1:]
@@ -99,7 +98,7 @@ def decode_payload(data: bytes) -> Payload:
             raise CodecError(f"{len(data) - 1} bytes follow a no-op, which has none")
         return NoOp()
     if not kind:
-        raise CodecError("the payload is empty, without even its kind")
+        raise CodecError("the payload is empty")
     raise CodecError(f"the payload is of a kind this version does not know: {kind!r}")
 
 
@@ -107,14 +106,17 @@ def encode_configuration(configuration: Configuration) -> bytes:
     """
     Return a configuration as JSON: keys sorted, no spaces, UTF-8.
 
-    :raises CodecError: if two members have the same id, or if a text is not Unicode.
+    :raises CodecError: if two members have the same id, or a string is not valid
+        Unicode.
     """
     ids = {server.id for server in configuration.servers}
     if len(ids) != len(configuration.servers):
         raise CodecError("two members of the configuration have the same id")
     members = [
-        _Member(id=one.id, raft=one.raft, http=one.http, suffrage=one.suffrage)
-        for one in configuration.servers
+        _Member(
+            id=member.id, raft=member.raft, http=member.http, suffrage=member.suffrage
+        )
+        for member in configuration.servers
     ]
     try:
         return msgspec.json.encode(_Document(members))
@@ -123,16 +125,19 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(text: bytes) -> Configuration:
-    """Return the configuration for what :func:`encode_configuration` has returned."""
+    """Decode a configuration; the inverse of :func:`encode_configuration`."""
     try:
         members = msgspec.json.decode(text, type=_Document).servers
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CodecError(f"the configuration cannot be read: {error}") from error
     configuration = Configuration(
-        tuple(Server(one.id, one.raft, one.http, one.suffrage) for one in members)
+        tuple(
+            Server(member.id, member.raft, member.http, member.suffrage)
+            for member in members
+        )
     )
-    # Each configuration has one byte form. So this also refuses a repeated key, another
-    # order, and everything else that Python's reader of JSON tolerates.
+    # Each configuration has exactly one encoding. So this also rejects a repeated key,
+    # a different order, and anything else that the JSON parser tolerates.
     if encode_configuration(configuration) != text:
         raise CodecError("the configuration is not in its canonical form")
     return configuration
@@ -145,13 +150,13 @@ def pack_entries(entries: Sequence[Entry]) -> bytes:
     It does not hold their indexes: the receiver knows the first one from
     ``prev_log_index`` of AppendEntries.
 
-    :raises CodecError: if the entries are not consecutive, or if one has no byte form.
+    :raises CodecError: if the entries are not consecutive, or one cannot be encoded.
     """
     parts = [_FORMAT_BYTE]
     first_index = entries[0].index if entries else 0
     for index, entry in enumerate(entries, first_index):
         if entry.index != index:
-            raise CodecError(f"entry {entry.index} stands where {index} should")
+            raise CodecError(f"expected entry {index}, not entry {entry.index}")
         if not 0 < entry.term <= _LARGEST:
             raise CodecError(f"entry {index} has the impossible term {entry.term}")
         kind, body = _COMMAND, entry.payload
@@ -171,7 +176,7 @@ def unpack_entries(data: bytes, first_index: int) -> tuple[Entry, ...]:
     Return the entries that are packed in these bytes.
 
     :param first_index: the index of the first entry.
-    :raises CodecError: if :func:`pack_entries` never returns such bytes.
+    :raises CodecError: if the bytes are malformed.
     """
     if data[:1] != _FORMAT_BYTE:
         if not data:
@@ -191,11 +196,11 @@ def unpack_entries(data: bytes, first_index: int) -> tuple[Entry, ...]:
     while position < end:
         body = position + header_size
         if body > end:
-            raise CodecError(f"the packed entries break off before entry {index}")
+            raise CodecError(f"the packed entries are truncated before entry {index}")
         term, length = unpack(data, position)
         position = body + length
         if position > end:
-            raise CodecError(f"the packed entries break off within entry {index}")
+            raise CodecError(f"the packed entries are truncated within entry {index}")
         if not 0 < term <= _LARGEST:
             raise CodecError(f"entry {index} has the impossible term {term}")
         if length and data[body] == _COMMAND[0]:

@@ -11,7 +11,7 @@ from itertools import accumulate
 #: Levels of lists and objects. No valid request or file comes close.
 MAX_NESTING = 100
 
-#: A string, even one that never ends, or a run of anything else but brackets.
+#: Matches a string, even an unterminated one, or a run of other non-bracket characters.
 _NOT_BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[^"\[\]{}]++', re.DOTALL)
 
 

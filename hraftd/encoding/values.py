@@ -1,12 +1,12 @@
 """
-The byte form of plain values, which a state machine returns as the result of a command.
+The encoding of plain values, which a state machine returns as commands' results.
 
-A plain value is anything that JSON can express: text, a number, a truth value,
-``None``, or a list or object of plain values. Servers send results with megabytes of
-text to each other. Here text takes exactly as many bytes as in UTF-8, so its size is
-known before it is encoded; JSON writes some characters as six bytes. A result that may
-have to be returned again, for a repeated request, is kept in the same byte form
-(:mod:`hraftd.kv.idempotency`).
+A plain value is anything that JSON can express: a string, a number, a boolean,
+``None``, or a list or object of plain values. Servers send each other results with
+megabytes of text. In this encoding a string takes exactly as many bytes as in UTF-8, so
+its size is known in advance, whereas JSON writes some characters as six bytes. A result
+that may have to be returned again, for a retried request, is stored in the same
+encoding (:mod:`hraftd.kv.idempotency`).
 
 A value is one letter for its kind, and its content. Numbers are big-endian; lengths and
 counts are unsigned and have 32 bits::
@@ -34,8 +34,8 @@ PlainValue: TypeAlias = (
     "str | int | float | bool | list[PlainValue] | dict[str, PlainValue] | None"
 )
 
-#: How deep lists and objects may be nested. The functions here call themselves for each
-#: level, so there has to be a limit.
+#: The maximum nesting of lists and objects. The functions here are recursive, so there
+#: has to be a limit.
 MAX_DEPTH = 32
 
 _COUNT = Struct(">I")
@@ -48,7 +48,7 @@ _ERRORS = "surrogatepass"
 
 def encode_value(value: object) -> bytes:
     """
-    Return the byte form of a plain value.
+    Return the encoding of a plain value.
 
     :raises CodecError: if the value is not plain, is nested more than :data:`MAX_DEPTH`
         deep, or contains a whole number of more than 64 bits.
@@ -57,7 +57,7 @@ def encode_value(value: object) -> bytes:
     try:
         _write(value, parts, MAX_DEPTH)
     except struct.error as error:
-        raise CodecError("a number or a text is too long to be told") from error
+        raise CodecError("a number or a string is too large to encode") from error
     return b"".join(parts)
 
 
@@ -84,7 +84,7 @@ def _write(value: object, parts: list[bytes], depth: int) -> None:
             parts += (b"o", _COUNT.pack(len(value)))
             for name, one in value.items():
                 if not isinstance(name, str):
-                    raise CodecError(f"the name {name!r} in an object is no text")
+                    raise CodecError(f"the name {name!r} in an object is not a string")
                 encoded = name.encode("utf-8", _ERRORS)
                 parts += (_COUNT.pack(len(encoded)), encoded)
                 _write(one, parts, depth - 1)
@@ -94,18 +94,18 @@ def _write(value: object, parts: list[bytes], depth: int) -> None:
 
 def decode_value(data: bytes) -> PlainValue:
     """
-    Return the value of which these bytes are the byte form.
+    Decode a plain value; the inverse of :func:`encode_value`.
 
     A tuple that was encoded is returned as a list.
 
-    :raises CodecError: if :func:`encode_value` never returns such bytes.
+    :raises CodecError: if the bytes are malformed.
     """
     try:
         value, end = _read(data, 0, MAX_DEPTH)
     except struct.error as error:
-        raise CodecError("the value breaks off") from error
+        raise CodecError("the value is truncated") from error
     except UnicodeDecodeError as error:
-        raise CodecError("a text in the value is not UTF-8") from error
+        raise CodecError("a string in the value is not UTF-8") from error
     if end != len(data):
         raise CodecError(f"{len(data) - end} bytes follow the value")
     return value
@@ -144,11 +144,13 @@ def _read(data: bytes, position: int, depth: int) -> tuple[PlainValue, int]:
             for _ in range(count):
                 name, position = _read_text(data, position)
                 if name in members:
-                    raise CodecError(f"the name {name[:99]!r} comes twice in an object")
+                    raise CodecError(
+                        f"the name {name[:99]!r} appears twice in an object"
+                    )
                 members[name], position = _read(data, position, depth - 1)
             return members, position
         case b"":
-            raise CodecError("the value breaks off")
+            raise CodecError("the value is truncated")
         case _:
             raise CodecError(f"this version does not know the kind of value {kind!r}")
 
@@ -158,5 +160,5 @@ def _read_text(data: bytes, position: int) -> tuple[str, int]:
     start = position + _COUNT.size
     end = start + length
     if end > len(data):
-        raise CodecError("the value breaks off in a text")
+        raise CodecError("the value is truncated in a string")
     return data[start:end].decode("utf-8", _ERRORS), end

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 def batched(write: Write, token: str | None) -> BatchedWrite:
     """
-    Return a write for a batch.
+    Validate a write, and wrap it for a batch.
 
     :raises CodecError: if it is not valid. msgspec would notice that only when it
         decodes the batch, which would stop every node.
@@ -58,8 +58,8 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
     """
     tokens, look_up = contents.tokens, contents.records.get
     record_prefix = encode_index(index)
-    room = min(batch.result_bytes, MAX_RESULT_BYTES)
-    skipped = Skipped(room)
+    bytes_left = min(batch.result_bytes, MAX_RESULT_BYTES)
+    skipped = Skipped(bytes_left)
     changes: Changes = {}
     results: list[Result] = []
     for each in batch.writes:
@@ -71,11 +71,11 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
                 if isinstance(replayed, RecordedResult)
                 else 0
             )
-            if size > room:
+            if size > bytes_left:
                 results.append(skipped)
             else:
                 results.append(replayed)
-                room -= size
+                bytes_left -= size
             continue
         result: WriteResult = None
         if isinstance(write, Set):
@@ -85,13 +85,13 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
             result = look_up(write.key) is not None
             changes[write.key] = None
         else:
-            result, its_changes = run(write, index, look_up, room)
+            result, its_changes = run(write, index, look_up, bytes_left)
             if isinstance(result, TooLarge):
                 results.append(skipped)
                 continue
             changes.update(its_changes)
             if any(result.results):
-                room -= _value_bytes(result)
+                bytes_left -= _value_bytes(result)
         if token is not None:
             tokens.remember(token, index, each.digest, encode_result(result))
         results.append(result)

@@ -1,8 +1,8 @@
 """
-The byte form of the store's commands, in the log and between servers.
+The binary encoding of the store's commands, in the log and between servers.
 
-A command is one letter and its fields. Text is UTF-8 behind its length; numbers are
-unsigned and big-endian, with 32 bits unless said otherwise::
+A command is one letter followed by its fields. Text is UTF-8, prefixed with its length;
+numbers are unsigned and big-endian, with 32 bits unless stated otherwise::
 
     S  count  (key length, value length, key, value) * count
     P  length of all keys  length of all values  keys  values
@@ -23,9 +23,9 @@ unsigned and big-endian, with 32 bits unless said otherwise::
 Milliseconds and epochs have 64 bits.
 
 ===  ============================================================================
-S    a :class:`~hraftd.kv.commands.Set` of keys that stay
+S    a :class:`~hraftd.kv.commands.Set` of keys without a TTL
 P    the same, and the form of most entries: keys and values each have a line in
-     one text. Many keys are written and read in a fraction of the time that way.
+     one text. That is much faster to encode and decode for many keys.
      It is used only if no key or value contains a line end, and never inside
      another command. The last line has no line end
 E    a :class:`~hraftd.kv.commands.Set` of keys that expire
@@ -45,7 +45,7 @@ F    :class:`~hraftd.kv.commands.DeletePrefix`, since wire version 4
 M    :class:`~hraftd.kv.commands.JournalEntry`, since wire version 4
 ===  ============================================================================
 
-The time in an envelope has a fixed place, since the leader fills it in
+The time in an envelope is at a fixed offset, since the leader fills it in
 (:mod:`hraftd.gateway.expiry`). The command inside has the same bytes in every retry.
 
 An operation of a transaction is written as the command of that name. Operations that
@@ -120,7 +120,7 @@ _SET_IN_LINES = b"P"
 _SET_EXPIRING = b"E"
 _DELETE = b"D"
 _TRANSACTION = b"T"
-_ONCE = b"O"
+_IDEMPOTENT = b"O"
 _STAMP = b"C"
 _EXPIRE = b"X"
 _BACKUP_PIECE = b"R"
@@ -160,16 +160,16 @@ _CONDITIONS: dict[bytes, Callable[..., Condition]] = {
 _LETTERS = {condition: letter for letter, condition in _CONDITIONS.items()}
 _WITH_INDEXES = ChangedAt, NotChangedAt
 
-#: From this number of pairs on, it pays to write them in lines.
-_MANY = 16
+#: The number of pairs from which the line-based form P pays off.
+_MIN_PAIRS_FOR_LINES = 16
 
-#: How many pairs, conditions or operations of a long command are read at a time, and
-#: how many bytes of pairs or lines. That takes up to a millisecond or two.
+#: How many pairs, conditions or operations of a long command are decoded in one step,
+#: and how many bytes of pairs or lines. This keeps each step short.
 _READ_AHEAD = 1000
 _READ_AHEAD_BYTES = 1 << 16
 
 #: How many pairs or operations :func:`encode_in_steps` writes at a time.
-_WRITTEN_AT_ONCE = 2000
+_ENCODED_PER_STEP = 2000
 
 #: Bytes of a :class:`Timestamped` before the command in it.
 STAMP_BYTES = len(_STAMP) + _MILLISECONDS.size
@@ -179,16 +179,16 @@ _Columns: TypeAlias = "tuple[Sequence[str], Sequence[bytes]]"
 
 
 class LongSet(msgspec.Struct, frozen=True):
-    """A :class:`Set` that is decoded bit by bit."""
+    """A :class:`Set` that is decoded incrementally."""
 
-    #: Some keys at a time, and their values in UTF-8. Raises :exc:`ValueError` where
-    #: the command is malformed.
+    #: Batches of keys, with their values in UTF-8. Raises :exc:`ValueError` on reaching
+    #: a malformed part of the command.
     columns: Iterator[_Columns]
     ttl: int | None = None
 
 
 def all_at_once(steps: Generator[None, None, _T]) -> _T:
-    """Take all steps of something, and return its result."""
+    """Run a generator to completion, and return its result."""
     while True:
         try:
             next(steps)
@@ -197,17 +197,17 @@ def all_at_once(steps: Generator[None, None, _T]) -> _T:
             return result
 
 
-# What an encoded command is, without decoding all of it.
+# Inspecting an encoded command without decoding all of it.
 
 
 def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
-    """Return the time and the token, if there are any, and where the write begins."""
+    """Return the time and the token, if present, and the offset of the write."""
     now: int | None = None
     token: str | None = None
     position = 0
     if command[:1] == _STAMP:
         now, position = _read_milliseconds(command, 1)
-    if command[position : position + 1] == _ONCE:
+    if command[position : position + 1] == _IDEMPOTENT:
         token, position = _read_text(command, position + 1)
         _check_token(token)
     return now, token, position
@@ -215,10 +215,10 @@ def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
 
 def may_have_parts(command: bytes, count: int) -> bool:
     """
-    Return whether an encoded command may have so many parts (:func:`parts_of`).
+    Return whether a command may have at least ``count`` parts (:func:`parts_of`).
 
-    This takes a few microseconds. It is exact for a :class:`Set`; a transaction may
-    have them if it has enough bytes.
+    The check is cheap. It is exact for a :class:`Set`; for a transaction it considers
+    only the length in bytes.
     """
     if len(command) < 1 + _TWO.size + 2 * (count - 1):
         return False
@@ -236,9 +236,10 @@ def may_have_parts(command: bytes, count: int) -> bool:
 
 def is_delete_only(command: bytes) -> bool:
     """
-    Whether an encoded command only deletes keys, reads them, or tells the time.
+    Whether an encoded command only deletes keys, reads them, or advances the clock.
 
-    A batch never counts: a full disk refuses it, and then judges each write by itself.
+    A batch never counts: a node with a full disk refuses it, and then considers each
+    write separately.
     """
     _, _, position = read_envelope(command)
     kind = command[position : position + 1]
@@ -252,7 +253,7 @@ def is_delete_only(command: bytes) -> bool:
 
 
 def may_involve_leases(command: bytes) -> bool:
-    """Whether an encoded command is etcd's, an expiry, or a piece of a backup."""
+    """Whether an encoded command is an etcd request, an expiry or a backup piece."""
     position = STAMP_BYTES if command[:1] == _STAMP else 0
     return command[position : position + 1] in (_ETCD, _EXPIRE, _BACKUP_PIECE)
 
@@ -281,7 +282,7 @@ def _kind_of(command: bytes) -> bytes:
     kind, position = command[:1], 0
     if kind == _STAMP:
         kind, position = command[STAMP_BYTES : STAMP_BYTES + 1], STAMP_BYTES
-    if kind != _ONCE:
+    if kind != _IDEMPOTENT:
         return kind
     token = position + 1 + _COUNT.size
     position = token + int.from_bytes(command[position + 1 : token], "big")
@@ -293,7 +294,7 @@ def _is_stamped(command: bytes) -> bool:
 
 
 def needs_stamp(command: bytes) -> bool:
-    """Whether the leader has to put the time on an encoded command."""
+    """Whether the leader has to timestamp an encoded command."""
     return _is_stamped(command) or command[:1] == _BACKUP_PIECE
 
 
@@ -304,8 +305,8 @@ def stamped(command: bytes, now: int) -> bytes:
     time = _MILLISECONDS.pack(now)
     if _is_stamped(command):
         return command[:1] + time + command[STAMP_BYTES:]
-    # hraftd 0.1.0 forwards a piece of a backup without an envelope. The deadlines in
-    # it would be moved to the last time that was told, which may be long ago.
+    # hraftd 0.1.0 forwards a piece of a backup without an envelope. Its deadlines would
+    # then be based on the last timestamp in the log, which may be very old.
     return _STAMP + time + command
 
 
@@ -314,7 +315,7 @@ def stamped(command: bytes, now: int) -> bytes:
 
 def encode_command(command: Command) -> bytes:
     """
-    Return the byte form of a command.
+    Return the encoding of a command.
 
     :raises CodecError: if a key or value is not Unicode text (a lone surrogate) or has
         4 GiB or more, or if a token or a time is not valid. The writes in a batch are
@@ -323,7 +324,7 @@ def encode_command(command: Command) -> bytes:
     try:
         if _suits_lines(command):
             return b"".join(_in_lines(command))
-        return _bytes_of(command)
+        return _encode(command)
     except UnicodeEncodeError as error:
         raise CodecError("a key or value is not Unicode text") from error
     except struct.error as error:
@@ -332,19 +333,20 @@ def encode_command(command: Command) -> bytes:
 
 def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
     """
-    Return what :func:`encode_command` does, and yield every few milliseconds.
+    Encode like :func:`encode_command`, yielding between short steps.
 
-    While one client sends 100,000 keys at a time, writes of others wait half as long
-    as if these were encoded at once. This lets go of the command before the end: it may
-    take long to free it.
+    Other clients' writes can then proceed while a large command is encoded. The command
+    is released in a step of its own, because freeing it can be slow.
     """
     parts: list[bytes] = []
     try:
-        for part in _in_lines(command) if _suits_lines(command) else _parts_of(command):
+        for part in (
+            _in_lines(command) if _suits_lines(command) else _encode_parts(command)
+        ):
             parts.append(part)
             yield
     except (UnicodeEncodeError, struct.error):
-        # This says what is wrong.
+        # Encode it again, to raise the proper error.
         return encode_command(command)
     del command
     yield
@@ -353,105 +355,107 @@ def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
 
 def _suits_lines(command: Command) -> TypeGuard[Set]:
     return (
-        isinstance(command, Set) and command.ttl is None and len(command.pairs) >= _MANY
+        isinstance(command, Set)
+        and command.ttl is None
+        and len(command.pairs) >= _MIN_PAIRS_FOR_LINES
     )
 
 
 def _in_lines(command: Set) -> Iterator[bytes]:
-    """Yield the byte form P, or else S if a key or value contains a line end."""
-    # Each part with a line end before it.
+    """Yield form P, or form S if a key or value contains a newline."""
+    # Each part is preceded by a newline.
     columns: tuple[list[bytes], list[bytes]] = ([], [])
     for some in _slices(command.pairs):
         for column, texts in zip(columns, zip(*some, strict=True), strict=True):
             lines = "\n".join(texts)
             if lines.count("\n") >= len(some):
-                yield from _parts_of(command)
+                yield from _encode_parts(command)
                 return
             column += (b"\n", lines.encode())
-        # Only a pause.
+        # No output yet; this only ends a step.
         yield b""
     keys, values = (column[1:] for column in columns)
     lengths = _TWO.pack(sum(map(len, keys)), sum(map(len, values)))
     yield b"".join((_SET_IN_LINES, lengths, *keys, *values))
 
 
-def _bytes_of(command: Command | Operation) -> bytes:
-    """Return any byte form but P."""
+def _encode(command: Command | Operation) -> bytes:
+    """Encode a command in any form except P."""
     match command:
-        # Without patterns for the fields, which would take most of the time.
+        # The patterns do not capture fields, because that is slow.
         case Set():
-            return _set_header(command) + _written_pairs(command.pairs)
+            return _set_header(command) + _encode_pairs(command.pairs)
         case Get():
-            return _GET + _written_text(command.key)
+            return _GET + _encode_text(command.key)
         case Delete():
-            return _DELETE + _written_text(command.key)
+            return _DELETE + _encode_text(command.key)
         case Transaction():
             parts = [_transaction_header(command)]
             for operations in (command.then, command.otherwise):
-                parts += (_COUNT.pack(len(operations)), *map(_bytes_of, operations))
+                parts += (_COUNT.pack(len(operations)), *map(_encode, operations))
             return b"".join(parts)
         case Idempotent():
-            return _once_header(command.token) + _bytes_of(command.command)
+            return _idempotent_header(command.token) + _encode(command.command)
         case Timestamped():
-            time = _written_milliseconds(command.now)
+            time = _encode_milliseconds(command.now)
             if command.command is None:
                 return _EXPIRE + time
-            return _STAMP + time + _bytes_of(command.command)
+            return _STAMP + time + _encode(command.command)
         case EtcdCommand():
             return _ETCD + _ENCODER.encode(command)
         case SetKeepingTTL(key, value):
-            return _SET_KEEPING_TTL + _written_text(key) + _written_text(value)
+            return _SET_KEEPING_TTL + _encode_text(key) + _encode_text(value)
         case Expire(key, ttl):
-            time = _written_milliseconds(ttl or 0, least=0 if ttl is None else 1)
-            return _CHANGE_TTL + _written_text(key) + time
+            time = _encode_milliseconds(ttl or 0, least=0 if ttl is None else 1)
+            return _CHANGE_TTL + _encode_text(key) + time
         case DeletePrefix(prefix):
-            return _DELETE_PREFIX + _written_text(prefix)
+            return _DELETE_PREFIX + _encode_text(prefix)
         case Batch():
             return _BATCH + _ENCODER.encode(command)
         case JournalEntry(application, epoch, payload):
             numbers = _EPOCH_AND_LENGTH.pack(epoch, len(payload))
-            return _JOURNAL_ENTRY + _written_text(application) + numbers + payload
+            return _JOURNAL_ENTRY + _encode_text(application) + numbers + payload
         case RequireVersion():
             return _REQUIRE_VERSION + _COUNT.pack(command.version)
         case BackupPiece(name, number, piece):
             _check_token(name)
             lengths = _TWO.pack(number, len(piece))
-            return _BACKUP_PIECE + _written_text(name) + lengths + piece
+            return _BACKUP_PIECE + _encode_text(name) + lengths + piece
         case _:
             assert_never(command)
 
 
-def _parts_of(command: Command) -> Iterator[bytes]:
-    """Yield what :func:`_bytes_of` returns, a few milliseconds' work at a time."""
+def _encode_parts(command: Command) -> Iterator[bytes]:
+    """Yield the result of :func:`_encode` in parts, one per step."""
     match command:
         case Set():
             yield _set_header(command)
-            yield from map(_written_pairs, _slices(command.pairs))
+            yield from map(_encode_pairs, _slices(command.pairs))
         case Transaction():
             yield _transaction_header(command)
             for operations in (command.then, command.otherwise):
                 yield _COUNT.pack(len(operations))
                 for some in _slices(operations):
-                    yield b"".join(map(_bytes_of, some))
+                    yield b"".join(map(_encode, some))
         case Idempotent():
-            yield _once_header(command.token)
-            yield from _parts_of(command.command)
+            yield _idempotent_header(command.token)
+            yield from _encode_parts(command.command)
         case Timestamped() if command.command is not None:
-            yield _STAMP + _written_milliseconds(command.now)
-            yield from _parts_of(command.command)
+            yield _STAMP + _encode_milliseconds(command.now)
+            yield from _encode_parts(command.command)
         case _:
-            yield _bytes_of(command)
+            yield _encode(command)
 
 
 def _set_header(command: Set) -> bytes:
     count = _COUNT.pack(len(command.pairs))
     if command.ttl is None:
         return _SET + count
-    return _SET_EXPIRING + _written_milliseconds(command.ttl, least=1) + count
+    return _SET_EXPIRING + _encode_milliseconds(command.ttl, least=1) + count
 
 
 def _transaction_header(command: Transaction) -> bytes:
-    conditions = b"".join(map(_written_condition, command.conditions))
+    conditions = b"".join(map(_encode_condition, command.conditions))
     return _letter_of(command) + _COUNT.pack(len(command.conditions)) + conditions
 
 
@@ -460,17 +464,17 @@ def _letter_of(command: Transaction) -> bytes:
     return _TRANSACTION if _TTL_OPERATIONS.isdisjoint(kinds) else _TTL_TRANSACTION
 
 
-def _once_header(token: str) -> bytes:
+def _idempotent_header(token: str) -> bytes:
     _check_token(token)
-    return _ONCE + _written_text(token)
+    return _IDEMPOTENT + _encode_text(token)
 
 
 def _slices(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
-    for start in range(0, len(items), _WRITTEN_AT_ONCE):
-        yield items[start : start + _WRITTEN_AT_ONCE]
+    for start in range(0, len(items), _ENCODED_PER_STEP):
+        yield items[start : start + _ENCODED_PER_STEP]
 
 
-def _written_pairs(pairs: Sequence[tuple[str, str]]) -> bytes:
+def _encode_pairs(pairs: Sequence[tuple[str, str]]) -> bytes:
     parts: list[bytes] = []
     pack = _TWO.pack
     for name, text in pairs:
@@ -479,57 +483,58 @@ def _written_pairs(pairs: Sequence[tuple[str, str]]) -> bytes:
     return b"".join(parts)
 
 
-def _written_condition(condition: Condition) -> bytes:
-    written = _LETTERS[type(condition)] + _written_text(condition.key)
+def _encode_condition(condition: Condition) -> bytes:
+    written = _LETTERS[type(condition)] + _encode_text(condition.key)
     if isinstance(condition, HasValue):
-        written += _written_text(condition.value)
+        written += _encode_text(condition.value)
     elif isinstance(condition, _WITH_INDEXES):
         indexes = condition.indexes
         written += struct.pack(f">I{len(indexes)}Q", len(indexes), *indexes)
     return written
 
 
-def _written_text(text: str) -> bytes:
+def _encode_text(text: str) -> bytes:
     encoded = text.encode()
     return _COUNT.pack(len(encoded)) + encoded
 
 
-def _written_milliseconds(number: int, least: int = 0) -> bytes:
+def _encode_milliseconds(number: int, least: int = 0) -> bytes:
     _check_milliseconds(number, least)
     return _MILLISECONDS.pack(number)
 
 
 def _check_milliseconds(number: int, least: int) -> None:
     if not least <= number <= MAX_MILLISECONDS:
-        raise CodecError(f"{number} milliseconds cannot be")
+        raise CodecError(f"{number} milliseconds is out of range")
 
 
 def _check_token(token: str) -> None:
     if not is_token(token):
         raise CodecError(
-            f"a token is 1 to {MAX_TOKEN_LENGTH} letters, all of them visible ASCII"
+            f"a token must be 1 to {MAX_TOKEN_LENGTH} visible ASCII characters"
         )
 
 
-# Decoding. Each function takes the position of what it reads, and returns the position
-# behind it too. That may be beyond the end: a slice there is short without an error. So
-# whoever calls them compares the last position with the length of the command.
+# Decoding. Each function takes the position at which to read, and also returns the
+# position after what it read. That may be past the end, because an out-of-range slice
+# is silently short. So the caller must compare the final position with the length of
+# the command.
 
 
 def decode_command(data: bytes) -> Command:
     """
-    Return the command that :func:`encode_command` made these bytes from.
+    Decode a command that :func:`encode_command` has encoded.
 
-    :raises CodecError: if it never makes such bytes.
+    :raises CodecError: if the bytes are malformed, or the command is unknown.
     """
     try:
         command, end = _read_command(data)
     except struct.error as error:
-        raise CodecError("the command breaks off") from error
+        raise CodecError("the command is truncated") from error
     except UnicodeDecodeError as error:
         raise CodecError("a key or value of the command is not UTF-8") from error
     if end > len(data):
-        raise CodecError("the command breaks off")
+        raise CodecError("the command is truncated")
     if end < len(data):
         raise CodecError(f"{len(data) - end} bytes follow the command")
     return command
@@ -537,7 +542,7 @@ def decode_command(data: bytes) -> Command:
 
 def _read_command(data: bytes) -> tuple[Command, int]:
     if not data:
-        raise CodecError("the command is empty, without even its kind")
+        raise CodecError("the command is empty")
     if data[:1] == _SET_IN_LINES:
         columns, end = _read_lines(data, 1)
         return _set_of(columns), end
@@ -575,10 +580,10 @@ def decode_long(
     data: bytes, position: int, before_value: bytes
 ) -> Generator[None, None, LongSet | Transaction | None]:
     """
-    Decode a write that has many parts, and yield every few milliseconds.
+    Decode a write that has many parts, yielding between short steps.
 
-    :param position: where it begins (:func:`read_envelope`).
-    :param before_value: put before each value of a :class:`Set`.
+    :param position: where the write begins (:func:`read_envelope`).
+    :param before_value: a prefix for each value of a :class:`Set`.
     :return: ``None`` if it is neither a :class:`Set` nor a :class:`Transaction`.
     """
     kind = data[position : position + 1]
@@ -586,7 +591,7 @@ def decode_long(
     if kind in _TRANSACTIONS:
         transaction, end = yield from _read_transaction(data, position)
         if end != len(data):
-            raise CodecError("the command has another length than its operations")
+            raise CodecError("the command's length does not match its operations")
         return transaction
     if kind == _SET_IN_LINES and position == 1:
         return LongSet(_iterate_lines(data, before_value))
@@ -604,14 +609,14 @@ def _iterate_pairs(
     (left,) = _COUNT.unpack_from(data, position)
     position += _COUNT.size
     while left:
-        # Fewer if they are long.
+        # Read fewer pairs if they are long.
         fit = _READ_AHEAD_BYTES * left // max(len(data) - position, 1)
         some = min(left, _READ_AHEAD, fit + 1)
         columns, position = _read_pairs(data, position, before_value, some)
         yield columns
         left -= some
     if position != len(data):
-        raise CodecError("the command has another length than its pairs")
+        raise CodecError("the command's length does not match its pairs")
 
 
 def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
@@ -620,7 +625,7 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
     middle = start + keys_length
     end = middle + values_length
     if end != len(data):
-        raise CodecError("the command has another length than its pairs")
+        raise CodecError("the command's length does not match its pairs")
     more_keys, more_values = _lines(data, start, middle), _lines(data, middle, end)
     keys: list[str] = []
     values: list[bytes] = []
@@ -638,11 +643,11 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
         yield keys[:count], values[:count]
         keys, values = keys[count:], values[count:]
     if keys or values:
-        raise CodecError("the command has another number of keys than of values")
+        raise CodecError("the command has different numbers of keys and values")
 
 
 def _lines(data: bytes, start: int, end: int) -> Iterator[bytes]:
-    """Yield a text in parts, which are cut at line ends."""
+    """Yield text in parts, split at newlines."""
     while (cut := data.find(b"\n", start + _READ_AHEAD_BYTES, end)) >= 0:
         yield data[start:cut]
         start = cut + 1
@@ -651,12 +656,12 @@ def _lines(data: bytes, start: int, end: int) -> Iterator[bytes]:
 
 def decode_pairs(data: bytes, before_value: bytes) -> _Columns | None:
     """
-    Return the keys, and the values in UTF-8, of a :class:`Set` of keys that stay.
+    Return the keys and UTF-8 values of a :class:`Set` without a TTL.
 
-    Nearly all commands are that, and the store keeps values in UTF-8. So this is faster
-    than :func:`decode_command`.
+    Nearly all commands are of this kind, and the store keeps values in UTF-8, so this
+    is faster than :func:`decode_command`.
 
-    :param before_value: put before each value.
+    :param before_value: a prefix for each value.
     :return: ``None`` for all other commands, and for malformed ones.
     """
     kind = data[:1]
@@ -714,7 +719,7 @@ def _read_backup_piece(data: bytes, position: int) -> tuple[BackupPiece, int]:
 def _read_transaction(
     data: bytes, position: int
 ) -> Generator[None, None, tuple[Transaction, int]]:
-    """Read the transaction after its letter, and yield every few milliseconds."""
+    """Read the transaction after its letter, yielding between short steps."""
     letter = data[position - 1 : position]
     parts: list[tuple[Any, ...]] = []
     read: Callable[[bytes, int], tuple[object, int]]
@@ -755,7 +760,7 @@ def _read_operation(data: bytes, position: int) -> tuple[Operation, int]:
         ttl, position = _read_milliseconds(data, position)
         return Expire(key, ttl or None), position
     if not kind:
-        raise CodecError("the command breaks off")
+        raise CodecError("the command is truncated")
     raise CodecError(f"this version does not know the command {kind!r}")
 
 
@@ -775,7 +780,7 @@ def _read_condition(data: bytes, position: int) -> tuple[Condition, int]:
     end = position + count * 8
     if end > len(data):
         # Checked first: a malformed count must not make Python allocate gigabytes.
-        raise CodecError("the command breaks off in the indexes of a condition")
+        raise CodecError("the command is truncated in the indexes of a condition")
     return condition(key, struct.unpack_from(f">{count}Q", data, position)), end
 
 

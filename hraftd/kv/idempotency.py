@@ -1,25 +1,24 @@
 """
-The tokens of writes that were applied, with the results of those writes.
+The idempotency tokens of applied writes, with the results of those writes.
 
-A client that gets no answer to a write retries it, perhaps at another node, although
-the write may have been applied. If the write has a token, every node can tell: this
-table is part of the replicated state. Only entries of the log change it, and it is in
-every snapshot; so it is the same on all nodes at the same index, also after a change of
-leader, a restart or a restore.
+A client that gets no response to a write retries it, perhaps at another node, although
+the write may have been applied. If the write has a token, every node can recognise the
+retry, because this table is part of the replicated state. Only log entries change it,
+and every snapshot includes it, so it is the same on all nodes at the same index, even
+after a change of leader, a restart or a restore.
 
-*The table is bounded.* Tokens are in *chunks*, in the order of the log. When there are
-too many tokens or too many bytes, the oldest chunk is dropped. Whether a token is known
-decides what a command does; so the limits must be the same on all nodes, and are
-constants, not options. A retry that comes after 130,000 other writes with tokens is
-taken for a new write.
+*The table is bounded.* Tokens are grouped in *chunks*, in log order. When there are too
+many tokens or too many bytes, the oldest chunk is dropped. Whether a token is known
+decides what a command does, so the limits must be the same on all nodes; they are
+constants, not options. A retry that arrives after 130,000 other writes with tokens is
+treated as a new write.
 
 *No call takes long*, and the garbage collector has little to visit: there are only
-dictionaries of text and bytes, none of them large. A token is looked up in a map like
-that of the keys; the chunks keep the order. A full chunk never changes, so a snapshot
-needs no copy of it. The tokens of a dropped chunk are removed from the map a few at a
-time. Until then they are ignored there, because their indexes are smaller than that of
-the oldest token that counts. That works because the tokens of one entry are always in
-one chunk.
+small dictionaries of text and bytes. A token is looked up in the same kind of map as a
+key; the chunks record the order. A full chunk never changes, so a snapshot does not
+need to copy it. The tokens of a dropped chunk are removed from the map a few at a time.
+Until then, lookups ignore them, because their indexes are below the index of the oldest
+live token. This works because the tokens of one entry are always in the same chunk.
 
 A token's *record* is the index of its entry, in 8 bytes and big-endian; a digest of the
 command, in 16 bytes; and the result, in the form of :mod:`hraftd.encoding.values`.
@@ -43,8 +42,8 @@ if TYPE_CHECKING:
     from hraftd.encoding.values import PlainValue
     from hraftd.kv.records import Leaf
 
-#: Tokens in all chunks together. At ten thousand writes a second they last longer than
-#: the timeout of a client's write.
+#: The maximum number of tokens in all chunks together. At ten thousand writes a second,
+#: a token outlasts the timeout of a client's write.
 MAX_TOKENS = 1 << 17
 
 #: Bytes of tokens and records in all chunks together.
@@ -61,11 +60,11 @@ _RESULT = _INDEX + DIGEST_BYTES
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True):
-    """A known token's entry, and its command's digest and result."""
+    """What is known about a token: its entry, and its command's digest and result."""
 
-    #: Of the entry that was applied.
+    #: The index of the entry that was applied.
     index: int
-    #: Of the command (:func:`digest_of`).
+    #: The digest of the command (:func:`digest_of`).
     digest: bytes
     record: bytes
 
@@ -75,7 +74,7 @@ class IdempotencyRecord(msgspec.Struct, frozen=True):
 
 
 def own_token(user: str, token: str) -> str:
-    """Return what a user's token is in the log, so that no other user has the same."""
+    """Scope a token to a user, so that different users' tokens never collide."""
     return blake2b(f"{user} {token}".encode(), digest_size=24).hexdigest()
 
 
@@ -92,14 +91,14 @@ class IdempotencyTable:
     """The known tokens. They are added in the order of their indexes."""
 
     def __init__(self) -> None:
-        #: In the order of the log. Tokens are added to the last one.
+        #: The chunks, in log order. Tokens are added to the last one.
         self._chunks: deque[Leaf] = deque([{}])
         #: Bytes in each chunk.
         self._sizes: deque[int] = deque([0])
         self._bytes = 0
         self._count = 0
         self._records = OrderedRecords()
-        #: The index of the oldest token that counts, or a smaller one.
+        #: A lower bound on the index of the oldest live token.
         self._oldest = 0
         self._last = 0
         #: Dropped chunks whose tokens are still in the map.
@@ -109,7 +108,7 @@ class IdempotencyTable:
         return self._count
 
     def find(self, token: str) -> IdempotencyRecord | None:
-        """Return the entry of a token; ``None`` if it is not known, or not any more."""
+        """Return a token's record; ``None`` if it is unknown or has been dropped."""
         record = self._records.get(token)
         if record is None or (index := _index_in(record)) < self._oldest:
             return None
@@ -128,9 +127,9 @@ class IdempotencyTable:
         """
         Add a token that is not known.
 
-        :param index: of its entry, not smaller than any before.
-        :param digest: of its command (:func:`digest_of`).
-        :param result: that of the command (:func:`~hraftd.kv.results.encode_result`).
+        :param index: the index of its entry, not smaller than any earlier one.
+        :param digest: the digest of its command (:func:`digest_of`).
+        :param result: the encoded result (:func:`~hraftd.kv.results.encode_result`).
         """
         self._add(token, index, index.to_bytes(_INDEX, "big") + digest + result)
 
@@ -179,7 +178,7 @@ class IdempotencyTable:
     # Snapshots.
 
     def view(self) -> list[Leaf]:
-        """Return the current chunks, for a snapshot. They do not change any more."""
+        """Return the current chunks for a snapshot; later writes do not affect them."""
         *full, filling = self._chunks
         return [*full, dict(filling)]
 
@@ -187,21 +186,22 @@ class IdempotencyTable:
         """
         Add the next token from a snapshot.
 
-        :param may_share_index: whether it may have the index of the token before.
+        :param may_share_index: whether it may have the same index as the previous
+            token.
         :raises CodecError: if it is malformed, or not in the order of the log.
         """
         name = token.decode("ascii", "replace")
         if not is_token(name):
-            raise CodecError(f"no token of a snapshot can be {name[:99]!r}")
+            raise CodecError(f"the snapshot has an invalid token: {name[:99]!r}")
         if len(record) <= _RESULT:
             raise CodecError(f"the record of the token {name[:99]!r} is too short")
         index = _index_in(record)
         least = max(self._last, 1) if may_share_index else self._last + 1
         if index < least:
-            raise CodecError(f"the token {name[:99]!r} is not in the order of the log")
+            raise CodecError(f"the token {name[:99]!r} is not in log order")
         if self.find(name) is not None:
-            raise CodecError(f"the token {name[:99]!r} comes twice")
-        # Decoded only to make sure that it can be.
+            raise CodecError(f"the token {name[:99]!r} appears twice")
+        # Decoded only to validate it.
         decode_value(record[_RESULT:])
         self._add(name, index, record)
 

@@ -36,7 +36,8 @@ class Journal:
 
     #: Set by the first entry; ``None`` in a cluster that stores only keys.
     application: str | None = None
-    #: The index of the latest restore, or 0. Positions compare only within an epoch.
+    #: The index of the latest restore, or 0. Positions are comparable only within an
+    #: epoch.
     epoch: int = 0
     #: The number of entries that the checkpoint includes.
     start: int = 0

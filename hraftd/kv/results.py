@@ -1,22 +1,22 @@
 """
 The results of commands.
 
-The result of a :class:`~hraftd.kv.commands.Set` is ``None``, and that of a
-:class:`~hraftd.kv.commands.Delete` whether the key existed. The others are classes in
-this module. A state machine has to return plain values, since the leader sends them to
-the node that has forwarded the command (:mod:`hraftd.encoding.values`). So each class
-also has the form of a JSON object, which :func:`plain` returns and :func:`result_of`
-reads::
+The result of a :class:`~hraftd.kv.commands.Set` is ``None``, and the result of a
+:class:`~hraftd.kv.commands.Delete` is whether the key existed. Other results are
+classes in this module. A state machine has to return plain values, since the leader
+sends them to the node that forwarded the command (:mod:`hraftd.encoding.values`). So
+each class also has a JSON object form, which :func:`plain` returns and
+:func:`result_of` parses::
 
-    Ran          {"succeeded": true, "results": [null, true, ["value", 42], ...]}
-    Removed      {"removed": 12}
-    TooLarge     {"too_large": 8388608}
-    Done         {"first": 42, "result": ...}
-    TokenReused  {"reused": 42}
-    Skipped      {"skipped": 1048576}
-    PieceStaged   {"keys": 1000}
-    Unusable     {"unusable": "a sentence"}
-    Evaluated    {"status": 200, "grpc": 0, "text": "{}", "ran_else": false}
+    TransactionResult  {"succeeded": true, "results": [null, true, ["value", 42], ...]}
+    Removed            {"removed": 12}
+    TooLarge           {"too_large": 8388608}
+    RecordedResult     {"first": 42, "result": ...}
+    TokenReused        {"reused": 42}
+    Skipped            {"skipped": 1048576}
+    PieceStaged        {"keys": 1000}
+    BackupRejected     {"unusable": "a sentence"}
+    Evaluated          {"status": 200, "grpc": 0, "text": "{}", "ran_else": false}
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from hraftd.kv.records import Versioned
 if TYPE_CHECKING:
     from hraftd.encoding.values import PlainValue
 
-#: Bytes of all values together that one transaction may get. It is the limit for the
-#: body of a request, so a single value never has more. It decides what a transaction
-#: does, so it is the same on all nodes and in all versions.
+#: The maximum total size of the values that one transaction may read, in bytes. It
+#: equals the limit for a request body, so a single value always fits. It affects what a
+#: transaction does, so it is the same on all nodes and in all versions.
 MAX_RESULT_BYTES = 8 << 20
 
 #: The result of an operation: ``None`` for either kind of set; for a ``Delete`` or an
@@ -61,16 +61,17 @@ class Removed(msgspec.Struct, frozen=True, rename={"keys": "removed"}):
 
 
 class TooLarge(msgspec.Struct, frozen=True, rename={"limit": "too_large"}):
-    """A transaction would have got too many bytes, and has changed nothing."""
+    """A transaction would have read too many bytes, and changed nothing."""
 
-    #: Bytes that it may get (:data:`MAX_RESULT_BYTES`).
+    #: The bytes that it may read (:data:`MAX_RESULT_BYTES`).
     limit: int
 
 
 class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
-    """A command with a token was applied, now or when it came for the first time."""
+    """A command with a token was applied, either now or on an earlier attempt."""
 
-    #: Of the entry that was applied. The entry of a retry has another index.
+    #: The index of the entry that was applied. A retry's own entry has a different
+    #: index.
     index: int
     #: A :data:`WriteResult`.
     result: Any
@@ -79,21 +80,23 @@ class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
 class TokenReused(msgspec.Struct, frozen=True, rename={"index": "reused"}):
     """The token belongs to another command, so this one was not applied."""
 
-    #: Of the other command's entry.
+    #: The index of the other command's entry.
     index: int
 
 
 class Skipped(msgspec.Struct, frozen=True, rename={"limit": "skipped"}):
     """A write in a batch was not applied, and needs an entry of its own."""
 
-    #: Bytes of values that all results of the batch may have, and would have exceeded.
+    #: The limit on the batch's results, in bytes of values, that this write would have
+    #: exceeded.
     limit: int
 
 
 class PieceStaged(msgspec.Struct, frozen=True):
     """A piece of a backup was staged, or the complete backup was restored."""
 
-    #: Keys in the store now. Those of the backup count only once it was restored.
+    #: The number of keys in the store. The backup's keys count only once it has been
+    #: restored.
     keys: int
 
 
@@ -115,7 +118,7 @@ Result: TypeAlias = (
     | Evaluated
 )
 
-#: By the names in its object: each class.
+#: Each result class, keyed by the field names of its JSON object.
 _FORMS = {
     frozenset(form.__struct_encode_fields__): form
     for form in (
@@ -133,11 +136,12 @@ _FORMS = {
 
 
 def plain(result: Result | list[Result]) -> PlainValue:
+    """Convert a result, or a batch's list of results, to a plain value."""
     value: PlainValue = msgspec.to_builtins(result)
     return value
 
 
-#: The byte forms of the results that most writes have.
+#: The encodings of the results that most writes have.
 _ENCODED: dict[WriteResult, bytes] = {
     result: encode_value(plain(result))
     for result in (
@@ -151,25 +155,25 @@ _ENCODED: dict[WriteResult, bytes] = {
 
 
 def encode_result(result: WriteResult) -> bytes:
-    """Return a result in the byte form of :mod:`hraftd.encoding.values`."""
+    """Return a result in the encoding of :mod:`hraftd.encoding.values`."""
     return _ENCODED.get(result) or encode_value(plain(result))
 
 
 def result_of(value: object) -> Result:
     """
-    Return the result for what :func:`plain` has returned.
+    Convert a plain value back to a result; the inverse of :func:`plain`.
 
-    :raises CodecError: if the value is not the form of a result.
+    :raises CodecError: if the value does not represent a result.
     """
     if value is None or isinstance(value, bool):
         return value
     form = _FORMS.get(frozenset(value)) if isinstance(value, dict) else None
     if form is None:
-        raise CodecError("this is the result of no command")
+        raise CodecError("this is not the result of a command")
     try:
         result: Any = msgspec.convert(value, form)
     except msgspec.ValidationError as error:
-        raise CodecError(f"this is the result of no command: {error}") from error
+        raise CodecError(f"this is not the result of a command: {error}") from error
     if isinstance(result, RecordedResult):
         return RecordedResult(result.index, write_result_of(result.result))
     found: Result = result
@@ -183,5 +187,5 @@ def write_result_of(value: object) -> WriteResult:
         result is None
         or isinstance(result, bool | TransactionResult | Removed | TooLarge)
     ):
-        raise CodecError("this is the result of no write")
+        raise CodecError("this is not the result of a write")
     return result

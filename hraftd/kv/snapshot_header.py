@@ -11,9 +11,9 @@ from hraftd.encoding.entries import CodecError
 from hraftd.kv.commands import BATCH_VERSION, FIRST_VERSION, NEWEST_VERSION
 from hraftd.kv.ttl import MAX_MILLISECONDS
 
-#: The first byte of the first piece. Format 3 is that of hraftd 0.1.0, the first
-#: release: it is read for ever. A layout that older servers cannot read gets another
-#: number.
+#: The first byte of the first piece. Format 3 dates from hraftd 0.1.0, the first
+#: release, and will always be readable. A layout that older servers cannot read gets a
+#: new number.
 FORMAT = 3
 VERSIONED_FORMAT = 4
 JOURNAL_FORMAT = 5
@@ -29,7 +29,7 @@ _HEADERS = {
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The counts of items in all pieces together, the clock and the version."""
+    """The total counts of a snapshot's items, its clock and its version."""
 
     keys: int
     tokens: int = 0
@@ -65,25 +65,25 @@ def read_header(piece: bytes) -> tuple[Header, int]:
     """
     Return the header in the first piece of a snapshot, and where it ends.
 
-    :raises CodecError: if it is malformed, or of a format that this version lacks.
+    :raises CodecError: if it is malformed, or this version does not support its format.
     """
     if not piece:
         raise CodecError("the snapshot lacks its format byte")
     if piece[0] not in _HEADERS:
         reason = (
-            f"the snapshot is of format {piece[0]}, this version reads {FORMAT} to "
+            f"the snapshot has format {piece[0]}, but this version reads {FORMAT} to "
             f"{JOURNAL_FORMAT}"
         )
         if 0 < piece[0] < FORMAT:
-            # From before the first release, which still reads it.
+            # This format predates the first release, which can still read it.
             reason += "; start hraftd 0.1.0 and make a backup, which has format 3"
         raise CodecError(reason)
     try:
         header = Header(*_HEADERS[piece[0]].unpack_from(piece)[1:])
     except struct.error as error:
-        raise CodecError("the snapshot breaks off in its header") from error
+        raise CodecError("the snapshot is truncated in its header") from error
     if header.clock > MAX_MILLISECONDS:
-        raise CodecError(f"no clock can be at {header.clock}")
+        raise CodecError(f"the snapshot's clock is out of range: {header.clock}")
     if piece[0] != FORMAT and header.version < BATCH_VERSION:
         raise CodecError(
             f"a snapshot of format {piece[0]} cannot have version {header.version}"

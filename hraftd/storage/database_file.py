@@ -8,9 +8,9 @@ not. What is read and written is decided in :mod:`hraftd.storage.database`.
 that it could not sync and report success the next time ("fsyncgate"). Only a restart
 reads what the disk really holds.
 
-*A new database is built under another name*, and renamed when it is complete. So a file
-with the right name that lacks anything is damaged, never new, and a server cannot
-mistake a lost vote for one that it never gave.
+*A new database is built under another name*, and renamed when it is complete. So an
+incomplete file with the final name is damaged, never new, and a server cannot mistake a
+lost vote for a vote that it never cast.
 
 *Durability* comes from a write-ahead log with ``synchronous=FULL``: a transaction is on
 the disk when its statement returns. SQLite syncs the directory only for a new ``-wal``
@@ -18,9 +18,9 @@ file, and ignores a failure of that. This module syncs it for the database, and 
 directory above it for the data directory.
 
 *Only one connection at a time can have the file open.* In SQLite's exclusive locking
-mode it keeps the lock until it is closed, also against other connections of this
-process. Never open the file in another way: on POSIX systems, closing *any* descriptor
-of a file releases all locks that the process holds on it.
+mode, a connection holds the lock until it is closed, even against other connections in
+this process. Never open the file in any other way: on POSIX systems, closing *any*
+descriptor of a file releases all locks that the process holds on it.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ if TYPE_CHECKING:
 
     from hraftd.storage.tables import Statement
 
-#: Bytes. SQLite keeps the write-ahead log at about 4 MB, or at the size of a larger
-#: transaction, and does not report a failure to do so. Beyond this limit hraftd empties
-#: the log itself, to find that failure.
+#: SQLite keeps the write-ahead log at about 4 MB, or at the size of a larger
+#: transaction, but does not report a failure to do so. Beyond this many bytes hraftd
+#: empties the log itself, to surface that failure.
 _WAL_LIMIT = 64 * 1024 * 1024
 
-#: Bytes by which the write-ahead log is made longer each time that less than a quarter
-#: of them is free.
+#: The write-ahead log is extended by this many bytes whenever less than a quarter of
+#: this amount is free.
 _WAL_GROWTH = 1024 * 1024
 
 #: SQLite's error codes for a file that is not as hraftd wrote it.
@@ -67,23 +67,26 @@ _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 #: Prepared statements that the :mod:`sqlite3` module keeps for each connection.
 _CACHED_STATEMENTS = 64
 
-#: Lets the :mod:`sqlite3` module begin no transactions by itself. Python 3.12 has an
-#: argument for that, whose default is to change; before, the isolation level says so.
+#: Stops the :mod:`sqlite3` module from starting transactions implicitly. Python 3.12
+#: has an argument for this, whose default is due to change; earlier versions use the
+#: isolation level.
 _NO_TRANSACTIONS: dict[str, Any] = (
     {"autocommit": True} if sys.version_info >= (3, 12) else {"isolation_level": None}
 )
 
 
 class DatabaseFile:
+    """A node's SQLite file, which refuses all use after its first failure."""
+
     def __init__(self, data_dir: Path, node_id: str) -> None:
-        """Take note of the directory and its owner, without touching the disk."""
+        """Remember the directory and its owner, without touching the disk."""
         self._directory = data_dir.absolute()
         self._node_id = node_id
         #: The path of the database, also for messages.
         self.path = self._directory / "hraftd.sqlite3"
         self._wal_path = self.path.with_name(self.path.name + "-wal")
         self._mark = SyncMark(self.path)
-        #: Whether a mark exists, or may come back after a power cut.
+        #: Whether a sync mark exists, or could reappear after a power cut.
         self._may_be_marked = True
         #: ``None`` while the database is not open.
         self.connection: sqlite3.Connection | None = None
@@ -95,7 +98,7 @@ class DatabaseFile:
 
         The caller passes what this raises to :meth:`explain_refusal`.
         """
-        if not self._is_there():
+        if not self._exists():
             self._create()
         self._refuse_damaged_wal()
         self.connection = connect(self.path)
@@ -123,7 +126,8 @@ class DatabaseFile:
         """
         Check that the file is open and nothing has failed.
 
-        :raises StorageError: if not. It names the first failure, if there was one.
+        :raises StorageError: otherwise. The error describes the first failure, if there
+            was one.
         """
         if self._failure is not None:
             raise StorageError(self._failure)
@@ -154,7 +158,8 @@ class DatabaseFile:
         Check the whole file with SQLite, and that it belongs to this node.
 
         :raises StorageError: if it belongs to another node, or has another format.
-        :raises Damage: if SQLite or :func:`~hraftd.storage.tables.read_meta` finds any.
+        :raises Damage: if SQLite or :func:`~hraftd.storage.tables.read_meta` finds
+            damage.
         """
         faults = connection.execute("PRAGMA quick_check(1)").fetchall()
         if faults != [("ok",)]:
@@ -164,7 +169,7 @@ class DatabaseFile:
         except UnknownFormat as error:
             [version] = error.args
             raise StorageError(
-                f"{self.path} is of format version {version} and this hraftd reads "
+                f"{self.path} has format version {version}, but this hraftd reads "
                 f"only {FORMAT}; {_remedy(version)}, or use another directory"
             ) from error
         if meta.node_id != self._node_id:
@@ -178,11 +183,12 @@ class DatabaseFile:
         """
         Move all of the write-ahead log into the database, and leave it empty.
 
-        From then on nothing is written over a torn tail, so its frames cannot be taken
-        for those of a later transaction. And the name of the empty write-ahead log is
-        durable.
+        After this, nothing is written over a torn tail, so its frames cannot be
+        mistaken for those of a later transaction. The directory entry of the empty
+        write-ahead log is also made durable.
         """
-        # Even without a mark: the directory is to be synced, for the log's name.
+        # Sync the directory even without a mark, to make the log's directory entry
+        # durable.
         self._may_be_marked = True
         self._remove_mark()
         self._checkpoint(connection)
@@ -191,8 +197,8 @@ class DatabaseFile:
         """
         Remove the mark, so that it stays removed even after a power cut.
 
-        That is necessary before the write-ahead log is emptied. Otherwise an old mark
-        could come back, for a page that has been replaced since.
+        This is necessary before the write-ahead log is emptied. Otherwise an old mark
+        could reappear, and refer to a page that has since been replaced.
         """
         if self._may_be_marked:
             self._mark.remove()
@@ -209,8 +215,8 @@ class DatabaseFile:
         Execute the statements in one transaction, and sync it.
 
         :return: how many rows the last statement has changed.
-        :raises StorageError: if anything fails, also while the iterable makes the
-            statements. All further calls are then refused.
+        :raises StorageError: if anything fails, including the iterable that produces
+            the statements. All further calls are then refused.
         """
         self.check_usable()
         assert self.connection is not None
@@ -221,7 +227,7 @@ class DatabaseFile:
             self._mark.advance()
             size = self._mark.size
             if size > _WAL_LIMIT:
-                # SQLite has failed to begin the log anew: find out why.
+                # SQLite has failed to reset the log: find out why.
                 self._remove_mark()
                 self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             elif size and size - self._mark.end < _WAL_GROWTH // 4:
@@ -232,20 +238,20 @@ class DatabaseFile:
 
     def _lengthen_wal(self) -> None:
         """
-        Append zeros to the write-ahead log, for SQLite to write over.
+        Append zeros to the write-ahead log, for SQLite to overwrite.
 
-        A sync takes up to twice as long if the file has grown, and without this it
-        grows with each transaction until SQLite begins it anew. SQLite takes the zeros
-        for the end of the log.
+        A sync is slower if the file has grown, and without this it would grow with each
+        transaction until SQLite resets it. SQLite treats the zeros as the end of the
+        log.
         """
         with self._wal_path.open("r+b") as file:
             file.seek(0, os.SEEK_END)
             file.write(bytes(_WAL_GROWTH))
         self._mark.unmap()
 
-    def _is_there(self) -> bool:
+    def _exists(self) -> bool:
         if exists(self._directory) and not is_dir(self._directory):
-            raise StorageError(f"{self._directory} is no directory")
+            raise StorageError(f"{self._directory} is not a directory")
         try:
             size = self.path.stat().st_size
         except FileNotFoundError:
@@ -255,7 +261,7 @@ class DatabaseFile:
                 ) from None
             return False
         if size == 0:
-            # SQLite would take it for a new database, and delete the -wal file.
+            # SQLite would treat it as a new database, and delete the -wal file.
             raise Damage("it is empty")
         return True
 
@@ -263,7 +269,7 @@ class DatabaseFile:
         """Create the database under another name, then rename it."""
         make_directory(self._directory)
         new_file = self.path.with_name(self.path.name + ".new")
-        # SQLite would make the file readable for everybody. The -wal file gets the same
+        # SQLite would make the file readable foreverybody. The -wal file gets the same
         # mode as the database.
         os.close(os.open(new_file, os.O_RDWR | os.O_CREAT, 0o600))
         with closing(connect(new_file)) as connection:
@@ -282,7 +288,7 @@ class DatabaseFile:
             new_file.unlink(missing_ok=True)
 
     def _refuse_damaged_wal(self) -> None:
-        """Look for damage that SQLite would take for the end of the write-ahead log."""
+        """Check for damage that SQLite would mistake for the end of the WAL."""
         synced = self._mark.read()
         is_gone = synced is not None and self._mark.is_all_there_is(synced)
         if not is_gone and describe_damage(self._wal_path, synced) is None:
@@ -310,7 +316,7 @@ class DatabaseFile:
         if error_code(error) == sqlite3.SQLITE_FULL:
             return StorageError(
                 f"{self.path} cannot be opened while its disk is full; the node can "
-                "start when there is room"
+                "start once there is free space"
             )
         return self._damaged(error) or StorageError(
             f"{self.path} cannot be opened for reading and writing: {error}"
@@ -318,8 +324,8 @@ class DatabaseFile:
 
     def _explain_failure(self, error: Exception, verb: str) -> StorageError:
         return StorageError(
-            f"{self.path} could not be {verb} ({error}); the node writes no more to "
-            "it until it starts again: check the disk first"
+            f"{self.path} could not be {verb} ({error}); the node will not write to "
+            "it again until it is restarted; check the disk first"
         )
 
     def _damaged(self, error: Exception) -> StorageError | None:
@@ -328,7 +334,7 @@ class DatabaseFile:
         return StorageError(
             f"{self.path} is damaged ({error}); put back an intact copy of what "
             f"the node last wrote, or remove {self._directory} and let the node "
-            "join again as a new member, once another has removed it from the cluster"
+            "rejoin as a new member, after removing it from the cluster"
         )
 
     def _in_use(self) -> StorageError:
@@ -338,7 +344,8 @@ class DatabaseFile:
 def _remedy(version: object) -> str:
     """Return what to do with a database of another format version."""
     if isinstance(version, int) and 0 < version < FORMAT:
-        # Written before the first release, which still upgraded it at its start.
+        # The database predates the first release, which can still upgrade it at
+        # startup.
         return "start hraftd 0.1.0 once, which upgrades it"
     return "start the hraftd that wrote it"
 
@@ -353,7 +360,7 @@ def connect(file: Path) -> sqlite3.Connection:
     :return: a connection that syncs each commit. It begins no transaction by itself,
         and one thread at a time may use it.
     :raises sqlite3.Error: with ``SQLITE_BUSY`` if the database is open elsewhere.
-    :raises StorageError: if the file system allows no write-ahead log.
+    :raises StorageError: if the file system does not support a write-ahead log.
     """
     connection: sqlite3.Connection = sqlite3.connect(
         file,
@@ -365,20 +372,20 @@ def connect(file: Path) -> sqlite3.Connection:
     try:
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         connection.execute("PRAGMA synchronous = FULL")
-        # Some builds of SQLite truncate the write-ahead log when it begins anew. It has
+        # Some builds of SQLite truncate the write-ahead log when they reset it. It has
         # to keep its length, since hraftd.storage.wal_mark has it mapped into memory.
         connection.execute("PRAGMA journal_size_limit = -1")
         # On macOS a plain sync does not flush the disk's own cache.
         connection.execute("PRAGMA fullfsync = ON")
-        # Some builds of SQLite overwrite deleted rows with zeros. To delete a snapshot
-        # or a log of 100 MB would mean to write 100 MB.
+        # Some builds of SQLite overwrite deleted rows with zeros. Deleting a 100 MB
+        # snapshot or log would then mean writing 100 MB.
         connection.execute("PRAGMA secure_delete = OFF")
         # Do not trust the file: check each page, and execute nothing from the schema.
         connection.execute("PRAGMA cell_size_check = ON")
         connection.execute("PRAGMA trusted_schema = OFF")
         mode = connection.execute("PRAGMA journal_mode = WAL").fetchone()
         if mode != ("wal",):
-            raise StorageError(f"{file} cannot have a write-ahead log where it is")
+            raise StorageError(f"{file} is on a file system without WAL support")
         # Takes the lock, and fails if the file cannot be written.
         connection.execute("BEGIN EXCLUSIVE")
         connection.execute("ROLLBACK")
@@ -446,7 +453,7 @@ def error_code(error: Exception) -> int:
 
 
 def make_directory(directory: Path) -> None:
-    """Create a directory, and missing ones above it, for the owner alone."""
+    """Create a directory and any missing parents, accessible only to the owner."""
     missing = []
     while not exists(directory):
         missing.append(directory)

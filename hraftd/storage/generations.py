@@ -1,13 +1,14 @@
 """
-The snapshots in a storage: which is in force, and which are not complete yet.
+Tracks a storage's snapshots: the current one, and those still incomplete.
 
-All pieces of one snapshot have the same *generation*, a number that no other snapshot
-gets. So the pieces of the next snapshot are written while the former one is in force.
-Up to three generations are in use: of the snapshot in force, of one that the server is
-receiving from a leader, and of one that it is taking itself. All others are garbage.
+All pieces of a snapshot have the same *generation*, a number that no other snapshot
+gets. So the pieces of the next snapshot can be written while the previous one is still
+current. Up to three generations are in use: the current snapshot, a snapshot that the
+server is receiving from a leader, and a snapshot that it is taking itself. All others
+are garbage.
 
-Both storages keep their pieces by generation, and refuse here what does not continue
-them. Nothing in this module reads or writes a storage.
+Both storages keep their pieces by generation, and use this module to reject pieces that
+are out of sequence. Nothing here reads or writes a storage.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 @frozen
 class StoredSnapshot:
-    """A snapshot in force, and the generation of its pieces."""
+    """A complete snapshot, and the generation of its pieces."""
 
     generation: int
     snapshot: Snapshot
@@ -44,11 +45,11 @@ class Generations:
     """
     The generations in a storage.
 
-    Each method that raises :exc:`ValueError` has changed nothing unless it says so. The
-    others change this object before the storage writes. That is safe, as a storage that
-    cannot write refuses everything from then on.
+    A method that raises :exc:`ValueError` has changed nothing, unless it says
+    otherwise. A method that succeeds changes this object before the storage writes.
+    That is safe, because a storage whose write fails refuses all further calls.
 
-    :ivar latest: the snapshot in force; ``None`` if there is none.
+    :ivar latest: the current snapshot; ``None`` if there is none.
     :ivar snapshot_index: its last index; 0 if there is none.
     :ivar garbage: generations whose pieces are to be deleted.
     """
@@ -60,19 +61,19 @@ class Generations:
         #: The snapshot that a leader is sending, and the one that this server takes.
         self._received: Incomplete | None = None
         self._taken: Incomplete | None = None
-        #: The largest generation ever given; none is used twice.
+        #: The largest generation assigned so far; none is used twice.
         self._last = 0 if latest is None else latest.generation
 
     def receive(
         self, pieces: Sequence[Piece], snapshot: Snapshot | None
     ) -> list[tuple[int, Piece]]:
         """
-        Take note of pieces that a leader has sent; put the snapshot in force, if given.
+        Record pieces sent by a leader, and make the snapshot current if given.
 
-        :return: the pieces to write, each with its generation. Those that a later one
-            at offset 0 replaces are left out.
-        :raises ValueError: if a piece does not follow, or if the snapshot is not theirs
-            or is older than the one in force.
+        :return: the pieces to write, each with its generation. Pieces superseded by a
+            later piece at offset 0 are omitted.
+        :raises ValueError: if a piece is out of sequence, or if the snapshot does not
+            match the pieces or is older than the current one.
         """
         received = self._received
         written: list[tuple[int, Piece]] = []
@@ -86,18 +87,19 @@ class Generations:
         self._received = received
         if installed is not None:
             self._received = None
-            # A snapshot that this server is taking ends earlier: it is of entries
-            # applied here, and a leader sends one only to a server that lacks entries.
+            # Any snapshot that this server is taking ends earlier: it covers entries
+            # applied here, and a leader sends a snapshot only to a server that lacks
+            # entries.
             self._replace(self._taken, None)
             self._taken = None
-            self._put_in_force(installed)
+            self._make_current(installed)
         return written
 
     def take(self, piece: Piece) -> Incomplete:
         """
-        Take note of the next piece of the snapshot that this server is taking.
+        Record the next piece of the snapshot that this server is taking.
 
-        :raises ValueError: if the piece does not follow.
+        :raises ValueError: if the piece is out of sequence.
         """
         taken = self._extended(self._taken, piece)
         self._replace(self._taken, taken)
@@ -106,12 +108,13 @@ class Generations:
 
     def compact(self, snapshot: Snapshot, term: int | None) -> StoredSnapshot:
         """
-        Put the snapshot in force that this server has taken.
+        Make the snapshot that this server has taken the current one.
 
-        :param term: that of the log's entry at the snapshot's last index; ``None`` if
+        :param term: the term of the log entry at the snapshot's last index; ``None`` if
             the log does not have it.
-        :raises ValueError: if the pieces are not the snapshot's, if it is not of this
-            log, or is older than the one in force. Its pieces are then garbage.
+        :raises ValueError: if the pieces do not match the snapshot, or if it does not
+            belong to this log or is older than the current one. Its pieces then become
+            garbage.
         """
         taken, self._taken = self._taken, None
         try:
@@ -119,14 +122,14 @@ class Generations:
                 term = self.latest.snapshot.last_term
             if term != snapshot.last_term:
                 raise ValueError(
-                    f"entry {snapshot.last_index} of the log is of term {term}, and "
-                    f"of term {snapshot.last_term} in the snapshot"
+                    f"entry {snapshot.last_index} of the log has term {term}, but "
+                    f"term {snapshot.last_term} in the snapshot"
                 )
             stored = self._complete(taken, snapshot)
         except ValueError:
             self._replace(taken, None)
             raise
-        self._put_in_force(stored)
+        self._make_current(stored)
         return stored
 
     def _extended(self, before: Incomplete | None, piece: Piece) -> Incomplete:
@@ -154,9 +157,9 @@ class Generations:
         """
         Return the snapshot with the generation of its pieces.
 
-        The algorithm has compared the digest of a received snapshot already. The
-        storage does it again since it is about to delete the log: it must have written
-        those very pieces, and all of them.
+        The Raft core has already checked the digest of a received snapshot. The storage
+        checks it again because it is about to delete the log, and must be sure that it
+        has written exactly those pieces.
         """
         if snapshot.last_index < self.snapshot_index:
             raise ValueError(
@@ -170,13 +173,13 @@ class Generations:
             )
         return StoredSnapshot(incomplete.generation, snapshot)
 
-    def _put_in_force(self, stored: StoredSnapshot) -> None:
+    def _make_current(self, stored: StoredSnapshot) -> None:
         if self.latest is not None:
             self.garbage.append(self.latest.generation)
         self.latest = stored
         self.snapshot_index = stored.snapshot.last_index
 
     def _replace(self, before: Incomplete | None, after: Incomplete | None) -> None:
-        """Make an incomplete snapshot garbage, unless the second one continues it."""
+        """Mark an incomplete snapshot as garbage, unless ``after`` continues it."""
         if before and (after is None or after.generation != before.generation):
             self.garbage.append(before.generation)

@@ -1,11 +1,11 @@
 """
 The table ``log``: the entries after the snapshot, and some before its end.
 
-One row holds entries that were saved together, as far as they have the same term and
-are not too large: the index of the first one, their term, their payloads one after the
-other (:mod:`hraftd.encoding.entries`), and a checksum. If there are several, ``sizes``
-is a JSON list of the lengths of the payloads. Where the log is cut between two entries
-of a row, the part of the row that stays is written as a new row.
+A row holds entries that were saved together, provided that they have the same term and
+are not too large. It has the index of the first entry, their term, their concatenated
+payloads (:mod:`hraftd.encoding.entries`), and a checksum. If there are several entries,
+``sizes`` is a JSON list of the payloads' lengths. When the log is cut in the middle of
+a row, the part that remains is written as a new row.
 
 Without a snapshot the log begins with entry 1. With one it begins at the latest with
 the entry after the snapshot; earlier entries are kept for slow followers. Every read
@@ -36,21 +36,21 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Snapshot
     from hraftd.storage.tables import Statement
 
-#: Bytes of payload after which a row gets no further entry: to read one entry means to
-#: read its whole row.
+#: A row takes no further entries once it has this many bytes of payload, because
+#: reading one entry means reading its whole row.
 _FULL_ROW = 256 * 1024
 
-#: Rows, and bytes of payload, that are deleted in one transaction. That takes a few
-#: milliseconds, for which a save may have to wait.
+#: The maximum rows, and bytes of payload, deleted in one transaction. A save may have
+#: to wait for that transaction, so it is kept short.
 _DISCARDED_ROWS = 8192
 _DISCARDED_BYTES = 16 * 1024 * 1024
 
-#: Entries that one query of :func:`read_entries` covers at most.
+#: The maximum number of entries that one query in :func:`read_entries` covers.
 _READ_ENTRIES = 1024
 
-#: Finds the row with entry ?1, and the last row up to entry ?2 before which there are
-#: less than ?3 bytes of payload. SQLite reads only the lengths for that; it would read
-#: the payloads too if ``length(payload)`` stood outside of the sum.
+#: Finds the row with entry ?1, and the last row up to entry ?2 that is preceded by
+#: fewer than ?3 bytes of payload. SQLite reads only the lengths for this; it would read
+#: the payloads too if ``length(payload)`` appeared outside the sum.
 _ROWS_WITHIN = """
     SELECT min("index"), max(CASE WHEN coalesce(before, 0) < ?3 THEN "index" END) FROM (
         SELECT "index", sum(length(payload)) OVER earlier AS before
@@ -70,8 +70,8 @@ _ROWS_AS_TEXT = """
     )
 """
 
-#: Returns the rows that hold entries ?1 to ?2, each with the length of its payloads
-#: together. ``sizes`` is left out, as it lies behind the payloads: to get it, SQLite
+#: Returns the rows that hold entries ?1 to ?2, each with the total length of its
+#: payloads. ``sizes`` is left out because it is stored after the payloads, so SQLite
 #: would have to read through them.
 _LENGTHS_AS_TEXT = """
     SELECT coalesce(group_concat(line), '') FROM (
@@ -87,7 +87,7 @@ _SIZES = """
 """
 
 #: Finds the first row before entry ?1 that has ?2 rows or ?3 bytes before it.
-_ROW_BEHIND_SOME = """
+_ROW_AFTER_BATCH = """
     SELECT min("index") FROM (
         SELECT "index", count(*) OVER earlier AS rows,
             sum(length(payload)) OVER earlier AS bytes
@@ -115,11 +115,13 @@ def check_entries(
     """
     Check that entries are consecutive, and continue the log or replace its end.
 
-    :param last_index: of the log's last entry, or ``snapshot_index`` if it is empty.
-    :param snapshot_index: the last index of the snapshot in force; 0 if there is none.
+    :param last_index: the index of the log's last entry, or ``snapshot_index`` if the
+        log is empty.
+    :param snapshot_index: the last index of the current snapshot; 0 if there is none.
         Entries up to there cannot be replaced.
-    :param snapshot: one that replaces it, and the whole log, in the same save.
-    :raises ValueError: if not.
+    :param snapshot: a snapshot that replaces the current one, and the whole log, in the
+        same save.
+    :raises ValueError: if the check fails.
     """
     if not entries:
         return
@@ -129,17 +131,23 @@ def check_entries(
     if not snapshot_index < first_index <= last_index + 1:
         raise ValueError(
             f"entry {first_index} does not follow a log that ends at {last_index}, "
-            f"behind a snapshot up to {snapshot_index}"
+            f"after a snapshot up to {snapshot_index}"
         )
     for index, entry in enumerate(entries, first_index):
         if entry.index != index:
-            raise ValueError(f"entry {entry.index} stands where {index} should")
+            raise ValueError(f"expected entry {index}, not entry {entry.index}")
 
 
 def read_log(
     connection: sqlite3.Connection, snapshot: Snapshot | None
 ) -> tuple[Entry, ...]:
-    """Return all entries."""
+    """
+    Return all entries in the log.
+
+    :param snapshot: the current snapshot, if there is one.
+    :raises Damage: if an entry is missing or corrupt, or if the entries do not fit the
+        snapshot. The database then refuses to open.
+    """
     entries: list[Entry] = []
     last_index = 0 if snapshot is None else snapshot.last_index
     expected = None
@@ -159,7 +167,7 @@ def read_log(
             entry = entries[last_index - entries[0].index]
             if entry.term != snapshot.last_term:
                 raise Damage(
-                    f"entry {last_index} of its log is of term {entry.term}, but of "
+                    f"entry {last_index} of its log has term {entry.term}, but "
                     f"term {snapshot.last_term} in its snapshot"
                 )
     return tuple(entries)
@@ -171,8 +179,9 @@ def read_entries(
     """
     Return entries from ``first_index`` up to ``last_index``, which the log must have.
 
-    :param max_bytes: of payload, after which there are no further entries. There is
-        always at least one.
+    :param max_bytes: the limit for their payloads. The first entry is returned
+        regardless.
+    :raises Damage: if an entry is missing or corrupt.
     """
     entries: list[Entry] = []
     next_index = first_index
@@ -201,7 +210,7 @@ def read_entries(
 def _read_rows(
     connection: sqlite3.Connection, first: int, last: int
 ) -> Iterator[Entry]:
-    """Yield all entries of the rows that begin at ``first`` to ``last``."""
+    """Yield all entries of the rows whose first index is ``first`` to ``last``."""
     [(text,)] = connection.execute(_ROWS_AS_TEXT, (first, last)).fetchall()
     for line in text.split("\n"):
         try:
@@ -236,7 +245,7 @@ def read_term(connection: sqlite3.Connection, index: int) -> int | None:
     """
     Return the term of an entry; ``None`` if the log begins after it.
 
-    :param index: at most that of the log's last entry.
+    :param index: no greater than the index of the log's last entry.
     """
     rows = connection.execute(
         'SELECT term FROM log WHERE "index" <= ? ORDER BY "index" DESC LIMIT 1',
@@ -255,26 +264,26 @@ def first_to_keep(
     Return the first index that the log keeps when a snapshot replaces its beginning.
 
     :param last_index: the snapshot's last index.
-    :param trailing_entries: how many entries up to there may stay,
-    :param trailing_bytes: and how many bytes of payload they may have.
-    :return: ``last_index + 1`` if no entry of the snapshot stays.
+    :param trailing_entries: how many entries up to that index may be kept.
+    :param trailing_bytes: how many bytes of payload those entries may have.
+    :return: ``last_index + 1`` if no entry that the snapshot covers is kept.
     """
     lowest = max(1, last_index - trailing_entries + 1)
     [(text,)] = connection.execute(_LENGTHS_AS_TEXT, (lowest, last_index)).fetchall()
-    # From the snapshot's end backwards, as far as both limits allow.
-    first_index, room = last_index + 1, trailing_bytes
+    # Work backwards from the snapshot's end, as far as both limits allow.
+    first_index, bytes_left = last_index + 1, trailing_bytes
     for row, length in reversed(json.loads(f"[{text}]")):
-        if first_index <= last_index and length <= room:
-            first_index, room = row, room - length
+        if first_index <= last_index and length <= bytes_left:
+            first_index, bytes_left = row, bytes_left - length
             continue
         # Only some entries of this row may stay, or it goes beyond the snapshot's end.
         [(sizes,)] = connection.execute(_SIZES, (row,)).fetchall()
         sums = [*accumulate(json.loads(sizes)[: first_index - row][::-1])]
-        count = bisect_right(sums, room)
+        count = bisect_right(sums, bytes_left)
         first_index -= count
         if count < len(sums):
             break
-        room -= sums[-1]
+        bytes_left -= sums[-1]
     return max(first_index, lowest)
 
 
@@ -290,14 +299,14 @@ def truncate_log(
 
 def end_of_some(connection: sqlite3.Connection, first_index: int) -> int:
     """
-    Return up to which entry one transaction may delete discarded ones.
+    Return how far a single transaction may delete discarded entries.
 
-    :param first_index: the first entry that stays. That is returned if there are only a
-        few to delete.
+    :param first_index: the first entry to keep, which is returned if there are only a
+        few entries to delete.
     :return: the index after the last one to delete.
     """
     [(row,)] = connection.execute(
-        _ROW_BEHIND_SOME, (first_index, _DISCARDED_ROWS, _DISCARDED_BYTES)
+        _ROW_AFTER_BATCH, (first_index, _DISCARDED_ROWS, _DISCARDED_BYTES)
     ).fetchall()
     return first_index if row is None else int(row)
 
@@ -315,9 +324,9 @@ def _split_row(
     connection: sqlite3.Connection, index: int
 ) -> tuple[Sequence[Entry], Sequence[Entry]]:
     """
-    Return the entries before an index, and from it on, of the row that contains both.
+    Split the row that spans an index into the entries before it and the rest.
 
-    :return: two empty tuples if no row does, as one begins at that index.
+    :return: two empty tuples if the index is at a row boundary.
     """
     for row in connection.execute(_ROW_BEFORE, (index,)).fetchall():
         entries = [*_entries(*row)]
@@ -332,7 +341,7 @@ def clear_log() -> Statement:
 
 
 def insert_entries(entries: Iterable[Entry]) -> Iterator[Statement]:
-    """Yield statements that add consecutive entries, one for each row to fill."""
+    """Yield statements that insert consecutive entries, one statement per row."""
     first_index = term = size = 0
     payloads: list[bytes] = []
     for entry in entries:

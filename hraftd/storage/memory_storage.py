@@ -27,20 +27,20 @@ _T = TypeVar("_T")
 _P = ParamSpec("_P")
 
 
-def _answered(
+def _returns_deferred(
     method: Callable[Concatenate[MemoryStorage, _P], _T],
 ) -> Callable[Concatenate[MemoryStorage, _P], Deferred[_T]]:
-    """Let a method return a Deferred with what it returns or raises."""
+    """Wrap a method so that it returns a Deferred, which fails if closed."""
 
     @wraps(method)
-    def answered(
+    def wrapper(
         self: MemoryStorage, /, *args: _P.args, **kwargs: _P.kwargs
     ) -> Deferred[_T]:
         if not self.is_loaded:
             return fail(StorageError("this storage in memory is closed"))
         return maybeDeferred(method, self, *args, **kwargs)
 
-    return answered
+    return wrapper
 
 
 @implementer(IStorage)
@@ -48,7 +48,7 @@ class MemoryStorage:
     """
     An :class:`~hraftd.interfaces.IStorage` without a disk.
 
-    Each Deferred that it returns has fired already. To load it again simulates a
+    Every Deferred that it returns has already fired. Loading it again simulates a
     restart that lost nothing.
     """
 
@@ -56,7 +56,8 @@ class MemoryStorage:
         self._cluster_id: str | None = None
         self._hard_state = HardState()
         self._entries: list[Entry] = []
-        #: Of the log's last entry, or of the snapshot if the log is empty.
+        #: The index of the log's last entry, or the snapshot's last index if the log is
+        #: empty.
         self._last_index = 0
         self._snapshots = Generations()
         #: The data of all pieces, by generation and offset.
@@ -68,9 +69,9 @@ class MemoryStorage:
         latest = self._snapshots.latest
         self._snapshots = Generations(latest)
         self._pieces = {
-            place: data
-            for place, data in self._pieces.items()
-            if latest is not None and place[0] == latest.generation
+            location: data
+            for location, data in self._pieces.items()
+            if latest is not None and location[0] == latest.generation
         }
         return PersistentState(
             self._cluster_id,
@@ -80,7 +81,7 @@ class MemoryStorage:
             tuple(self._entries),
         )
 
-    @_answered
+    @_returns_deferred
     def save(
         self,
         hard_state: HardState | None,
@@ -105,14 +106,14 @@ class MemoryStorage:
             self._cluster_id = cluster_id
         self._delete_garbage()
 
-    @_answered
+    @_returns_deferred
     def write_piece(self, piece: Piece) -> bytes:
         taken = self._snapshots.take(piece)
         self._pieces[taken.generation, piece.offset] = piece.data
         self._delete_garbage()
         return taken.content.digest
 
-    @_answered
+    @_returns_deferred
     def compact(
         self, snapshot: Snapshot, trailing_entries: int, trailing_bytes: int
     ) -> int:
@@ -136,8 +137,10 @@ class MemoryStorage:
     def _delete_garbage(self) -> None:
         garbage = self._snapshots.garbage
         if garbage:
-            for place in [place for place in self._pieces if place[0] in garbage]:
-                del self._pieces[place]
+            for location in [
+                location for location in self._pieces if location[0] in garbage
+            ]:
+                del self._pieces[location]
             garbage.clear()
 
     def _between(self, first_index: int, last_index: int) -> list[Entry]:
@@ -148,7 +151,7 @@ class MemoryStorage:
             max(0, first_index - start) : max(0, last_index + 1 - start)
         ]
 
-    @_answered
+    @_returns_deferred
     def read_piece(self, snapshot: Snapshot, offset: int) -> bytes:
         latest = self._snapshots.latest
         if latest is None or latest.snapshot != snapshot:
@@ -157,7 +160,7 @@ class MemoryStorage:
             raise LookupError(f"no piece of the snapshot begins at {offset}")
         return self._pieces[latest.generation, offset]
 
-    @_answered
+    @_returns_deferred
     def read_entries(self, first: int, last: int, max_bytes: int) -> Sequence[Entry]:
         entries: list[Entry] = []
         for entry in self._between(first, last):

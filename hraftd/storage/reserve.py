@@ -1,10 +1,10 @@
 """
-Space that a node keeps on its disk for the day when that is full.
+Disk space that a node sets aside in case the disk fills up.
 
-A node cannot even start without free space: SQLite moves the write-ahead log into the
-database first. So a file of zeros takes some space beforehand, and a node whose disk is
-full gives that up. The file is then empty, which also tells the next start. It grows
-again when there is space.
+A node cannot even start without free space, because SQLite first moves the write-ahead
+log into the database. So a file of zeros claims some space in advance, and a node whose
+disk is full releases it. The file is then empty, which also tells the next start what
+happened. It grows again when there is space.
 
 The database never shrinks, so a node that has filled the disk with its own data may
 never get its reserve back. It accepts writes again once deletes and a snapshot have
@@ -25,14 +25,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-#: Bytes, if that is no more than an eighth of the file system. A start needs as much as
-#: the write-ahead log has, which is hardly ever more.
+#: The size of the reserve in bytes, capped at an eighth of the file system. Starting
+#: needs as much space as the write-ahead log occupies, which is hardly ever more than
+#: this.
 _BYTES = 64 << 20
 
 #: The size to which the write-ahead log grows in normal operation.
 _WAL_BYTES = 5 << 20
 
-#: SQLite's page headers and indexes add less than one byte in this many to a snapshot.
+#: SQLite's page headers and indexes enlarge a snapshot by less than one part in this
+#: many.
 _OVERHEAD = 64
 
 
@@ -42,11 +44,11 @@ class DatabaseSpace:
 
     #: Free pages, which new data fills before the file grows.
     reusable: int = 0
-    #: The size of the write-ahead log, which is overwritten again and again.
+    #: The size of the write-ahead log, whose space is continually reused.
     wal: int = 0
     #: How much the file will grow when the write-ahead log is moved into it.
     pending: int = 0
-    #: The snapshot and the log. The next snapshot is hardly ever larger than both.
+    #: The snapshot and the log. The next snapshot is hardly ever larger than their sum.
     used: int = 0
 
 
@@ -64,43 +66,47 @@ class Reserve:
 
     @property
     def size(self) -> int | None:
-        """The bytes that are kept; 0 if they were given up, ``None`` without a file."""
+        """The reserved bytes; 0 if they were released, ``None`` if there is no file."""
         try:
             return self._file.stat().st_size
         except FileNotFoundError:
             return None
 
     def open(self) -> None:
-        """Give the reserve up if a start may need it."""
+        """Release the reserve if the node may need the space to start."""
         with suppress(OSError):
             if self.size and not self._is_allocated():
-                # Version 0.3.0 did not check that.
+                # Version 0.3.0 did not check that the space was really allocated.
                 self._file.unlink()
-            free, wanted = self._measure()
-            if self.size and free < wanted:
+            free, target_size = self._measure()
+            if self.size and free < target_size:
                 os.truncate(self._file, 0)
 
     def poll(self, database_space: Callable[[], DatabaseSpace]) -> int | None:
         """
-        Give the reserve up if the disk is full, or take it back if there is space.
+        Release the reserve if the disk is full, or reclaim it if there is space.
 
-        :return: ``None`` if the node can accept writes. Otherwise the disk is full,
-            and this is how many bytes deletes and a snapshot may take.
-        :raises OSError: if the file system does not answer.
+        :return: ``None`` if the node can accept writes. Otherwise the disk is full, and
+            this is the number of bytes available for deletes and a snapshot.
+        :raises OSError: if the file system cannot be queried.
         """
-        free, wanted = self._measure()
+        free, target_size = self._measure()
         size = self.size
-        if size and free < wanted // 4:
+        if size and free < target_size // 4:
             os.truncate(self._file, 0)
             free, size = free + size, 0
-        elif not size and free >= wanted + wanted // 2:
+        elif not size and free >= target_size + target_size // 2:
             if self._can_allocate:
-                self._allocate(wanted)
+                self._allocate(target_size)
             return None
-        room = _room_if_full(free, wanted, database_space()) if size == 0 else None
-        if not size and room is None and self._can_allocate:
+        available = (
+            _available_if_full(free, target_size, database_space())
+            if size == 0
+            else None
+        )
+        if not size and available is None and self._can_allocate:
             self.problem = "the disk has too little free space"
-        return room
+        return available
 
     def _measure(self) -> tuple[int, int]:
         """Return how many bytes are free, and how many the reserve should have."""
@@ -133,17 +139,20 @@ class Reserve:
                 os.truncate(self._file, 0)
 
 
-def _room_if_full(free: int, wanted: int, database: DatabaseSpace) -> int | None:
-    """Return what :meth:`Reserve.poll` does once the reserve is given up."""
-    # What the write-ahead log and a growing database have to share.
+def _available_if_full(
+    free: int, target_size: int, database: DatabaseSpace
+) -> int | None:
+    """Return the result of :meth:`Reserve.poll` once the reserve is released."""
+    # The space that the write-ahead log and a growing database have to share.
     headroom = free + min(database.wal, _WAL_BYTES) - database.pending
-    # A snapshot leaves more than writes need, or it could keep the disk full for good.
-    margin = max(wanted // 4, _WAL_BYTES + (1 << 20))
-    room = database.reusable + max(0, headroom - margin)
+    # A snapshot must leave more space than writes need, or it could keep the disk full
+    # permanently.
+    margin = max(target_size // 4, _WAL_BYTES + (1 << 20))
+    available = database.reusable + max(0, headroom - margin)
     # Without a reserve, a node that runs out of space cannot start again. So it needs
-    # room for an automatic snapshot, and as much again as would bring the reserve back.
-    needed = database.used + wanted + wanted // 4
-    # On a tiny disk, the write-ahead log may never have all that it wants.
-    if headroom >= min(_WAL_BYTES, wanted) and room >= needed:
+    # space for an automatic snapshot, plus enough to reclaim the reserve.
+    needed = database.used + target_size + target_size // 4
+    # On a tiny disk, the write-ahead log may never reach its usual size.
+    if headroom >= min(_WAL_BYTES, target_size) and available >= needed:
         return None
-    return room - room // _OVERHEAD
+    return available - available // _OVERHEAD

@@ -1,12 +1,12 @@
 """
-The tables ``snapshot`` and ``snapshot_piece``: the snapshot in place of the log.
+The tables ``snapshot`` and ``snapshot_piece``, which hold the snapshot.
 
 A snapshot's content is stored in pieces, the rows of ``snapshot_piece``, each with the
-snapshot's generation (:mod:`hraftd.storage.generations`). The one row of ``snapshot``
-says which snapshot is in force, and which generation its pieces have. So a change of
-that row puts the pieces of another snapshot in force.
+snapshot's generation (:mod:`hraftd.storage.generations`). The single row of
+``snapshot`` says which snapshot is current, and which generation its pieces have. So
+updating that row switches to another snapshot.
 
-Pieces that nobody needs any more are deleted a few megabytes at a time.
+Obsolete pieces are deleted a few megabytes at a time.
 
 Every read raises :class:`~hraftd.storage.tables.Damage` if something is missing, or not
 as hraftd wrote it.
@@ -56,7 +56,7 @@ def update_snapshot(stored: StoredSnapshot) -> Statement:
 
 
 def read_snapshot(connection: sqlite3.Connection) -> StoredSnapshot | None:
-    """Return the snapshot in force; ``None`` if there is none."""
+    """Return the current snapshot; ``None`` if there is none."""
     row = read_row(connection, "snapshot")
     if row == NO_SNAPSHOT:
         return None
@@ -81,7 +81,7 @@ def insert_piece(generation: int, piece: Piece) -> Statement:
 
 
 def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None:
-    """Check by offsets and lengths that there are all pieces, and no others."""
+    """Check offsets and lengths to verify that no piece is missing or extra."""
     expected = 0
     rows = connection.execute(
         'SELECT "offset", length(data) FROM snapshot_piece WHERE generation = ? '
@@ -129,7 +129,7 @@ def read_pieces(
         content.update(data)
         yield data
     if not content.matches(stored.snapshot):
-        raise Damage("the pieces of its snapshot are those of another one")
+        raise Damage("the pieces of its snapshot belong to a different snapshot")
 
 
 def read_generations(connection: sqlite3.Connection) -> list[int]:

@@ -4,12 +4,12 @@ The durable storage of a server: one SQLite file, used on a thread of its own.
 :class:`SqliteStorage` uses its :class:`hraftd.storage.database.Database` on a
 :class:`DiskThread`, so that a slow disk delays neither heartbeats nor reads.
 
-The thread runs three kinds of jobs: urgent ones, which are saves; others, such as a
-snapshot or entries to read back; and *idle work*, which nobody waits for and which
-deletes garbage. Urgent jobs come first, and idle work is done while there is no job.
-But there may always be an urgent job, so the other two have a minimum share of the
-thread's time. Jobs of one kind run in the order in which they were given, and a running
-job is never interrupted.
+The thread runs three kinds of work: urgent jobs, which are saves; other jobs, such as
+writing a snapshot or reading entries back; and *idle work*, which deletes garbage and
+which no caller waits for. Urgent jobs come first, and idle work runs when there is no
+job. But urgent jobs may never let up, so the other two kinds get a minimum share of the
+thread's time. Jobs of one kind run in the order in which they were submitted, and a
+running job is never interrupted.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _OTHERS_SHARE = 1.0
 
 #: Share of time for idle work, relative to all jobs. It deletes superseded rows, and
-#: must not fall behind for good.
+#: must not fall behind permanently.
 _IDLE_SHARE = 0.5
 
 _T = TypeVar("_T")
@@ -52,21 +52,21 @@ _Job: TypeAlias = "tuple[Callable[[], Any], Deferred[Any]]"
 def _on_thread(
     method: Callable[Concatenate[Database, _P], _T], *, is_urgent: bool = False
 ) -> Callable[Concatenate[SqliteStorage, _P], Deferred[_T]]:
-    """Return a method that calls this one of the database on the disk's thread."""
+    """Wrap a method of the database so that it runs on the disk thread."""
 
     @wraps(method)
-    def ask(
+    def submit(
         self: SqliteStorage, /, *args: _P.args, **kwargs: _P.kwargs
     ) -> Deferred[_T]:
         if self._is_closed:
             return fail(StorageError(f"{self._database.file} is closed"))
         if not self._is_loaded:
-            raise RuntimeError("a storage must be loaded before anything is asked")
-        self._is_asked = True
+            raise RuntimeError("a storage must be loaded before it is used")
+        self._has_jobs = True
         work = partial(method, self._database, *args, **kwargs)
         return self._thread.run(work, is_urgent=is_urgent)
 
-    return ask
+    return submit
 
 
 @implementer(IStorage)
@@ -74,38 +74,43 @@ class SqliteStorage:
     """
     An :class:`~hraftd.interfaces.IStorage` in one file in the node's data directory.
 
-    Deferreds fail with :exc:`ValueError` if what is to be written does not continue
-    what is stored. Then nothing was written, and the storage can still be used. Before
-    :meth:`load`, all other methods but :meth:`close` raise :exc:`RuntimeError`.
+    Deferreds fail with :exc:`ValueError` if the new data does not follow on from what
+    is stored. In that case nothing is written, and the storage can still be used.
+    Before :meth:`load`, all other methods except :meth:`close` raise
+    :exc:`RuntimeError`.
     """
 
     def __init__(
         self, data_dir: Path, node_id: str, reactor: IReactorFromThreads
     ) -> None:
         """
-        Take note of the directory and its owner; :meth:`load` opens it.
+        Remember the directory and its owner; :meth:`load` opens it.
 
         :param data_dir: created with mode 0700 if it is missing.
         :param node_id: the owner. The directory of another node is refused.
-        :param reactor: runs the thread that calls this object and gets the results.
+        :param reactor: the reactor whose thread calls this object and receives the
+            results.
         """
         self._database = Database(data_dir, node_id)
         self._thread = DiskThread(reactor, self._database.sweep)
         self._is_loaded = False
-        self._is_asked = False
+        self._has_jobs = False
         self._is_closed = False
-        #: Fire when the database is closed; ``None`` unless it is being closed.
+        #: Deferreds to fire when the database is closed; ``None`` unless it is being
+        #: closed.
         self._closing: list[Deferred[None]] | None = None
 
     def load(self) -> PersistentState:
         """
         See :meth:`hraftd.interfaces.IStorage.load`.
 
-        Locks the file until :meth:`close`: no other process can load it, and no other
-        storage in this process.
+        Locks the file until :meth:`close`, so that neither another process nor another
+        storage in this process can load it.
         """
         if self._is_loaded or self._is_closed:
-            raise RuntimeError("a storage is loaded once, and before it is closed")
+            raise RuntimeError(
+                "a storage can be loaded only once, and not after closing"
+            )
         stored = self._database.open()
         self._is_loaded = True
         if stored.snapshot is None:
@@ -113,11 +118,11 @@ class SqliteStorage:
         return evolve(stored, pieces=self._read_before_all(stored.pieces))
 
     def _read_before_all(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the pieces, but not while the disk's thread uses the database."""
+        """Yield the pieces; fail once the disk thread has begun to use the database."""
         remaining = iter(pieces)
         while True:
-            if self._is_asked:
-                raise RuntimeError("the pieces are read before anything else is asked")
+            if self._has_jobs:
+                raise RuntimeError("the pieces must be read before any other call")
             piece = next(remaining, None)
             if piece is None:
                 return
@@ -130,12 +135,12 @@ class SqliteStorage:
     read_entries = _on_thread(Database.read_entries)
     note_committed = _on_thread(Database.note_committed)
     check_free_space = _on_thread(Database.check_free_space)
-    #: Its name in earlier releases.
+    #: The name of ``check_free_space`` in earlier releases.
     look_for_room = check_free_space
 
     @property
     def reserve(self) -> int | None:
-        """How many bytes are kept on the disk; ``None`` if there never were any."""
+        """The bytes reserved on the disk; ``None`` if there never was a reserve."""
         return self._database.reserve.size
 
     @property
@@ -151,7 +156,7 @@ class SqliteStorage:
         and the thread has ended.
         """
         if not self._is_closed:
-            self._is_closed = self._is_asked = True
+            self._is_closed = self._has_jobs = True
             if self._is_loaded:
                 self._closing = []
                 self._thread.run_last(self._database.close).addBoth(self._closed)
@@ -170,15 +175,15 @@ class SqliteStorage:
 
 @define(eq=False)
 class DiskThread:
-    """A thread that runs one job after the other. The first one starts it."""
+    """A thread that runs jobs one at a time. The first job starts it."""
 
-    #: Runs the thread in which all Deferreds fire.
+    #: The reactor in whose thread all Deferreds fire.
     _reactor: IReactorFromThreads
     #: Does a little of the idle work, and returns whether there is more. Never raises.
     _idle: Callable[[], bool]
     #: A clock that never goes back.
     _seconds: Callable[[], float] = monotonic
-    #: Seconds by which each of the two is behind its share.
+    #: Seconds by which the other jobs, and the idle work, lag behind their shares.
     _owed_to_others: float = 0.0
     _owed_to_idle: float = 0.0
     #: Whether :meth:`run_last` was called. Its job must not overtake urgent ones.
@@ -193,11 +198,11 @@ class DiskThread:
         """
         Add a job to its queue, and return a Deferred with its result.
 
-        :param is_urgent: whether the job goes before all waiting ones that are not.
+        :param is_urgent: whether the job goes ahead of all waiting non-urgent jobs.
         """
         if self._thread is None:
-            # A daemon thread does not keep a process alive that ends without closing
-            # its storage. SQLite recovers from that.
+            # A daemon thread does not block the exit of a process that never closes its
+            # storage. SQLite recovers from such an exit.
             self._thread = Thread(target=self._run, name="hraftd disk", daemon=True)
             self._thread.start()
         done = Deferred[_T]()
@@ -248,7 +253,7 @@ class DiskThread:
         """
         Wait for the next job, and do idle work until there is one.
 
-        :return: whether there is a job; if not, the thread is to end.
+        :return: whether there is a job; if not, the thread should exit.
         """
         while (is_free := self._calls.empty()) or self._owed_to_idle > 0:
             began = self._seconds()

@@ -3,13 +3,13 @@ All tables in a node's database, their checksums, and the code for the small tab
 
 Three tables have one row each: ``meta`` (format version, node, cluster), ``hard_state``
 (term and vote) and ``snapshot`` (:mod:`hraftd.storage.snapshot_tables`, which also
-reads and writes ``snapshot_piece``). The table ``log`` is that of
+reads and writes ``snapshot_piece``). The table ``log`` is described in
 :mod:`hraftd.storage.log_table`.
 
-SQLite does not notice a flipped bit. So each row has a CRC-32 of its other columns, and
-every read compares it. A table, row or index that is missing or unexpected, and a
-checksum that is wrong, all raise :class:`Damage`. When the database is read and written
-is decided in :mod:`hraftd.storage.database`.
+SQLite does not notice a flipped bit, so each row has a CRC-32 of its other columns,
+which every read verifies. A missing or unexpected table, row or index raises
+:class:`Damage`, as does a wrong checksum. :mod:`hraftd.storage.database` decides when
+the database is read and written.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 #: SQL, and its parameters.
 Statement: TypeAlias = tuple[str, Sequence[object]]
 
-#: The version of everything described in these modules. Version 4 is that of hraftd
-#: 0.1.0, the first release: it is read for ever.
+#: The version of everything described in these modules. Version 4 dates from hraftd
+#: 0.1.0, the first release, and will always be readable.
 FORMAT = 4
 
 #: Name and SQL of each table as ``sqlite_master`` has them, in the order of the names.
@@ -78,11 +78,11 @@ _TWO_NUMBERS = Struct(">qq")
 
 
 class Damage(Exception):
-    """The database is not as hraftd wrote it. The text says what is wrong."""
+    """The database is not as hraftd wrote it. The message says what is wrong."""
 
 
 class UnknownFormat(Exception):
-    """Another version of hraftd made these tables. The argument is that format."""
+    """Another version of hraftd created the tables; the argument is their format."""
 
 
 class Meta(msgspec.Struct, frozen=True):
@@ -97,8 +97,8 @@ class Meta(msgspec.Struct, frozen=True):
 
 def checksum(*columns: object) -> int:
     """Return the CRC-32 of a few short columns, in the form of a JSON array."""
-    # repr covers short blobs, and whatever type damage gives to a column: its checksum
-    # is then wrong, but can be computed.
+    # repr handles short blobs, and any type that damage gives to a column: the checksum
+    # is then wrong, but can still be computed.
     return crc32(json.dumps(columns, default=repr).encode())
 
 
@@ -111,7 +111,7 @@ def bytes_checksum(
 
 
 def is_intact(crc: object, *columns: Any) -> bool:
-    """Whether ``crc`` is the :func:`bytes_checksum` of the others, of any type."""
+    """Whether ``crc`` is the :func:`bytes_checksum` of columns of any type."""
     try:
         return bytes_checksum(*columns) == crc
     except (TypeError, AttributeError, struct.error):
@@ -135,15 +135,15 @@ def create_tables(meta: Meta) -> Iterator[Statement]:
         ("hard_state", astuple(HardState())),
         ("snapshot", NO_SNAPSHOT),
     ):
-        places = ", ".join("?" * len(row))
-        yield f"INSERT INTO {name} VALUES ({places}, ?)", (*row, checksum(*row))
+        placeholders = ", ".join("?" * len(row))
+        yield f"INSERT INTO {name} VALUES ({placeholders}, ?)", (*row, checksum(*row))
 
 
 def update_row(table: str, **columns: object) -> Statement:
     """
     Return the statement that replaces the only row of a table.
 
-    :param columns: all of them but the checksum, in their order.
+    :param columns: all columns except the checksum, in table order.
     """
     row = tuple(columns.values())
     names = " = ?, ".join(columns)
@@ -167,9 +167,9 @@ def read_row(connection: sqlite3.Connection, table: str) -> tuple[Any, ...]:
 
 def read_meta(connection: sqlite3.Connection) -> Meta:
     """
-    Check that exactly the expected tables exist, and return whose they are.
+    Check that exactly the expected tables exist, and return their owner.
 
-    :raises UnknownFormat: if they are of another format version.
+    :raises UnknownFormat: if they have another format version.
     :raises Damage: if a table or the row is not as hraftd wrote it.
     """
     tables = connection.execute(

@@ -1,5 +1,5 @@
 """
-Finds damage in SQLite's write-ahead log that SQLite would take for the log's end.
+Finds damage in the write-ahead log that SQLite would mistake for the log's end.
 
 SQLite reads the ``-wal`` file up to the first frame whose checksum is wrong and ignores
 the rest. That is right for the torn tail that a power cut leaves, and wrong for damage
@@ -16,12 +16,12 @@ Then come the frames. Each is a header of 24 bytes and one page::
 
     page number, database size or 0, salt 1, salt 2, checksum (2 words)
 
-The size is that of the database after the transaction, in pages; it is not 0 only in
-the last frame of a transaction. A frame's checksum continues that of the frame before,
+The size is the database's size after the transaction, in pages; it is nonzero only in
+the last frame of a transaction. A frame's checksum continues from the previous frame's,
 over the first 8 bytes of its header and over its page. Once SQLite has copied all pages
-into the database, it writes the file again from the start, with other salts. Frames
-with former salts do not count, and neither do the zeros that hraftd appends for SQLite
-to write over.
+into the database, it *resets* the log: it overwrites the file from the start, with new
+salts. Frames with old salts do not count, and neither do the zeros that hraftd appends
+for SQLite to overwrite.
 
 *What a crash can leave.* With ``synchronous=FULL`` each transaction is synced before
 any frame of the next one is written. So only the last transaction can be torn, and no
@@ -78,7 +78,7 @@ class _Frame(msgspec.Struct, frozen=True):
 
 
 class Synced(msgspec.Struct, frozen=True):
-    """How many frames have been synced since the write-ahead log was begun anew."""
+    """How many frames have been synced since the write-ahead log was last reset."""
 
     salts: _Salts
     frames: int
@@ -89,10 +89,10 @@ class Synced(msgspec.Struct, frozen=True):
 
     def is_before(self, salts: _Salts) -> bool:
         """
-        Whether a log with these salts was begun later than the synced one.
+        Whether a log with these salts was started after the synced one.
 
         If so, all synced frames have been copied into the database. The first salt
-        grows by one each time that an open log is begun anew.
+        increases by one each time an open log is reset.
         """
         return 0 < (salts[0] - self.salts[0]) & 0xFFFFFFFF < 1 << 31
 
@@ -178,7 +178,7 @@ def _describe_frames(
     synced: int,
 ) -> str | None:
     """
-    Follow the checksums to the first bad frame, then look at the frames behind it.
+    Follow the checksums to the first bad frame, then examine the frames after it.
 
     :param synced: the number of frames that are known to be synced.
     """
@@ -197,9 +197,10 @@ def _describe_frames(
     bad = frame.number
     if bad <= synced:
         return f"frame {bad} is not valid, but {synced} frames were synced"
-    # Was the bad frame the last one of its transaction? If its header says so, that
-    # counts only for a frame written since the log was begun anew: its salts fit, or
-    # its checksum, as no older frame's do. If not, damage may have changed the header.
+    # Was the bad frame the last of its transaction? If its header says so, that counts
+    # only for a frame written since the last reset: either its salts or its checksum
+    # must match, as no older frame's do. If its header says no, damage may have changed
+    # the header.
     if frame.is_last:
         has_ended = is_intact or frame.salts == salts
     else:
@@ -233,7 +234,7 @@ def _forward(checksum: _Checksum, data: bytes, word_pairs: str) -> _Checksum:
 
 def _was_last(frame: _Frame, before: _Checksum, word_pairs: str) -> bool:
     """
-    Whether damage has changed only the size in a frame's header, which was not 0.
+    Whether damage has zeroed the size in a frame's header, but nothing else.
 
     This is the rarest kind of damage: it hides where a transaction ended. SQLite's
     checksum can be computed backwards: from the one stored in the frame, over the page,

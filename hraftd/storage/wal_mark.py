@@ -1,21 +1,23 @@
 """
 The mark: a small file that says how far the write-ahead log has been synced.
 
-From the write-ahead log alone, a damaged last transaction looks like one that a power
-cut has torn before it was acknowledged, and a truncated log looks like one that never
-was longer. So after each sync, and before the save is acknowledged, hraftd writes the
-log's salts and the number of synced frames into a file beside it
-(:class:`hraftd.storage.wal_damage.Synced`). Up to there, nothing can be a torn tail.
+Judging by the write-ahead log alone, a damaged last transaction looks like one that a
+power cut tore before it was acknowledged, and a truncated log looks like one that was
+never longer. So after each sync, and before the save is acknowledged, hraftd writes the
+log's salts and the number of synced frames to a file beside it
+(:class:`hraftd.storage.wal_damage.Synced`). Nothing up to that point can be a torn
+tail.
 
-*The mark itself is not synced.* After a killed process, which is the usual case, it is
-exact. After a power cut it may be missing or cover fewer frames than were synced, but
-never more, as it is written after the sync. Frames that it does not cover can then be
-lost to damage that looks like a torn tail; see :mod:`hraftd.storage.wal_damage`.
+*The mark itself is not synced.* After the process is killed, which is the usual case,
+it is exact. After a power cut it may be missing or cover fewer frames than were synced,
+but never more, as it is written after the sync. Frames that it does not cover can then
+be lost to damage that looks like a torn tail; see :mod:`hraftd.storage.wal_damage`.
 
-*When the log has begun anew*, its first salt has grown, and all frames that the mark
-covers are in the database. That must also be so when the log is gone, which is how the
-``sqlite3`` shell leaves it: then hraftd looks for the mark's last page in the database.
-hraftd itself removes the mark, and syncs that, before it empties or removes the log.
+*When the log has been reset*, its first salt has increased, and all frames that the
+mark covers are in the database. The same must be true when the log is gone, which is
+how the ``sqlite3`` shell leaves it: hraftd then looks for the mark's last page in the
+database. hraftd itself removes the mark, and syncs the removal, before it empties or
+removes the log.
 
 Layout: two salts, number of frames, page size, number of the last frame's page, CRC-32
 of that page, each with 32 bits, then the CRC-32 of all these. It fits into a sector. A
@@ -39,16 +41,18 @@ from hraftd.storage.wal_damage import FRAME_HEADER, HEADER, Synced, read_salts
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: Seconds between two checks that nobody has deleted the write-ahead log. A check makes
-#: the next write to it more expensive, as Linux has to update the file's time then.
+#: Seconds between checks that the write-ahead log has not been deleted. A check makes
+#: the next write more expensive, because Linux then has to update the file's timestamp.
 POLL_SECONDS = 1.0
 
 _FIELDS = Struct(">6I")
-#: The same, with salts and page number as they stand in the write-ahead log.
+#: The same fields, with the salts and page number as raw bytes from the write-ahead
+#: log.
 _COPIED_FIELDS = Struct(">8s2I4sI")
 _CRC = Struct(">I")
 
-#: Where the salts are in the write-ahead log's header. In a frame's they begin at 8.
+#: The position of the salts in the write-ahead log's header. In a frame's header they
+#: start at byte 8.
 _SALTS = slice(16, 24)
 
 #: Without this flag Windows would convert line ends.
@@ -66,25 +70,27 @@ class SyncMark:
     """
 
     def __init__(self, database: Path) -> None:
-        """Take note of the database, without touching the disk."""
+        """Remember the database's path, without touching the disk."""
         self._database = database
         self._wal_path = database.with_name(database.name + "-wal")
         self._path = database.with_name(database.name + "-synced")
-        #: The salts of the log that ``end`` is about.
+        #: The salts of the log that ``end`` refers to.
         self._salts = b""
         self.end = 0
         self.size = 0
         self._page_size = 0
-        self._next_look = 0.0
-        #: Of the write-ahead log and of the mark; ``None`` before the first save.
+        self._next_check = 0.0
+        #: The descriptors of the write-ahead log and the mark; ``None`` before the
+        #: first save.
         self._descriptors: tuple[int, int] | None = None
-        #: The write-ahead log, mapped into memory. To read it would take one more
-        #: system call, for which the disk's thread releases the interpreter lock.
+        #: The write-ahead log, mapped into memory. Reading it instead would take an
+        #: extra system call, during which the disk thread releases the interpreter
+        #: lock.
         self._log: mmap | None = None
 
     def read(self) -> Synced | None:
         """
-        Return the mark of a former process; ``None`` if it is missing or damaged.
+        Return the mark that an earlier process left; ``None`` if missing or damaged.
 
         :raises OSError: if it cannot be read.
         """
@@ -100,7 +106,7 @@ class SyncMark:
 
     def is_all_there_is(self, synced: Synced) -> bool:
         """
-        Whether the write-ahead log is gone, or not the one that the mark is about.
+        Whether the write-ahead log is gone, or is not the one the mark describes.
 
         Then all synced frames must be in the database.
         """
@@ -122,15 +128,15 @@ class SyncMark:
         """
         Write a mark that covers the write-ahead log as it is now.
 
-        :raises OSError: if that fails, or if somebody has deleted the log: all that is
-            written to it would be lost when the process ends.
+        :raises OSError: if that fails, or if the log has been deleted, in which case
+            everything written to it would be lost when the process ends.
         """
         if self._descriptors is None:
             self._open()
         assert self._descriptors is not None
         log, mark = self._descriptors
-        if monotonic() >= self._next_look:
-            self._next_look = monotonic() + POLL_SECONDS
+        if monotonic() >= self._next_check:
+            self._next_check = monotonic() + POLL_SECONDS
             if os.fstat(log).st_nlink == 0:
                 path = str(self._wal_path)
                 raise FileNotFoundError(ENOENT, os.strerror(ENOENT), path)

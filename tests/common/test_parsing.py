@@ -52,7 +52,7 @@ def test_duration(text: str, seconds: str) -> None:
 )
 def test_no_duration(text: str) -> None:
     """The error repeats what was written, and shows how to write it."""
-    with pytest.raises(ValueError, match="is not a time; write for example") as raised:
+    with pytest.raises(ValueError, match="is not a duration, such as") as raised:
         parse_duration(text)
     assert repr(text) in str(raised.value)
 

@@ -234,7 +234,7 @@ class TestEntries:
 
     def test_entries_without_a_byte_form(self) -> None:
         """A gap, which would silently close up, and impossible terms are refused."""
-        with pytest.raises(CodecError, match="entry 9 stands where 8 should"):
+        with pytest.raises(CodecError, match="expected entry 8, not entry 9"):
             pack_entries((LOG[0], LOG[2]))
         for term in (-1, 0, 2**63):
             with pytest.raises(CodecError, match="term"):

@@ -71,8 +71,8 @@ def test_text_takes_its_own_length() -> None:
         ({1, 2}, "set is not"),
         ([object()], "object is not"),
         ({1: "x"}, "name 1 in an object"),
-        (2**63, "too long"),
-        (-(2**63) - 1, "too long"),
+        (2**63, "too large"),
+        (-(2**63) - 1, "too large"),
     ],
 )
 def test_values_without_a_byte_form(value: object, why: str) -> None:
@@ -98,17 +98,17 @@ def test_depth() -> None:
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (b"", "breaks off"),
+        (b"", "is truncated"),
         (b"x", "does not know"),
         (b"nn", "1 bytes follow"),
-        (b"i\0\0\0", "breaks off"),
-        (b"s\0\0", "breaks off"),
-        (b"s\xff\xff\xff\xff", "breaks off in a text"),
+        (b"i\0\0\0", "is truncated"),
+        (b"s\0\0", "is truncated"),
+        (b"s\xff\xff\xff\xff", "is truncated in a string"),
         (b"s\0\0\0\x01\xff", "not UTF-8"),
-        (b"l\xff\xff\xff\xff", "breaks off"),
-        (b"l\0\0\0\x02n", "breaks off"),
-        (b"o\0\0\0\x02\0\0\0\x01kn\0\0\0\x01kn", "'k' comes twice"),
-        (b"o\0\0\0\x01\0\0\0\x01k", "breaks off"),
+        (b"l\xff\xff\xff\xff", "is truncated"),
+        (b"l\0\0\0\x02n", "is truncated"),
+        (b"o\0\0\0\x02\0\0\0\x01kn\0\0\0\x01kn", "'k' appears twice"),
+        (b"o\0\0\0\x01\0\0\0\x01k", "is truncated"),
     ],
 )
 def test_malformed(data: bytes, why: str) -> None:

@@ -249,7 +249,7 @@ def test_needs_time(command: Command, needs: bool) -> None:
 )
 def test_impossible_times_in_bytes(encoded: bytes) -> None:
     """Nor is one taken from bytes."""
-    with pytest.raises(CodecError, match="milliseconds cannot be"):
+    with pytest.raises(CodecError, match="milliseconds is out of range"):
         decode_command(encoded)
 
 
@@ -290,37 +290,37 @@ def test_any_bytes(kind: bytes, rest: bytes) -> None:
         (b"", "empty"),
         (b"Z\x00\x00\x00\x00", "does not know"),
         (b"\x80\x04]", "does not know"),
-        (b"S", "breaks off"),
-        (b"S\xff\xff\xff\xff", "breaks off"),
-        (b"S\x00\x00\x00\x01" + struct.pack(">II", 2**32 - 1, 1), "breaks off"),
+        (b"S", "is truncated"),
+        (b"S\xff\xff\xff\xff", "is truncated"),
+        (b"S\x00\x00\x00\x01" + struct.pack(">II", 2**32 - 1, 1), "is truncated"),
         (b"S\x00\x00\x00\x01" + pair(b"\xff", b""), "UTF-8"),
         (b"S\x00\x00\x00\x01" + pair(b"k", b"\xed\xa0\x80"), "UTF-8"),
         (b"S\x00\x00\x00\x00more", "4 bytes follow"),
-        (b"P", "breaks off"),
-        (b"P\x00\x00\x00\x01\x00\x00\x00\x01k", "breaks off"),
+        (b"P", "is truncated"),
+        (b"P\x00\x00\x00\x01\x00\x00\x00\x01k", "is truncated"),
         (b"P\x00\x00\x00\x01\x00\x00\x00\x01kvv", "1 bytes follow"),
         (b"P\x00\x00\x00\x01\x00\x00\x00\x01\xffv", "UTF-8"),
         (b"P\x00\x00\x00\x01\x00\x00\x00\x01k\xff", "UTF-8"),
         (b"P\x00\x00\x00\x01\x00\x00\x00\x01k\n", "1 keys and 2 values"),
         (b"O\x00\x00\x00\x01tP" + bytes(8), "the command b'P'"),
         (b"T" + bytes(4) + b"\x00\x00\x00\x01P" + bytes(12), "the command b'P'"),
-        (b"D\x00\x00", "breaks off"),
-        (b"D\x00\x00\x00\x05abcd", "breaks off"),
+        (b"D\x00\x00", "is truncated"),
+        (b"D\x00\x00\x00\x05abcd", "is truncated"),
         (b"D\x00\x00\x00\x01\xc3", "UTF-8"),
         (b"D\x00\x00\x00\x01ab", "1 bytes follow"),
         (b"G\x00\x00\x00\x01a", "does not know the command"),
-        (b"T\x00\x00\x00\x01", "breaks off"),
+        (b"T\x00\x00\x00\x01", "is truncated"),
         (b"T\x00\x00\x00\x01X\x00\x00\x00\x00", "does not know the condition"),
         (b"T\x00\x00\x00\x01I\x00\x00\x00\x00\xff\xff\xff\xff", "in the indexes"),
-        (b"T\xff\xff\xff\xff", "breaks off"),
-        (b"T" + bytes(4) + b"\xff\xff\xff\xff", "breaks off"),
+        (b"T\xff\xff\xff\xff", "is truncated"),
+        (b"T" + bytes(4) + b"\xff\xff\xff\xff", "is truncated"),
         (b"T" + bytes(4) + b"\x00\x00\x00\x01X", "the command b'X'"),
         (b"T" + bytes(4) + b"\x00\x00\x00\x01T" + bytes(12), "the command b'T'"),
         (b"T" + bytes(12) + b"more", "4 bytes follow"),
-        (b"O\x00\x00\x00\x00S\x00\x00\x00\x00", "a token is"),
-        (b"O\x00\x00\x00\x01 S\x00\x00\x00\x00", "a token is"),
-        (b"O\x00\x00\x00\x81" + b"t" * 129 + b"S\x00\x00\x00\x00", "a token is"),
-        (b"O\x00\x00\x00\x01t", "breaks off"),
+        (b"O\x00\x00\x00\x00S\x00\x00\x00\x00", "a token must be"),
+        (b"O\x00\x00\x00\x01 S\x00\x00\x00\x00", "a token must be"),
+        (b"O\x00\x00\x00\x81" + b"t" * 129 + b"S\x00\x00\x00\x00", "a token must be"),
+        (b"O\x00\x00\x00\x01t", "is truncated"),
         (b"O\x00\x00\x00\x01tO\x00\x00\x00\x01tS\x00\x00\x00\x00", "the command b'O'"),
     ],
 )
@@ -358,11 +358,11 @@ def test_every_truncation(data: bytes) -> None:
         (Transaction((HasValue("k", "\udc80"),), ()), "Unicode"),
         (Transaction((), (), (Get("\udc80"),)), "Unicode"),
         *[
-            (Idempotent(token, Delete("k")), "a token is 1 to 128")
+            (Idempotent(token, Delete("k")), "a token must be 1 to 128")
             for token in ("", "a b", "é", "a\n", "\x7f", "t" * 129)
         ],
-        *[(Set((), ttl), "milliseconds cannot be") for ttl in (0, -1, 2**63)],
-        *[(Timestamped(now), "milliseconds cannot be") for now in (-1, 2**63)],
+        *[(Set((), ttl), "milliseconds is out of range") for ttl in (0, -1, 2**63)],
+        *[(Timestamped(now), "milliseconds is out of range") for now in (-1, 2**63)],
         (Transaction((ChangedAt("k", (2**64,)),), ()), "too large"),
         (Transaction((ChangedAt("k", (-1,)),), ()), "too large"),
     ],

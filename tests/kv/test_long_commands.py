@@ -44,9 +44,9 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "LEAF_KEYS", 3)
     monkeypatch.setattr(contents, "_KEYS_AT_ONCE", 2)
     monkeypatch.setattr(contents, "_STEP", 2)
-    monkeypatch.setattr(codec, "_MANY", 2)
+    monkeypatch.setattr(codec, "_MIN_PAIRS_FOR_LINES", 2)
     monkeypatch.setattr(codec, "_READ_AHEAD", 2)
-    monkeypatch.setattr(codec, "_WRITTEN_AT_ONCE", 3)
+    monkeypatch.setattr(codec, "_ENCODED_PER_STEP", 3)
     monkeypatch.setattr(codec, "_READ_AHEAD_BYTES", 2)
 
 

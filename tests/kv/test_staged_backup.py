@@ -140,7 +140,7 @@ def test_two_at_once() -> None:
     pieces = backup()
     restored.put("first", *pieces[:2])
     assert restored.put("second", pieces[0]) == [{"keys": 2}]
-    sentence = "this restore was given up, or another one has begun"
+    sentence = "this restore was abandoned, or another one has begun"
     assert restored.put("first", pieces[2], first=2) == [{"unusable": sentence}]
     restored.put("second", *pieces[1:], b"", first=1)
     assert len(restored.store) == 3
@@ -158,7 +158,7 @@ def test_one_that_nobody_goes_on_with(monkeypatch: pytest.MonkeyPatch) -> None:
         restored.apply(Delete(f"none{number}"))
     assert state_of(restored.store) == state_of(untouched.store)
     [result] = restored.put("r", pieces[2], first=2)
-    assert "given up" in result["unusable"]
+    assert "abandoned" in result["unusable"]
 
 
 @pytest.mark.parametrize("damaged", [0, 1, -1])

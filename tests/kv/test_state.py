@@ -177,5 +177,5 @@ def test_results_travel(result: Result) -> None:
 )
 def test_wrong_results(value: object) -> None:
     """What no command returns is not taken for a result."""
-    with pytest.raises(CodecError, match="the result of no"):
+    with pytest.raises(CodecError, match="not the result of a"):
         result_of(value)

@@ -136,7 +136,7 @@ class TestRefusal:
     def test_no_directory(self, tmp_path: Path) -> None:
         """A file where the directory, or one above it, should be is named."""
         (tmp_path / "file").touch()
-        assert "is no directory" in refusal(tmp_path / "file")
+        assert "is not a directory" in refusal(tmp_path / "file")
         assert "cannot be opened" in refusal(tmp_path / "file" / "below")
         assert (tmp_path / "file").read_bytes() == b""
 

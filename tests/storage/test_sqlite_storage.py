@@ -127,7 +127,7 @@ class TestTurn:
         pieces = iter(second.load().pieces)
         assert next(pieces) == LEADERS[0].data
         turns.wait_for(second.save(None, commands(10, 3)))
-        with pytest.raises(RuntimeError, match="before anything else"):
+        with pytest.raises(RuntimeError, match="before any other call"):
             next(pieces)
         assert turns.wait_for(second.read_piece(snapshot, 0)) == LEADERS[0].data
         turns.wait_for(second.close())
@@ -139,7 +139,7 @@ class TestTurn:
             storage.save(HardState(1), ())
         turns.wait_for(storage.close())
         assert not (tmp_path / "new").exists()
-        with pytest.raises(RuntimeError, match="before it is closed"):
+        with pytest.raises(RuntimeError, match="not after closing"):
             storage.load()
 
     def test_in_use(self, storage: SqliteStorage, turns: Turns) -> None:

@@ -73,8 +73,8 @@ class TestLog:
         for entries, what in (
             (commands(5, 1), "entry 5 does not follow"),
             (commands(0, 1), "entry 0 does not follow"),
-            (commands(3, 2)[::-1], "entry 3 stands where 5 should"),
-            ((*commands(4, 1), *commands(6, 1)), "entry 6 stands where 5 should"),
+            (commands(3, 2)[::-1], "expected entry 5, not entry 3"),
+            ((*commands(4, 1), *commands(6, 1)), "expected entry 5, not entry 6"),
         ):
             with pytest.raises(ValueError, match=what):
                 disk.save(entries, HardState(9))

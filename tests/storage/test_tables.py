@@ -204,14 +204,14 @@ def test_rows_that_are_intact_and_wrong(compacted: Path, data_dir: Path) -> None
     piece = f"UPDATE snapshot_piece SET data = ?, crc = ? WHERE {THIRD}"
     last = OWN[2]
     change(compacted, piece, *intact_row(1, last.offset, b"?" * len(last.data)))
-    assert "pieces of its snapshot are those of another one" in damage(compacted)
+    assert "pieces of its snapshot belong to a different snapshot" in damage(compacted)
     change(compacted, piece, *intact_row(1, last.offset, last.data))
     assert reload(compacted) == INTACT
 
     entry = 'UPDATE log SET term = ?, payload = ?, crc = ? WHERE "index" = ?'
     payload = encode_payload(b"command")
     change(compacted, entry, 2, *intact_row(8, 2, payload), 8)
-    assert "entry 8 of its log is of term 2, but of term 1" in damage(compacted)
+    assert "entry 8 of its log has term 2, but term 1" in damage(compacted)
 
     for payload in (b"", b"?future", b"M{}"):
         change(data_dir, entry, 3, *intact_row(21, 3, payload), 21)
@@ -266,6 +266,6 @@ def test_another_format(data_dir: Path, version: int, sql: str, remedy: str) -> 
     change(data_dir, sql)
     before = (data_dir / FILE).read_bytes()
     sentence = refusal(data_dir)
-    assert f"is of format version {version} and this hraftd reads only 4;" in sentence
+    assert f"has format version {version}, but this hraftd reads only 4;" in sentence
     assert f"{remedy}, or use another directory" in sentence
     assert (data_dir / FILE).read_bytes() == before
