@@ -1,39 +1,42 @@
 """
-Runs whole clusters in one thread, in a world that a seed determines.
+Deterministic simulation of whole clusters in a single thread.
 
-``python -m hraftd.simulator`` runs *schedules*: histories of some seconds of virtual
-time. In each, real :class:`~hraftd.server.raft_server.RaftServer` objects with the real
-algorithm, store and :class:`~hraftd.gateway.client_requests.Gateway` run on a
-simulated clock, network and disks, which do everything that real ones may do, and
-nothing else. The invariants are checked after each event, and the answers to clients at
-the end. The same seed is the same history, in any process, and a schedule that fails
-prints the command that repeats it.
+``python -m hraftd.simulator`` runs *schedules*: histories that last a few seconds of
+virtual time. In each schedule, real :class:`~hraftd.server.raft_server.RaftServer`
+objects, with the real algorithm, store and
+:class:`~hraftd.gateway.client_requests.Gateway`, run on a simulated clock, network and
+disks. These misbehave in every way that real ones can, and in no other way. The
+invariants are checked after each event, and the responses to clients are checked at the
+end. The same seed produces the same history in any process, and a schedule that fails
+prints the command that reproduces it.
 
-To read, in this order:
+Suggested reading order:
 
 1. :mod:`hraftd.simulator.schedule`: one history, from its seed to its end.
 2. :mod:`~hraftd.simulator.world`: :mod:`~hraftd.simulator.world.clock` first, then
    :mod:`~hraftd.simulator.world.machines`, :mod:`~hraftd.simulator.world.network` and
    :mod:`~hraftd.simulator.world.storage`.
-3. :mod:`~hraftd.simulator.events`: what happens in the world, by
-   :mod:`~hraftd.simulator.events.faults` and :mod:`~hraftd.simulator.events.operators`.
+3. :mod:`~hraftd.simulator.events`: the :mod:`~hraftd.simulator.events.faults` that
+   occur and the actions of :mod:`~hraftd.simulator.events.operators`.
    :mod:`~hraftd.simulator.clients` sends requests.
-4. :mod:`~hraftd.simulator.checks`: what must be true.
+4. :mod:`~hraftd.simulator.checks`: the properties that must hold.
 
-:mod:`hraftd.simulator.trace` writes a history down in lines. Of a
-:mod:`~hraftd.simulator.recording`, :mod:`hraftd.simulator.diagram` makes a picture and
-:mod:`hraftd.simulator.page` a page. How to use them: ``docs/simulator.rst``.
+:mod:`hraftd.simulator.trace` writes a history as text. From a
+:mod:`~hraftd.simulator.recording`, :mod:`hraftd.simulator.diagram` draws an SVG diagram
+and :mod:`hraftd.simulator.page` builds an interactive page. See ``docs/simulator.rst``
+for how to use them.
 
 What is not simulated:
 
-- SQLite: the storage in memory, which has the same rules, keeps the content of disks.
-  Torn files and flipped bits are tested with the real storage. Reading from a disk
-  never fails.
-- AMP and HTTP: the arguments and results of messages are encoded and decoded, but not
-  put into boxes, and clients call a node's methods directly. So connections have no
-  limits on what is buffered or in flight.
-- Joining by ``--join`` over HTTP: operators start new servers and add them, or these
-  ask for it by calls. A machine loses its disk only when its server is no member any
-  more, and no two clusters meet.
-- Threads: disk and reactor take turns in an order that the seed determines.
+- SQLite: disk contents are kept in the in-memory storage, which follows the same rules.
+  Torn files and flipped bits are tested against the real storage. Disk reads never
+  fail.
+- AMP and HTTP: the arguments and results of messages are encoded and decoded, but no
+  protocol runs, and clients call a node's methods directly. Connections therefore have
+  no limits on buffered or in-flight data.
+- Joining with ``--join`` over HTTP: operators start new servers and add them, or the
+  servers ask to join through method calls. A machine loses its disk only after its
+  server has been removed from the cluster, and two clusters never meet.
+- Threads: disk operations and reactor events are interleaved in an order that the seed
+  determines.
 """

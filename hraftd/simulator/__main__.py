@@ -1,4 +1,4 @@
-"""``python -m hraftd.simulator``: runs schedules, and reports the first that fails."""
+"""``python -m hraftd.simulator``: run schedules and report the first failure."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from hraftd.simulator.runs import Result
 
 _DESCRIPTION = """\
-Run clusters of real servers in virtual time, with all kinds of faults, and check them
+Run clusters of real servers in virtual time, inject faults, and check the servers
 after each event. A seed determines everything that happens: with the same version, the
-same seed is the same history. A schedule that fails ends the run and prints the command
-that repeats it.
+same seed produces the same history. If a schedule fails, the run stops and prints the
+command that reproduces the failure.
 """
 
 _EXAMPLES = f"""\
@@ -41,25 +41,25 @@ examples:
   python -m hraftd.simulator                            20 new schedules
   python -m hraftd.simulator --minutes 60 --jobs 4      a long run
   python -m hraftd.simulator --seed 7 --schedules 1 --trace 7.txt --diagram 7.svg
-                                                        see one of them
+                                                        inspect one schedule
   python -m hraftd.simulator --seed 1 --schedules 1 --servers 3 --only kill \\
-      --diagram kill.svg                                with one kind of fault
+      --diagram kill.svg                                only one kind of fault
 
-kinds of faults: {", ".join(KINDS)}
-what operators do: {", ".join(ACTIONS)}
+fault kinds: {", ".join(KINDS)}
+operator actions: {", ".join(ACTIONS)}
 
-exit status: 0 if nothing was wrong, 1 if a schedule failed, 2 if the options are wrong,
-130 if it was interrupted, 141 if its output was closed.
+exit status: 0 if all schedules passed, 1 if a schedule failed, 2 for invalid options,
+130 if interrupted, 141 if the output was closed.
 """
 
 
 def _number(least: float, most: float) -> Callable[[str], float]:
-    """Return a function that reads a number, if it is within these limits."""
+    """Return an argument parser for a number in this range."""
 
     def read(text: str) -> float:
         number = float(text)
         if not least <= number <= most:
-            raise ArgumentTypeError(f"take {least:g} to {most:g}")
+            raise ArgumentTypeError(f"must be between {least:g} and {most:g}")
         return number
 
     return read
@@ -73,7 +73,7 @@ def _kinds(text: str) -> tuple[str, ...]:
     kinds = tuple(kind.strip() for kind in text.split(",") if kind.strip() != "none")
     for kind in kinds:
         if kind not in KINDS and kind not in ACTIONS:
-            raise ArgumentTypeError(f"there is no kind called {kind!r}; see --help")
+            raise ArgumentTypeError(f"unknown fault or action {kind!r}; see --help")
     return kinds
 
 
@@ -87,7 +87,7 @@ def _new_file(text: str) -> Path:
 
 
 def read_options(arguments: Sequence[str]) -> Namespace:
-    """Return the options of the command line; create the files that they name."""
+    """Parse the command line, and create the output files that it names."""
     parser = ArgumentParser(
         prog="python -m hraftd.simulator",
         description=_DESCRIPTION,
@@ -100,59 +100,66 @@ def read_options(arguments: Sequence[str]) -> Namespace:
     ) -> None:
         group.add_argument(option, type=read, metavar=name, help=text)
 
-    which = parser.add_argument_group("which schedules")
-    text = "of the first schedule; the next one has S + 1. By default a random one"
+    which = parser.add_argument_group("schedules to run")
+    text = "seed of the first schedule; the next uses S + 1 (default: random)"
     add(which, "--seed", int, "S", text)
     how_many = which.add_mutually_exclusive_group()
-    add(how_many, "--schedules", count, "N", "how many; by default 20")
-    text = "run further schedules for that time"
+    add(how_many, "--schedules", count, "N", "number of schedules (default: 20)")
+    text = "keep starting schedules for this many minutes"
     add(how_many, "--minutes", _number(0.001, 1e6), "M", text)
-    text = "how many processes run schedules; the results do not depend on it"
+    text = "number of worker processes; does not affect the results"
     add(which, "--jobs", count, "N", text)
-    what = parser.add_argument_group("what happens in each")
-    text = "of virtual time, before all faults end; by default %(default)g"
+    what = parser.add_argument_group("what happens in each schedule")
+    text = "seconds of virtual time before all faults end (default: %(default)g)"
     add(what, "--seconds", _number(1, 3600), "S", text)
-    add(what, "--servers", count, "N", "how many; by default the seed decides")
+    add(
+        what,
+        "--servers",
+        count,
+        "N",
+        "number of servers (default: depends on the seed)",
+    )
     text = (
-        "only these kinds of faults and of operators' actions, or none; by default the "
-        "seed chooses some"
+        "use only these faults and operator actions, or 'none' (default: the seed "
+        "selects some)"
     )
     add(what, "--only", _kinds, "KIND,...", text)
     text = (
-        "by how much the clocks of servers differ, while leaders assume 5; by default "
-        "no more than they assume"
+        "actual drift between the servers' clocks, while leaders assume 5 percent "
+        "(default: within what leaders assume)"
     )
     add(what, "--clock-drift", _percentage, "PERCENT", text)
-    seen = parser.add_argument_group("to see what happened")
-    text = "write the events of each schedule to that file, one in a line"
+    seen = parser.add_argument_group("output files")
+    text = "write the events of each schedule to FILE, one per line"
     add(seen, "--trace", _new_file, "FILE", text)
-    text = "draw the schedule that fails, or else the last one, as SVG"
+    text = "draw the failing schedule (or the last one, if none fails) as SVG"
     add(seen, "--diagram", _new_file, "FILE", text)
     text = (
-        "write the schedule that fails, or else the last one, as a page that a browser "
-        "plays"
+        "write the failing schedule (or the last one, if none fails) as an HTML page "
+        "that replays it"
     )
     add(seen, "--page", _new_file, "FILE", text)
     text = (
-        "write what the servers of that schedule did as a module in TLA+, for "
+        "write the servers' steps in that schedule as a TLA+ module for "
         "spec/TraceRaft.tla"
     )
     add(seen, "--tla", _new_file, "FILE", text)
     moment = _number(0, 1e4)
-    add(seen, "--from", moment, "S", "the second at which the diagram begins")
-    text = "the second at which it ends; by default a busy part is shown"
+    add(seen, "--from", moment, "S", "start time of the diagram, in seconds")
+    text = "end time of the diagram, in seconds (default: a busy period is shown)"
     add(seen, "--to", moment, "S", text)
     parser.set_defaults(jobs=1, seconds=10.0)
     options = parser.parse_args(arguments)
     options.first, options.last = vars(options)["from"], options.to
     if options.diagram is None and (options.first, options.last) != (None, None):
-        parser.error("--from and --to are of a --diagram")
+        parser.error("--from and --to require --diagram")
     if None not in (options.first, options.last) and options.first >= options.last:
-        parser.error("--from has to be before --to")
+        parser.error("--from must be before --to")
     return options
 
 
 def schedules_of(options: Namespace) -> Callable[[int], Schedule]:
+    """Return a function that builds a schedule with these options from a seed."""
     return partial(
         Schedule,
         seconds=options.seconds,
@@ -164,7 +171,7 @@ def schedules_of(options: Namespace) -> Callable[[int], Schedule]:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the command, and return the exit status that its help describes."""
+    """Run the command, and return the exit status described in ``--help``."""
     options = read_options(arguments)
     silence()
     make, first = schedules_of(options), options.seed
@@ -190,7 +197,7 @@ def main(arguments: Sequence[str]) -> int:
         except KeyboardInterrupt:
             is_interrupted = True
     _clear_progress()
-    _tell(summary, monotonic() - began, first, result)
+    _print_summary(summary, monotonic() - began, first, result)
     if result is None:
         return 130
     if options.diagram or options.page:
@@ -202,25 +209,27 @@ def main(arguments: Sequence[str]) -> int:
     return 130 if is_interrupted else 0
 
 
-def _tell(summary: Summary, took: float, first: int, result: Result | None) -> None:
+def _print_summary(
+    summary: Summary, took: float, first: int, result: Result | None
+) -> None:
     write = sys.stdout.write
     if result is None:
         write("nothing was run\n")
     elif result.failure is not None:
         write(f"{result.failure}\n")
         if summary.schedules > 1:
-            write(f"{summary.schedules - 1} schedules before that had nothing wrong\n")
+            write(f"{summary.schedules - 1} earlier schedules passed\n")
     else:
         last = first + summary.schedules - 1
         write(
             f"seeds {first} to {last}: nothing wrong in {summary.events} events and "
-            f"{summary.requests} requests of clients\n"
+            f"{summary.requests} client requests\n"
         )
         write("".join(f"{line}\n" for line in summary.lines(took)))
 
 
 def _draw(options: Namespace, schedule: Schedule, result: Result) -> None:
-    """Run a schedule again, with a recording. The others needed no memory for one."""
+    """Rerun a schedule with a recording, which earlier runs omit to save memory."""
     recording = Recording(schedule)
     try:
         schedule.run()
@@ -230,7 +239,7 @@ def _draw(options: Namespace, schedule: Schedule, result: Result) -> None:
     recording.finish()
     if failed is (result.failure is None) or schedule.world.events != result.events:
         sys.stderr.write(
-            "the file shows something else: this seed was another history again\n"
+            "the file shows a different history: this seed was not reproducible\n"
         )
     if options.page is not None:
         page = write_page(recording, f"{schedule.command} --page FILE")

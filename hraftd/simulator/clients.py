@@ -1,15 +1,15 @@
 """
-Clients that write, compare and set, delete and read, and record the answers.
+Simulated clients that write, compare-and-set, delete and read keys.
 
-Each client has one request at a time, at any server, through
-:class:`~hraftd.gateway.client_requests.Gateway` as the HTTP API does. No value
-is written twice. If a request times out or its server ends, the client sends it again
-to another server if it is a write with a token. Otherwise the client goes on under a
-new name, since the old request may still be carried out.
+Each client sends one request at a time, to any server, and records the response.
+Requests go through :class:`~hraftd.gateway.client_requests.Gateway`, as they do in the
+HTTP API. No value is written twice. If a request times out or its server exits, a write
+with a token is retried on another server. For any other request, the client continues
+under a new name, because the old request may still take effect.
 
-Usually each write has an entry of its own, so that a history is easy to read. In a
-*crowd*, the clients send their requests at the same moment to the same server, which
-batches their writes.
+Usually each write gets its own log entry, which keeps a history easy to read. In a
+*crowd*, the clients send their requests to the same server at the same moment, so the
+server batches their writes.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.world.machines import Machine, Running, SimulatedCluster
 
-#: The longest time in which a request reaches a server, in seconds.
+#: The maximum time that a request takes to reach a server, in seconds.
 _ARRIVAL = 0.002
 
-#: Timeout of a client in seconds. A server answers earlier unless it is paused.
-_PATIENCE = 5.0
+#: The client timeout in seconds. A server responds sooner unless it is paused.
+_TIMEOUT = 5.0
 
-#: The lifetimes of keys in milliseconds. The longest is shorter than a cluster takes to
-#: recover.
-_LIFETIMES = (None, 50, 300, 1000)
+#: Key TTLs in milliseconds. Even the longest is shorter than the time that a cluster
+#: takes to recover.
+_TTLS = (None, 50, 300, 1000)
 
-#: How often a write with a token is sent at most.
+#: The maximum number of attempts for a write with a token.
 _ATTEMPTS = 5
 
 
@@ -63,12 +63,12 @@ class _Client:
     number: int
     names: int = 0
     under_way: Operation | None = None
-    #: Fires with the answer, or with ``None`` if there will be none.
+    #: Fires with the response, or with ``None`` if there will be no response.
     answer: Deferred[Any] = field(factory=Deferred)
-    #: The machine that received its latest request, and the process there.
+    #: The machine and the process that received the client's latest request.
     machine: Machine | None = None
     running: Running | None = None
-    #: By key: the value that it wrote or read last.
+    #: The value that the client last wrote or read for each key.
     seen: dict[str, str | None] = field(factory=dict)
 
     @property
@@ -78,7 +78,7 @@ class _Client:
 
 @define(eq=False)
 class Clients:
-    """The clients of one world, and all their requests with the answers."""
+    """The clients of one world, with all their requests and responses."""
 
     cluster: SimulatedCluster
     rng: Random
@@ -86,7 +86,7 @@ class Clients:
     count: int
     #: Average seconds between two requests of one client.
     pause: float
-    #: The relative frequency of writes, deletions, reads, and comparing and setting.
+    #: The relative frequencies of writes, deletes, reads and compare-and-sets.
     weights: tuple[float, float, float, float]
     levels: Sequence[ReadLevel]
     #: The fraction of requests that a follower forwards to the leader.
@@ -95,14 +95,15 @@ class Clients:
     impatient: float
     #: The fraction of writes that have a token and are retried.
     with_token: float
-    #: Characters of each value.
+    #: The length of each value, in characters.
     value_length: int
     #: The keys that may expire; none in most worlds.
     expiring: Collection[str] = ()
-    #: Whether they are a crowd. ``pause`` is then the exact time between its rounds.
+    #: Whether the clients are a crowd. If so, ``pause`` is the exact time between
+    #: rounds.
     is_crowd: bool = False
     operations: list[Operation] = field(factory=list)
-    #: Whether they begin no more requests.
+    #: Set to stop the clients from starting new requests.
     are_done: bool = False
     _clients: list[_Client] = field(factory=list)
     _moments: int = 0
@@ -110,15 +111,17 @@ class Clients:
     _round: tuple[int, Machine] | None = None
 
     def start(self) -> None:
+        """Start all clients. They send requests until ``are_done`` is set."""
         self.cluster.on_end = self._ended
         for number in range(self.count):
             client = _Client(number + 1)
             self._clients.append(client)
-            living = Deferred.fromCoroutine(self._live(client))
-            living.addErrback(self.cluster.monitor.failed)
+            loop = Deferred.fromCoroutine(self._run_client(client))
+            loop.addErrback(self.cluster.monitor.failed)
 
     @property
     def waiting(self) -> list[Operation]:
+        """The requests that are still waiting for a response."""
         return [one.under_way for one in self._clients if one.under_way is not None]
 
     def _ended(self, running: Running) -> None:
@@ -130,23 +133,23 @@ class Clients:
         self._moments += 1
         return self._moments
 
-    async def _live(self, client: _Client) -> None:
-        """Send one request after the other."""
+    async def _run_client(self, client: _Client) -> None:
+        """Send requests one after another."""
         while True:
             running = await self._next_server(client)
             if self.are_done:
                 return
             operation = client.under_way = self._new_request(client, running)
-            answer = await self._ask(client, running)
+            answer = await self._send(client, running)
             for _ in range(1, _ATTEMPTS):
                 if operation.token is None or not _is_unknown(answer):
                     break
                 self.cluster.transcript.count(
-                    "asked again", client.name, f"asks again for {operation.request}"
+                    "asked again", client.name, f"retries {operation.request}"
                 )
-                answer = await self._ask(client, await self._next_server(client))
+                answer = await self._send(client, await self._next_server(client))
             if answer is None:
-                # The old request may still be carried out.
+                # The old request may still take effect.
                 client.names += 1
             else:
                 if not operation.is_unsure or isinstance(answer, Applied):
@@ -157,7 +160,7 @@ class Clients:
             client.under_way = None
 
     async def _next_server(self, client: _Client) -> Running:
-        """Pause, and choose a server: often the same as before, often the leader."""
+        """Wait, then choose a server, favouring the previous one and the leader."""
         while True:
             pause: Deferred[None] = Deferred()
             world = self.cluster.world
@@ -185,7 +188,7 @@ class Clients:
         number = len(self.operations)
         value = str(number).ljust(self.value_length, ".")
         is_expiring = key in self.expiring
-        ttl = self.rng.choice(_LIFETIMES) if is_expiring else None
+        ttl = self.rng.choice(_TTLS) if is_expiring else None
         write = Set(((key, value),), ttl)
         request: Set | Delete | Transaction | ReadLevel
         match self.rng.choices(range(4), self.weights)[0]:
@@ -198,7 +201,7 @@ class Clients:
             case _:
                 seen = client.seen.get(key)
                 condition = Absent(key) if seen is None else HasValue(key, seen)
-                # In a crowd it also reads a key that another client may be changing.
+                # In a crowd, also read a key that another client may be changing.
                 other = (Get(self.rng.choice(self.keys)),) if self.is_crowd else ()
                 request = Transaction((condition,), (write, *other), (Get(key),))
         token = None
@@ -212,25 +215,25 @@ class Clients:
         self.cluster.transcript.seen[_NAMES[kind]] += 1
         return operation
 
-    async def _ask(self, client: _Client, running: Running) -> Any:
-        """Send the current request; return the answer, or ``None`` without one."""
+    async def _send(self, client: _Client, running: Running) -> Any:
+        """Send the current request; return the response, or ``None`` if none came."""
         operation, world = client.under_way, self.cluster.world
         assert operation is not None
         client.running, client.answer = running, Deferred()
         answer, asked = client.answer, list[Deferred[Any]]()
 
         def arrive() -> None:
-            # Unless the client closed the connection before the server read it.
+            # The client may have disconnected before the server read the request.
             if not answer.called:
-                asked.append(self._carry_out(operation, running).addBoth(tell))
+                asked.append(self._execute(operation, running).addBoth(deliver))
 
-        def tell(told: object) -> None:
+        def deliver(response: object) -> None:
             if not answer.called:
-                answer.callback(told)
+                answer.callback(response)
 
         def give_up() -> None:
             if not answer.called:
-                what = f"does not wait for {operation.request} any more"
+                what = f"gives up on {operation.request}"
                 self.cluster.transcript.count("abandoned", client.name, what)
                 for one in asked:
                     # The server sees the connection being closed.
@@ -239,24 +242,24 @@ class Clients:
 
         world.after(self.rng.uniform(0, _ARRIVAL), running.process, arrive)
         is_impatient = self.rng.random() < self.impatient
-        patience = self.rng.uniform(0, 0.5) if is_impatient else _PATIENCE
-        world.after(patience, None, give_up)
-        told: Any
+        timeout = self.rng.uniform(0, 0.5) if is_impatient else _TIMEOUT
+        world.after(timeout, None, give_up)
+        response: Any
         try:
-            told = await answer
+            response = await answer
         except Refusal as refusal:
-            told = refusal
+            response = refusal
             require(
                 refusal.code != 422,
                 lambda: f"the retry of {operation} was taken for another request",
             )
         client.running = None
-        operation.is_unsure = operation.is_unsure or _is_unknown(told)
-        if told is not None:
-            self._record(client, operation, running, told)
-        return told
+        operation.is_unsure = operation.is_unsure or _is_unknown(response)
+        if response is not None:
+            self._record(client, operation, running, response)
+        return response
 
-    def _carry_out(self, operation: Operation, running: Running) -> Deferred[Any]:
+    def _execute(self, operation: Operation, running: Running) -> Deferred[Any]:
         if operation.command is None:
             assert isinstance(operation.request, ReadLevel)
             level = Consistency(operation.request)
@@ -271,17 +274,17 @@ class Clients:
         ).as_deferred()
 
     def _record(
-        self, client: _Client, operation: Operation, running: Running, told: object
+        self, client: _Client, operation: Operation, running: Running, response: object
     ) -> None:
-        transcript, kind = self.cluster.transcript, type(told).__name__
-        if isinstance(told, Refusal):
-            kind = "Unknown" if told.is_unknown else f"Refused with {told.code}"
+        transcript, kind = self.cluster.transcript, type(response).__name__
+        if isinstance(response, Refusal):
+            kind = "Unknown" if response.is_unknown else f"Refused with {response.code}"
         transcript.seen[kind] += 1
         if transcript.is_open:
             transcript.say(
                 client.name,
                 f"{operation.request} of {operation.key} at {running.process.name} "
-                f"since {operation.invoked:.4f}: {told}",
+                f"since {operation.invoked:.4f}: {response}",
             )
 
     @staticmethod
@@ -306,6 +309,6 @@ class Clients:
                 client.seen[key] = None if found is None else found.value
 
 
-def _is_unknown(told: object) -> bool:
-    """Whether a request may have been carried out, or may still be."""
-    return told is None or (isinstance(told, Refusal) and told.is_unknown)
+def _is_unknown(response: object) -> bool:
+    """Whether a request may have taken effect, or may still do so."""
+    return response is None or (isinstance(response, Refusal) and response.is_unknown)

@@ -1,9 +1,9 @@
 """
-Draws a recorded history as an SVG: each server is a lane in which time runs down.
+Draws a recorded history as SVG, with one lane per server and time running down.
 
-A message takes a millisecond and an election timeout half a second. So the distance
-between two events grows with the logarithm of the time between them. Words are left out
-where there is no room for them; tooltips say everything.
+A message takes a millisecond, while an election timeout takes half a second. To show
+both, the distance between two events grows with the logarithm of the time between them.
+Labels that do not fit are omitted; tooltips have the full details.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.checks.histories import Operation
     from hraftd.simulator.recording import Message, Recording, State
 
-#: A colour for each term, as on the page.
+#: The colour of each term, the same as on the HTML page.
 _COLOURS = ("0072b2", "e69f00", "009e73", "cc79a7", "56b4e9", "7c6d1b")
 
 #: The width of a lane for each role, and the roles whose lanes are hollow.
@@ -36,19 +36,19 @@ _WIDTHS = {"pre-candidate": 11, "candidate": 11, "leader": 17}
 _HOLLOW = (*WITHOUT_VOTE, "pre-candidate", "candidate")
 
 _LEGEND = (
-    "A lane has the colour of the server's term. It is wide for a leader, hollow for a "
-    "candidate or a server without a vote, and pale while the server stands still.",
-    "Red lines beside a lane: some others cannot be reached. A cross: the server ends, "
-    "or the message is lost. =7: entries up to 7 are committed.",
-    "An arrow is a message, from when it was sent to when it was handled; pale if "
-    "nothing comes of it. A grey bar is a client's request, filled if it was done.",
+    "A lane's colour shows the server's term. The lane is wide for a leader, hollow "
+    "for a candidate or a non-voting server, and pale while the server is paused.",
+    "Red lines beside a lane: some peers are unreachable. A cross: the server goes "
+    "down, or the message is lost. =7: entries up to 7 are committed.",
+    "An arrow is a message, from when it was sent to when it was handled; it is pale "
+    "if it had no effect. A grey bar is a client request, filled if it succeeded.",
 )
 
-#: The widths of the columns: times, a client, all servers, a server, and sentences.
+#: Column widths: the times, one client, all servers, one server, and the narrative.
 _TIMES, _CLIENT, _SERVERS, _SERVER, _STORY = 70, 160, 720, 150, 340
 
-#: The width of a letter in labels.
-_LETTER = 5.7
+#: The width of one character in a label.
+_CHAR_WIDTH = 5.7
 
 _STYLE = """
 text{font:10px Helvetica,Arial,'DejaVu Sans',sans-serif;fill:#222;
@@ -70,10 +70,11 @@ def draw(
     last: float | None = None,
 ) -> str:
     """
-    Draw a part of a history.
+    Draw part of a history.
 
-    :param command: the command that repeats the history.
-    :param first: the first moment, in seconds; chosen if not given, and so is ``last``.
+    :param command: the command that reproduces the history.
+    :param first: the start time in seconds. Like ``last``, it is chosen automatically
+        if omitted.
     :return: the text of an SVG file.
     """
     picture = _Picture(recording, command, *part_of(recording, first, last))
@@ -85,7 +86,7 @@ def draw(
 
 
 class _Picture:
-    """The elements of a picture, and the places of its lanes, moments and words."""
+    """The elements of a diagram, and the positions of its lanes, times and labels."""
 
     def __init__(
         self, recording: Recording, command: str, first: float, last: float
@@ -106,7 +107,7 @@ class _Picture:
         for client in sorted({_client_of(one) for one in self._requests}):
             self._lanes[client] = x + 10
             x += _CLIENT
-        # Servers that started after this part have no lane.
+        # Servers that started after the period shown get no lane.
         self._servers = {
             server: states
             for server, states in sorted(recording.states.items())
@@ -118,22 +119,22 @@ class _Picture:
             x += width
         self._right = x
         self._svg = Element("svg", xmlns="http://www.w3.org/2000/svg", role="img")
-        #: All words, which are above everything else.
+        #: All text, which is drawn on top of everything else.
         self._words = Element("g")
         top = self._write_head(command)
-        #: The moments that are told apart, and their places.
+        #: The distinct times in the diagram, and their vertical positions.
         self._moments = sorted({one for one in self._times() if first < one < last})
         self._moments = [first, *self._moments, last]
         self._places = [top]
         for before, later in pairwise(self._moments):
-            room = 3 + 9 * log10(1 + (later - before) / 0.0002)
-            self._places.append(self._places[-1] + room)
-        #: The left and upper, the right and lower edges of what no label may cover.
+            gap = 3 + 9 * log10(1 + (later - before) / 0.0002)
+            self._places.append(self._places[-1] + gap)
+        #: The rectangles (left, top, right, bottom) that labels must not cover.
         self._taken = [(x - 13, 0.0, x + 13, inf) for x in self._lanes.values()]
         self._taken += [(-inf, 0.0, _TIMES, inf), (self._right, 0.0, inf, inf)]
 
     def _write_head(self, command: str) -> float:
-        """Write what is above the lanes; return where these begin."""
+        """Write the title and legend; return the y coordinate where lanes begin."""
         SubElement(self._svg, "style").text = _STYLE + "".join(
             f".t{term}{{stroke:#{colour};fill:#{colour}}}"
             for term, colour in enumerate(_COLOURS)
@@ -159,11 +160,11 @@ class _Picture:
         return self._servers.keys() >= set(servers)
 
     def _is_seen(self, since: float, until: float | None) -> bool:
-        """Whether something is in this part that lasts so long, or for ever."""
+        """Whether an interval, possibly open-ended, overlaps the period shown."""
         return since <= self._last and (until is None or until >= self._first)
 
     def _times(self) -> Iterator[float]:
-        """Yield the moments that must be told apart."""
+        """Yield the times that need their own vertical position."""
         yield from (one.time for one in self._sentences)
         for states in self._servers.values():
             yield from (state.time for state in states)
@@ -174,7 +175,7 @@ class _Picture:
             yield from (request.invoked, request.returned or request.invoked)
 
     def _y(self, time: float) -> float:
-        """Return the place of a moment; of one outside this part, the nearer end."""
+        """Return the y coordinate of a time, clamped to the period shown."""
         time = min(max(time, self._first), self._last)
         at = max(1, bisect_left(self._moments, time))
         before, later = self._moments[at - 1 : at + 1]
@@ -204,7 +205,7 @@ class _Picture:
         style: str,
         title: str,
     ) -> None:
-        """Draw a piece of a lane, between two moments or to the end."""
+        """Draw a segment of a lane, down to the bottom if ``until`` is ``None``."""
         y = self._y(since)
         height = max(2.0, self._y(until or self._last) - y)
         places = {"x": x - width / 2, "y": y, "width": width, "height": height}
@@ -222,12 +223,12 @@ class _Picture:
         self, text: str, places: Iterable[tuple[float, float, float]], style: str = ""
     ) -> None:
         """
-        Write a text at the first free one of some places, if there is one.
+        Write a label at the first free position, or omit it if none is free.
 
-        :param places: a point on the baseline, and which share of the text is to the
-            left of it.
+        :param places: the candidate positions. Each is a point on the baseline and the
+            fraction of the text that lies to the left of that point.
         """
-        width = len(text) * _LETTER
+        width = len(text) * _CHAR_WIDTH
         for x, y, share in places:
             x -= width * share
             if not any(
@@ -239,16 +240,16 @@ class _Picture:
                 return
 
     def _say(self, server: str, time: float, text: str, style: str = "") -> None:
-        """Write something about a moment of a server beside its lane."""
+        """Write a label beside a server's lane at the given time."""
         x, y = self._lanes[server], self._y(time) + 4
         sides = ((x + 16, 0), (x - 16, 1))
         places = ((x, y + lift, share) for lift in (0, 12) for x, share in sides)
         self._label(text, places, style)
 
-    # What is drawn.
+    # Drawing.
 
     def draw_times(self) -> None:
-        """Draw the names of the lanes, the times, and the sentences beside them."""
+        """Draw the lane names, the time axis and the narrative."""
         bottom = self._places[-1]
         for name, x in self._lanes.items():
             for y in (self._places[0] - 15, bottom + 20):
@@ -282,7 +283,7 @@ class _Picture:
                     before = state
             for one in self._recording.pauses.get(server, ()):
                 if self._is_seen(one.began, one.ended):
-                    title = f"{server} stands still"
+                    title = f"{server} is paused"
                     self._bar(x, 17, one.began, one.ended, "still", title)
         for line in self._recording.schedule.transcript.said:
             is_here = self._is_seen(line.time, line.time)
@@ -291,7 +292,7 @@ class _Picture:
         for way, intervals in self._recording.blocks.items():
             for one in intervals:
                 if self._is_seen(one.began, one.ended) and self._have_lanes(*way):
-                    title = f"{way[0]} is not heard by {way[1]}"
+                    title = f"{way[0]} cannot reach {way[1]}"
                     for server, side in product(way, (-12, 12)):
                         x = self._lanes[server] + side
                         self._bar(x, 1, one.began, one.ended, "bad", title)
@@ -302,7 +303,7 @@ class _Picture:
         x, time = self._lanes[server], state.time
         if state.role == "down":
             if before is not None:
-                self._cross(x, self._y(time), f"{server} ends")
+                self._cross(x, self._y(time), f"{server} goes down")
             return
         seen = state.seen
         title = (
@@ -310,7 +311,7 @@ class _Picture:
             f"voted for: {seen['vote']}\ncommit index: {seen['commit']}\n"
             f"last entry: {seen['last']}"
         )
-        style = _colour_of(state.term) + " hollow" * (state.role in _HOLLOW)
+        style = _colour_of(state.term) + (" hollow" if state.role in _HOLLOW else "")
         self._bar(x, _WIDTHS.get(state.role, 6), time, until, style, title)
         if before is None or (before.role, before.term) != (state.role, state.term):
             role = "" if state.role == "follower" else f"{state.role}, "
@@ -319,7 +320,7 @@ class _Picture:
             self._say(server, time, f"={seen['commit']}")
 
     def draw_messages(self) -> None:
-        """Draw the arrows; those of which nothing comes are pale and have no words."""
+        """Draw the arrows. Messages with no effect are pale and unlabelled."""
         for message in self._recording.messages:
             is_here = self._is_seen(message.sent, _end_of(message))
             if is_here and self._have_lanes(message.sender, message.receiver):
@@ -335,7 +336,7 @@ class _Picture:
             x2 = (x1 + x2) / 2
         kind, words = in_words(message)
         colour = _colour_of(getattr(message.content, "term", None))
-        style = f"{colour} {kind}" + " pale" * (not words)
+        style = f"{colour} {kind}" if words else f"{colour} {kind} pale"
         title = _details(message)
         line = self._line(x1, y1, x2, y2, style, title)
         if is_there:
@@ -351,8 +352,9 @@ class _Picture:
             self._label(words, places)
 
     def draw_requests(self) -> None:
-        """Draw the clients' requests, each from its beginning to its answer."""
-        #: By client: when it sent its next request, and so had given up this one.
+        """Draw each client request, from its start to its response."""
+        #: When each client sent its next request, by which time it had abandoned this
+        #: one.
         gave_up: dict[str, float] = {}
         for request in reversed(self._requests):
             client, returned = _client_of(request), request.returned
@@ -361,17 +363,18 @@ class _Picture:
             if not self._is_seen(request.invoked, until):
                 continue
             is_done = isinstance(request.outcome, Applied | Read)
-            style = "none" + " hollow" * (not is_done)
+            style = "none" if is_done else "none hollow"
             self._bar(x, 7, request.invoked, until, style, str(request))
             for time, text in (
-                (request.invoked, f"{_wish(request)} at {request.server}"),
-                (returned or inf, _answer(request)),
+                (request.invoked, f"{_request_label(request)} at {request.server}"),
+                (returned or inf, _response_label(request)),
             ):
                 if self._is_seen(time, time):
                     y = self._y(time) + 4
                     self._label(text, ((x + 14, y, 0), (x + 14, y + 12, 0)))
 
     def finished(self) -> str:
+        """Return the finished diagram as SVG text."""
         self._svg.append(self._words)
         indent(self._svg, "")
         return tostring(self._svg, "unicode") + "\n"
@@ -385,8 +388,8 @@ def _client_of(request: Operation) -> str:
     return request.client.partition(".")[0]
 
 
-def _wish(request: Operation) -> str:
-    """Return a request in a few words."""
+def _request_label(request: Operation) -> str:
+    """Return a short label for a request."""
     match request.request:
         case ReadLevel() as level:
             return f"read {request.key} ({level.value})"
@@ -399,12 +402,12 @@ def _wish(request: Operation) -> str:
             return f"{type(other).__name__.lower()} {request.key}"
 
 
-def _answer(request: Operation) -> str:
+def _response_label(request: Operation) -> str:
     match request.outcome:
         case Applied(index=index):
             return f"done at {index}"
         case Read(found=found):
-            return f"is {found.value.rstrip('.')[:9]}" if found else "nothing there"
+            return f"is {found.value.rstrip('.')[:9]}" if found else "not found"
         case Refusal(is_unknown=is_unknown):
             return "unknown" if is_unknown else "refused"
         case None:
@@ -412,7 +415,7 @@ def _answer(request: Operation) -> str:
 
 
 def _end_of(message: Message) -> float:
-    """Return when a message arrives, or is lost, which is a millisecond later."""
+    """Return when a message arrives; a lost one ends 1 ms after it was sent."""
     if message.arrived is None:
         return inf if message.is_under_way else message.sent + 0.001
     return message.arrived

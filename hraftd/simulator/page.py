@@ -1,8 +1,8 @@
 """
-Writes a history as a page that one can play, and drag back and forth.
+Writes a history as an HTML page that can replay it and scrub through it.
 
-It is the page of ``hraftd dev`` in a single file, and its events are those that real
-nodes report there.
+This is the ``hraftd dev`` page packed into a single file. It is fed the same kinds of
+events that real nodes report.
 """
 
 from __future__ import annotations
@@ -29,15 +29,16 @@ def write_page(recording: Recording, text: str, **question: object) -> str:
     """
     Return a finished recording as an HTML file.
 
-    :param text: what the page says first.
-    :param question: further members of what ``pose`` in ``stage.js`` takes.
+    :param text: the introductory text of the page.
+    :param question: additional fields for the argument of ``pose`` in ``stage.js``.
     """
     first, _ = part_of(recording, None, None)
     if recording.violation is not None:
-        # What matters is how it came to that.
+        # Show the events that led up to the violation.
         first = max(0.0, (recording.violated or 0.0) - 2.0)
     events = [
-        # First, since a server that is killed in a pause ends both at once.
+        # Pauses come first, because killing a paused server ends the pause and the
+        # process at the same instant.
         *_pauses(recording),
         *_states(recording),
         *_partitions(recording),
@@ -50,7 +51,7 @@ def write_page(recording: Recording, text: str, **question: object) -> str:
         if one["kind"] == "process"
     ]
     if question:
-        # That would be the answer.
+        # Showing the violation would give away the answer.
         events = [one for one in events if "violated" not in one.get("text", "")]
     events.sort(key=itemgetter("at"))
     end = _ms(recording.schedule.world.now)
@@ -79,9 +80,9 @@ def _beginning(recording: Recording) -> _Event:
 
 
 def _states(recording: Recording) -> Iterator[_Event]:
-    """Yield what the servers are, and what is in their logs, where that has changed."""
+    """Yield an event for each change in a server's state or log."""
     for server, states in recording.states.items():
-        old, told = State(0.0, "down"), dict[str, object]()
+        old, reported = State(0.0, "down"), dict[str, object]()
         for state in states:
             at = {"at": _ms(state.time), "node": server}
             was_down, is_down = old.role == "down", state.role == "down"
@@ -97,8 +98,10 @@ def _states(recording: Recording) -> Iterator[_Event]:
                 now |= {"votes": votes, **state.seen}
                 if state.campaigns != old.campaigns:
                     now["due"] = _ms(state.due)
-            changed = {name: one for name, one in now.items() if told.get(name) != one}
-            told |= changed
+            changed = {
+                name: one for name, one in now.items() if reported.get(name) != one
+            }
+            reported |= changed
             if changed:
                 yield {**at, "kind": "state", **changed}
             old = state
@@ -114,7 +117,7 @@ def _pauses(recording: Recording) -> Iterator[_Event]:
 
 
 def _partitions(recording: Recording) -> Iterator[_Event]:
-    """Yield when nothing gets through between two servers in either direction."""
+    """Yield the times at which two servers are cut off in both directions."""
     blocks = recording.blocks
     for one, other in combinations(sorted(recording.states), 2):
         there, back = blocks.get((one, other), []), blocks.get((other, one), [])
@@ -150,7 +153,7 @@ def _messages(recording: Recording) -> Iterator[_Event]:
 def _words(recording: Recording) -> Iterator[_Event]:
     for one in sentences(recording):
         if not one.time:
-            # That all servers start at the beginning is no news.
+            # Skip the initial start of each server, which is not interesting.
             continue
         who = one.text.split()[0].rstrip(",")
         node = who if who in recording.states else None

@@ -1,8 +1,8 @@
 """
 Histories of servers with one planted bug, for ``hraftd dev --puzzle``.
 
-The page plays what happened until a check objected, and asks which rule of Raft the
-servers broke.
+The page replays the history up to the point where a check failed, and asks which rule
+of Raft the servers broke.
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ from hraftd.simulator.schedule import Schedule, ScheduleFailed
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: What happens to the servers; with more kinds, nobody would see the reason.
+#: The faults to inject. With more kinds, the cause would be too hard to spot.
 _FAULTS = ("kill", "partition", "isolate leader")
 
 
 @frozen
 class Puzzle:
-    """One bug."""
+    """A planted bug, and how to find and explain a history that exposes it."""
 
-    #: What the servers do not do, and the section of the paper.
+    #: The rule that the servers break, with its section in the paper.
     rule: str
     #: The class and the methods that are replaced.
     where: type
     wrong: dict[str, Any]
-    #: A pattern for what the check says that shows this bug best, and the same as a
-    #: student is told it.
+    #: A regular expression for the violation that best shows this bug, and the
+    #: replacement template that explains it to a student.
     shown: str
     told: str
-    #: The first schedule to look at: one that shows it.
+    #: The first seed to try, which is known to expose the bug.
     seed: int
     servers: int = 3
 
 
 def _forgetful(name: str) -> Callable[..., Any]:
-    """Return a method that looks at a request for a vote as if there had been none."""
+    """Return a version of a method that forgets the vote it has already cast."""
     right = getattr(ConsensusModule, name)
 
     def wrong(core: ConsensusModule, request: object) -> object:
@@ -85,7 +85,7 @@ PUZZLES = (
         servers=5,
     ),
     Puzzle(
-        "A server votes for nobody whose log is older than its own (Raft 5.4.1)",
+        "A server never votes for a candidate with a less up-to-date log (Raft 5.4.1)",
         Log,
         {"is_up_to_date": lambda *_: True},
         r"(s\d) leads (term \d+) without entry (\d+) of term \d+, which is committed",
@@ -94,7 +94,7 @@ PUZZLES = (
         seed=2,
     ),
     Puzzle(
-        "A leader needs the votes of more than half (Raft 5.2)",
+        "A leader needs votes from more than half of the servers (Raft 5.2)",
         Configuration,
         {
             "is_majority": lambda configuration, servers: (
@@ -103,16 +103,16 @@ PUZZLES = (
             )
         },
         r"(s\d) and (s\d) were both elected in (term \d+)",
-        r"\1 and \2 were both elected in \3: two votes of four were enough.",
+        r"\1 and \2 were both elected in \3: two votes out of four were enough.",
         seed=58,
         servers=4,
     ),
     Puzzle(
-        "A leader counts disks only for entries of its own term (Raft 5.4.2)",
+        "A leader counts replicas only for entries from its own term (Raft 5.4.2)",
         Leader,
         {"advance_commit_index": _commit_old_terms},
         r"(s\d) leads (term \d+) and has committed (entry \d+) of (term \d+)",
-        r"\1 leads \2. It has committed \3, which is of \4, since two disks have it. "
+        r"\1 leads \2. It committed \3, which is from \4, because two servers have it. "
         "The next leader might still replace it, as in figure 8 of the paper.",
         seed=8,
     ),
@@ -120,7 +120,7 @@ PUZZLES = (
 
 
 def make_puzzle(number: int) -> str:
-    """Return a page with a history in which a rule was broken."""
+    """Return the HTML page of a puzzle. Puzzles are numbered from 1."""
     puzzle = PUZZLES[number - 1]
     with patch.multiple(puzzle.where, **puzzle.wrong):
         for seed in count(puzzle.seed):
@@ -137,7 +137,7 @@ def make_puzzle(number: int) -> str:
     return write_page(
         recording,
         f"Puzzle {number} of {len(PUZZLES)}. These servers have a bug. Replay what "
-        "they did, and drag the diagram. Which rule did they break?",
+        "they did, or drag the diagram back and forth. Which rule did they break?",
         choices=[one.rule for one in PUZZLES],
         answer=puzzle.rule,
         why=re.sub(f".*?{puzzle.shown}.*", puzzle.told, str(recording.violation)),

@@ -1,14 +1,14 @@
 """
 Records what a diagram shows: all messages, and the states of all servers.
 
-A :class:`Recording` is made for a schedule before that runs. It replaces methods of the
-network to see messages, of the monitor to see servers, and of the world to see pauses.
-So a schedule without a recording is not slower, and one with a recording has the same
-history. Faults and the actions of operators are in the
-:class:`~hraftd.simulator.trace.Transcript`, which a recording opens.
+Create a :class:`Recording` before its schedule runs. It wraps methods of the network to
+observe messages, of the monitor to observe servers, and of the world to observe pauses.
+As a result, a schedule without a recording pays no cost, and a schedule with one has
+the same history. Faults and operator actions are kept in the
+:class:`~hraftd.simulator.trace.Transcript`, which the recording enables.
 
-For each message it keeps when it was sent and when its receiver handled it. In between
-the message may have waited for a blocked path or a paused process.
+For each message, the recording stores when it was sent and when its receiver handled
+it. In between, the message may have been held up by a blocked path or a paused process.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def hear(target: object, **listeners: Callable[..., object]) -> None:
-    """Call functions with the arguments of an object's methods, before these run."""
+    """Wrap methods of ``target`` so that a listener gets their arguments first."""
 
     def heard(name: str, listener: Callable[..., object]) -> Callable[..., object]:
         method = getattr(target, name)
@@ -46,23 +46,23 @@ def hear(target: object, **listeners: Callable[..., object]) -> None:
 
 @frozen
 class State:
-    """The state of a server from a moment on."""
+    """The state of a server from a given time until its next change."""
 
     time: float
-    #: As a node reports it, or ``down``.
+    #: The role as a node reports it, or ``down``.
     role: str
     term: int = 0
-    #: The tick at which it campaigns if it hears nothing; ``None`` at a leader.
+    #: The tick at which the server's election timeout expires; ``None`` for a leader.
     campaigns: int | None = None
-    #: The same in seconds. Servers do not look at their clocks at the same moment.
+    #: The same deadline in seconds. Servers do not all tick at the same instant.
     due: float = field(default=0.0, eq=False)
-    #: What :func:`~hraftd.lab.node.labels.seen` returns; nothing if it is down.
+    #: The result of :func:`~hraftd.lab.node.labels.seen`; empty if the server is down.
     seen: dict[str, Any] = field(factory=dict)
 
 
 @define
 class Interval:
-    """The beginning and the end of a pause or a blocked path."""
+    """A period during which a server was paused or a path was blocked."""
 
     began: float
     #: ``None`` if it lasts beyond the end of the recording.
@@ -71,20 +71,19 @@ class Interval:
 
 @define(eq=False)
 class Message:
-    """A request or an answer between two servers."""
+    """A request or a response between two servers."""
 
     sender: str
     receiver: str
-    #: A request or response of Raft; or a forwarded client's request, its result or
-    #: error.
+    #: A Raft request or response, or a forwarded client request or its result or error.
     content: object
-    #: The request that this answers; ``None`` if this is a request.
+    #: The request that this message responds to; ``None`` if it is itself a request.
     question: Message | None
     stream: Stream
     sent: float
     #: When its receiver handled it; ``None`` if it never did.
     arrived: float | None = None
-    #: Whether it is still in flight at the end of the recording, and not lost.
+    #: Whether it was still in flight, rather than lost, when the recording ended.
     is_under_way: bool = False
 
 
@@ -93,19 +92,19 @@ class Recording:
     """The messages and the states of one schedule."""
 
     schedule: Schedule
-    #: In the order in which they were sent.
+    #: All messages, in the order in which they were sent.
     messages: list[Message] = field(factory=list)
     #: The successive states of each server.
     states: dict[str, list[State]] = field(factory=dict)
     pauses: dict[str, list[Interval]] = field(factory=dict)
-    #: By sender and receiver: when the path between them was blocked.
+    #: The periods during which each path was blocked, keyed by sender and receiver.
     blocks: dict[tuple[str, str], list[Interval]] = field(factory=dict)
-    #: The violation that ended the schedule, and when, if there was one.
+    #: The violation that ended the schedule, if any, and its time.
     violation: Exception | None = None
     violated: float | None = None
-    #: The servers that run.
+    #: The running servers.
     cores: dict[str, ConsensusModule] = field(factory=dict)
-    _questions: dict[tuple[Connection, int], Message] = field(factory=dict)
+    _requests: dict[tuple[Connection, int], Message] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
         schedule = self.schedule
@@ -175,21 +174,21 @@ class Recording:
     def _sent(
         self, stream: Stream, run: Callable[..., object], arguments: tuple[Any, ...]
     ) -> Callable[..., object]:
-        """Record a message; return what handles it, and then records its arrival."""
+        """Record a message; return a handler that also records its arrival."""
         connection = getattr(run, "__self__", None)
         if not isinstance(connection, Connection) or len(arguments) != 2:
             # A Hello, or the end of a connection.
             return run
         number, content = arguments
         ends = connection.asker.name, connection.answerer.name
-        is_question = stream is connection.there
-        sender, receiver = ends if is_question else ends[::-1]
-        question = None if is_question else self._questions.get((connection, number))
+        is_request = stream is connection.there
+        sender, receiver = ends if is_request else ends[::-1]
+        question = None if is_request else self._requests.get((connection, number))
         now = self.schedule.world.now
         message = Message(sender, receiver, content, question, stream, now)
         self.messages.append(message)
-        if is_question:
-            self._questions[connection, number] = message
+        if is_request:
+            self._requests[connection, number] = message
 
         def arrived(*arguments: Any) -> object:
             if message.arrived is None:
@@ -199,7 +198,7 @@ class Recording:
         return arrived
 
     def finish(self) -> None:
-        """End the recording. To be called after the schedule has run."""
+        """End the recording. Call this after the schedule has run."""
         now = self.schedule.world.now
         for message in self.messages:
             path, receiver = message.stream.path, message.stream.receiver

@@ -1,8 +1,8 @@
 """
-Runs many schedules, one after the other or in several processes.
+Runs many schedules, sequentially or in several processes.
 
-Results are returned in the order of their seeds. So they do not depend on the number of
-processes, and of several schedules that fail it is always the first that is reported.
+Results are returned in seed order, so they do not depend on the number of processes. If
+several schedules fail, the one with the lowest seed is reported.
 """
 
 from __future__ import annotations
@@ -30,8 +30,10 @@ if TYPE_CHECKING:
 
 @frozen
 class Result:
+    """The outcome and statistics of one schedule."""
+
     seed: int
-    #: What was wrong, and how to repeat it; ``None`` if nothing was.
+    #: The failure and how to reproduce it; ``None`` if the schedule passed.
     failure: str | None
     #: Seconds of virtual time.
     seconds: float
@@ -44,21 +46,22 @@ class Result:
 
 
 def silence() -> None:
-    """Log nothing in this process; schedules still see what their servers log."""
+    """Discard this process's log output. Schedules still observe log events."""
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
 
 
 def collect_rarely() -> None:
-    """Let this process collect garbage between schedules, and rarely during one."""
-    # Otherwise that takes a tenth of the time. Even an hour of virtual time does not
-    # fill the memory.
+    """Make garbage collection rare while a schedule is running."""
+    # Frequent collections slow the simulation down noticeably, and even an hour of
+    # virtual time does not exhaust memory. Garbage is collected between schedules.
     gc.set_threshold(200_000, 10, 10)
     gc.collect()
     gc.freeze()
 
 
 def run(make: Callable[[int], Schedule], seed: int) -> Result:
-    # Errors in objects of the previous schedule must not be attributed to this one.
+    """Run the schedule for one seed. A failure is returned, not raised."""
+    # Errors left in the previous schedule's objects must not be blamed on this one.
     gc.collect()
     schedule = make(seed)
     failure = None
@@ -77,8 +80,8 @@ def run(make: Callable[[int], Schedule], seed: int) -> Result:
     )
 
 
-def _begin_process() -> None:
-    # An interrupt from the terminal reaches all processes; the first one handles it.
+def _init_worker() -> None:
+    # Ctrl-C reaches every process, but only the parent should handle it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     silence()
     collect_rarely()
@@ -92,20 +95,20 @@ def run_many(
     jobs: int,
 ) -> Iterator[Result]:
     """
-    Run schedules with that seed and the following ones, until one fails.
+    Run schedules with consecutive seeds from ``first`` until one fails.
 
-    :param make: makes the schedule of a seed; other processes get a copy.
-    :param schedules: how many; ``None`` for no limit.
-    :param minutes: no schedule begins after that time; ``None`` for no limit.
+    :param make: builds the schedule for a seed. It is copied to worker processes.
+    :param schedules: the number of schedules; ``None`` for no limit.
+    :param minutes: no new schedule starts after this long; ``None`` for no limit.
     """
     ends = inf if minutes is None else monotonic() + minutes * 60
     seeds = count(first) if schedules is None else range(first, first + schedules)
-    # The first one is always run.
+    # The first schedule always runs.
     in_time = takewhile(lambda seed: seed == first or monotonic() < ends, seeds)
     if jobs == 1:
         yield from _until_one_fails(run(make, seed) for seed in in_time)
         return
-    with ProcessPoolExecutor(jobs, initializer=_begin_process) as pool:
+    with ProcessPoolExecutor(jobs, initializer=_init_worker) as pool:
         try:
             begun = (pool.submit(run, make, seed) for seed in in_time)
             yield from _until_one_fails(_results(begun, 2 * jobs))
@@ -114,7 +117,7 @@ def run_many(
 
 
 def _results(begun: Iterator[Future[Result]], ahead: int) -> Iterator[Result]:
-    """Return results in order, and always begin a few more, so that nobody is idle."""
+    """Yield results in order, submitting ahead to keep all workers busy."""
     waiting = deque(islice(begun, ahead))
     while waiting:
         result = waiting.popleft().result()

@@ -1,15 +1,16 @@
 """
 One history, from its seed to its end.
 
-A :class:`Schedule` derives everything from its seed: how many servers there are and
-their settings, what clients do, and which faults happen. It runs for some seconds of
-virtual time. Then it ends all faults and checks that the cluster recovers: a leader,
-equal logs, equal stores, and an answer for every client. Some schedules then check that
-it also works with a slow minority (:mod:`hraftd.simulator.checks.liveness`).
+A :class:`Schedule` derives everything from its seed: the number of servers and their
+settings, what the clients do, and which faults occur. It runs for a few seconds of
+virtual time, then ends all faults and checks that the cluster recovers: there is a
+leader, the logs and stores are identical, and every client has a response. Some
+schedules go on to check that the cluster also works with a slow minority
+(:mod:`hraftd.simulator.checks.liveness`).
 
 :class:`~hraftd.simulator.checks.monitor.Monitor` checks the servers after each event,
 and the clients' history is compared with the log at the end. The first violation is
-raised as :exc:`ScheduleFailed`, which says how to repeat the history.
+raised as :exc:`ScheduleFailed`, whose message says how to reproduce the history.
 """
 
 from __future__ import annotations
@@ -55,10 +56,10 @@ if TYPE_CHECKING:
     from hraftd.simulator.checks.histories import Operation
     from hraftd.simulator.world.clock import Process
 
-#: How many election timeouts the cluster has to recover after the last fault.
+#: The time allowed for recovery after the last fault, in election timeouts.
 HEALING_TIMEOUTS = 30
 
-#: Seconds at the beginning without faults.
+#: The length of the initial fault-free period, in seconds.
 _CALM = 0.5
 
 #: Election timeouts and heartbeat intervals in ticks: the usual ones, short ones, and
@@ -68,7 +69,7 @@ _TIMINGS = ((20, 4), (20, 4), (12, 3), (30, 5), (40, 8), (40, 16), (60, 12))
 #: The fraction of worlds whose clients are a crowd.
 _CROWDS = 0.25
 
-#: Worlds with one of these faults end with a trial of a slow minority.
+#: Worlds with any of these faults end with the slow-minority check.
 _DEGRADING = {"hung disk", "thin link"}
 
 _LEVELS = (
@@ -84,7 +85,7 @@ _LEVELS = (
 
 
 class ScheduleFailed(Exception):
-    """A check has failed. The text says which, and how to repeat that."""
+    """A check failed. The message says which one, and how to reproduce it."""
 
 
 @implementer(ILogObserver)
@@ -93,21 +94,22 @@ class Schedule:
     """One history. While it runs, it observes what its servers log."""
 
     seed: int
-    #: Of virtual time, before all faults end.
+    #: Seconds of virtual time before all faults end.
     seconds: float = 10.0
-    #: How many servers; ``None`` to let the seed decide.
+    #: The number of servers; ``None`` to let the seed decide.
     servers: int | None = None
-    #: The kinds of faults and of operators' actions; ``None`` to let the seed choose.
+    #: The fault kinds and operator actions to use; ``None`` to let the seed choose.
     only: Sequence[str] | None = None
     is_traced: bool = False
-    #: An additional check of the clients' requests and answers; raises if it fails.
+    #: An additional check of the clients' requests and responses, which raises on
+    #: failure.
     check: Callable[[Sequence[Operation]], object] | None = None
     world: World = field(factory=World)
-    #: Whether all begin without data, and agree on who begins the cluster; ``None`` to
-    #: let the seed decide.
+    #: Whether all servers start without data and agree on which of them bootstraps the
+    #: cluster; ``None`` to let the seed decide.
     agrees: bool | None = None
-    #: By how much the clocks of two machines differ, while leaders assume 5 %; ``None``
-    #: for no more than they assume.
+    #: The actual drift between two machines' clocks, while leaders assume 5%; ``None``
+    #: to stay within what they assume.
     drift: float | None = None
     transcript: Transcript = field(init=False)
     monitor: Monitor = field(init=False)
@@ -118,11 +120,11 @@ class Schedule:
     _names: list[str] = field(init=False)
     #: Whether the cluster begins with one server, to which the others are added.
     _begins_small: bool = field(init=False)
-    #: The longest time of an operation on each disk, in seconds.
+    #: The maximum duration of a disk operation, in seconds.
     _slowest_disk: float = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Derive everything from the seed, and start nothing."""
+        """Derive all settings from the seed, without starting anything."""
         rng = Random(f"schedule {self.seed}")
         keys = [f"k{number}" for number in range(rng.choice((1, 2, 4, 8)))]
         self.transcript = Transcript(self.world, self.is_traced)
@@ -137,7 +139,7 @@ class Schedule:
         )
         policy = SnapshotPolicy(
             threshold_entries=rng.choice((8192, 8, 8, 30)),
-            # So the threshold alone decides, not the size of the state.
+            # Let the threshold alone trigger snapshots, whatever the state's size.
             expansion_factor=0.0,
             trailing_entries=rng.choice((0, 3, 20, 10240)),
         )
@@ -218,7 +220,7 @@ class Schedule:
     def _choose_crowd(self) -> None:
         """Make the clients of some worlds a crowd, whose writes are batched."""
         rng = Random(f"{self.seed} crowd")
-        # A schedule that was asked to show the founding needs no busy clients.
+        # A schedule that is meant to show bootstrapping needs no busy clients.
         if rng.random() >= _CROWDS or self.agrees:
             return
         clients = self.clients
@@ -226,15 +228,15 @@ class Schedule:
         clients.is_crowd, clients.count, clients.pause = True, 8, 0.2
         clients.keys, clients.weights = keys, (2, 1, 1, 3)
         clients.expiring = rng.choice(((), keys[::2]))
-        # With so little room, some transactions have to be sent again by themselves.
+        # With the small limit, some transactions have to be resent individually.
         self.cluster.batch_result_bytes = rng.choice((RESULT_BYTES, 25))
 
     def _set_clocks(self) -> None:
-        """Choose by how much clocks differ, and what the servers assume of that."""
+        """Choose the actual clock drift, and the drift that the servers assume."""
         cluster = self.cluster
         if self.drift is not None:
             cluster.drift = self.drift
-            # A read that is stale for a moment is rare. So clients look for that alone.
+            # Briefly stale reads are rare, so the clients concentrate on finding them.
             self.clients.levels = (ReadLevel.LEASE,)
             self.clients.count, self.clients.pause = 5, 0.02
             self.clients.impatient = 1.0
@@ -250,10 +252,10 @@ class Schedule:
 
     def _check_leases(self, leader_id: str, term: int) -> None:
         """
-        Make sure that no leader of an earlier term still answers reads by lease.
+        Check that no leader of an earlier term still serves lease reads.
 
-        One of a later term may: a paused candidate can count old votes, and win a term
-        in which it will never commit anything.
+        A leader of a later term is allowed to: a paused candidate can count old votes
+        and win a term in which it will never commit anything.
         """
         for machine in self.cluster.running:
             require(
@@ -262,7 +264,7 @@ class Schedule:
             )
 
     def _vote_policy(self) -> VotePolicy:
-        """Let silent members lose their vote in some worlds, after a short time."""
+        """In some worlds, demote unresponsive voters after a short time."""
         rng = Random(f"{self.seed} votes")
         is_chosen = rng.random() < 0.3
         if is_chosen if self.only is None else LET_DIE in self.only:
@@ -274,8 +276,8 @@ class Schedule:
         globalLogPublisher.addObserver(self)
         try:
             self._run()
-            # Unhandled errors in Deferreds are logged when those are collected. Objects
-            # from before this history are left alone: a test run has many.
+            # Unhandled errors in Deferreds are logged when the Deferreds are collected.
+            # Skip the oldest generation, which is large in a test run.
             gc.collect(1)
         except Exception as error:
             self.monitor.object_to(error)
@@ -296,7 +298,7 @@ class Schedule:
 
     @property
     def command(self) -> str:
-        """The command that repeats this history."""
+        """The command that reproduces this history."""
         words = [
             f"python -m hraftd.simulator --seed {self.seed} --schedules 1",
             f"--seconds {self.seconds:g}",
@@ -322,8 +324,8 @@ class Schedule:
         if self.monitor.violation is not None:
             raise self.monitor.violation
 
-    def _agree(self) -> None:
-        """Start machines without data at random times, in the middle of faults."""
+    def _start_without_data(self) -> None:
+        """Start machines without data at random times, while faults are occurring."""
         rng = Random(f"{self.seed} founders")
         expected = rng.randint(len(self._names) // 2 + 1, len(self._names))
         founders = Founders(self.cluster, self._names, expected)
@@ -333,7 +335,7 @@ class Schedule:
             self.world.after(rng.uniform(0, 2), None, machine.start)
         network, seen_by_all = self.cluster.network, rng.choice((0.3, 0.6, 1.0))
         for pair in permutations(self._names, 2):
-            # Some see only a part of the others at first.
+            # Some machines can reach only some of the others at first.
             if rng.random() > seen_by_all:
                 network.block(*pair)
                 self.world.after(rng.uniform(0, 5), None, network.unblock, *pair)
@@ -345,7 +347,7 @@ class Schedule:
 
     def _run(self) -> None:
         if self.agrees:
-            self._agree()
+            self._start_without_data()
         elif self._begins_small:
             self.cluster.add(self._names[0]).start(begins=True)
             for name in self._names[1:]:
@@ -380,18 +382,18 @@ class Schedule:
         last = self.world.now + HEALING_TIMEOUTS * timeout
         self.world.run_until(self.world.now + timeout)
         self.clients.are_done = True
-        while (reason := self._what_is_missing()) is not None:
+        while (reason := self._why_not_recovered()) is not None:
             require(
                 self.world.now < last,
                 f"{HEALING_TIMEOUTS} election timeouts after the last trouble {reason}",
             )
             self.operators.move_back()
             for machine in self.cluster.machines.values():
-                # It was being stopped in order, or its disk has failed once more.
+                # It may have been shutting down, or its disk may have failed again.
                 machine.start()
             self.world.run_until(self.world.now + timeout / 2)
 
-    def _what_is_missing(self) -> str | None:
+    def _why_not_recovered(self) -> str | None:
         """Return why the cluster has not recovered yet; ``None`` if it has."""
         leader = self.cluster.leader()
         if leader is None:

@@ -1,7 +1,8 @@
 """
-A recorded history in words, and which part of it is worth seeing.
+Describes a recorded history in words, and picks the period worth showing.
 
-:mod:`hraftd.simulator.diagram` and :mod:`hraftd.simulator.page` both use these words.
+Both :mod:`hraftd.simulator.diagram` and :mod:`hraftd.simulator.page` use these
+descriptions.
 """
 
 from __future__ import annotations
@@ -22,19 +23,20 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.recording import Message, Recording, State
 
-#: The roles of servers that do not count.
+#: The roles of servers that do not count towards a majority.
 WITHOUT_VOTE = ("learner", "nonvoter", "removed")
 
-#: Events of the transcript that are shown in another way, or have another line for the
-#: server that they affect.
-_NOT_AGAIN = {
+#: Transcript events to skip, because they are shown in another way or the affected
+#: server has its own line for them.
+_SHOWN_ELSEWHERE = {
     *("elected", "compacted", "abandoned", "truncated", "kill", "power", "pause"),
     *("skew", "stop", "disk error", "slow disk", "disk full", "blackout", "died"),
     "hung disk",
 }
 
-#: What the network does; of other faults of it, one says who cannot reach whom.
-_OF_THE_NETWORK = {
+#: Descriptions of network faults. The remaining network faults are described by listing
+#: which servers cannot reach which.
+_NETWORK_FAULTS = {
     "clog": "messages between two servers are slow",
     "thin link": "a server's messages queue for bandwidth",
     "distance": "the servers move far apart",
@@ -44,9 +46,8 @@ _OF_THE_NETWORK = {
     "reset": "a connection breaks",
 }
 
-#: By kind of event at a server: whether it is good, and its weight when the part to be
-#: shown is chosen.
-_OF_SERVERS = {
+#: The tone of each kind of server event, and its weight in choosing the period to show.
+_SERVER_EVENTS = {
     "started": ("good", 1.5),
     "founded": ("good", 3.0),
     "restored": ("good", 8.0),
@@ -57,17 +58,19 @@ _OF_SERVERS = {
 #: Seconds that are shown before the first event and after the last one.
 _BEFORE, _AFTER = 0.012, 0.15
 
-#: The most seconds and the most messages in a part.
-_MOST_SECONDS, _MOST_MESSAGES = 2.5, 90
+#: The maximum duration and number of messages of an automatically chosen period.
+_MAX_SECONDS, _MAX_MESSAGES = 2.5, 90
 
 
 @frozen
 class Sentence:
+    """One line of the narrative that accompanies a history."""
+
     time: float
     text: str
-    #: ``good``, ``bad`` or neither.
+    #: ``good``, ``bad``, or empty for neutral.
     tone: str
-    #: The kind of event, and its weight when the part to be shown is chosen.
+    #: The kind of event, and its weight in choosing the period to show.
     kind: str = ""
     weight: float = 0.0
 
@@ -76,9 +79,9 @@ def part_of(
     recording: Recording, first: float | None, last: float | None
 ) -> tuple[float, float]:
     """
-    Return the first and the last moment to be shown, in seconds.
+    Return the start and end of the period to show, in seconds.
 
-    Without both, much happens in that part, or it is the second before a violation.
+    If neither is given, choose the busiest period, or the second before a violation.
     """
     now = recording.schedule.world.now
     if first is None and last is None:
@@ -96,21 +99,21 @@ def _busiest(recording: Recording, now: float) -> tuple[float, float]:
     sent += [one.invoked for one in recording.schedule.clients.operations]
     sent.sort()
     if recording.violated is not None:
-        some = sent[-2 * _MOST_MESSAGES :]
+        some = sent[-2 * _MAX_MESSAGES :]
         return max([0.0, recording.violated - 1.0, *some[:1]]), recording.violated
-    told = [one for one in sentences(recording) if one.weight]
+    described = [one for one in sentences(recording) if one.weight]
     best, chosen = (0.0, 0.0), (0.0, min(1.0, now))
-    for at, begin in enumerate(told):
+    for at, begin in enumerate(described):
         first = max(0.0, begin.time - _BEFORE)
         weights: dict[str, float] = {}
-        for end in told[at:]:
+        for end in described[at:]:
             last = min(end.time + _AFTER, now)
-            is_full = bisect(sent, last) - bisect(sent, first) > _MOST_MESSAGES
-            if is_full or last - first > _MOST_SECONDS:
+            is_full = bisect(sent, last) - bisect(sent, first) > _MAX_MESSAGES
+            if is_full or last - first > _MAX_SECONDS:
                 break
-            # A second event of the same kind is no news.
+            # A second event of the same kind adds no weight.
             weights[end.kind] = end.weight
-            # Of two parts with the same weight, the shorter is easier to read.
+            # If two periods have the same weight, the shorter one is easier to read.
             score = sum(weights.values()), first - last
             if score > best:
                 best, chosen = score, (first, last)
@@ -121,7 +124,7 @@ def _busiest(recording: Recording, now: float) -> tuple[float, float]:
 
 
 def sentences(recording: Recording) -> list[Sentence]:
-    """Return all sentences, in the order of time."""
+    """Return all sentences in chronological order."""
     found = [*_roles(recording), *_lines(recording), *_pauses(recording)]
     if recording.violated is not None:
         text = f"violated: {recording.violation}"
@@ -140,10 +143,10 @@ def _roles(recording: Recording) -> Iterator[Sentence]:
 
 
 def _change(before: State, state: State) -> tuple[str, float, str] | None:
-    """Return the kind, the weight and the words of a new role; mostly none."""
+    """Return the kind, weight and text of a role change, if it is notable."""
     match before.role, state.role:
         case _, "pre-candidate":
-            words = "hears no leader, and asks who would vote for it"
+            words = "has not heard from a leader, and starts a pre-vote"
             return "pre-candidate", 1.0, words
         case _, "candidate":
             return "candidate", 2.0, f"asks for votes in term {state.term}"
@@ -152,29 +155,29 @@ def _change(before: State, state: State) -> tuple[str, float, str] | None:
         case ("down", _) | (_, "down"):
             return None
         case "leader", _:
-            return "deposed", 2.5, "leads no more"
+            return "deposed", 2.5, "steps down"
         case "learner" | "nonvoter" | "removed", "follower":
-            return "member", 2.0, "has a vote now"
+            return "member", 2.0, "becomes a voter"
         case "follower", _:
-            return "member", 2.0, "has no vote now"
+            return "member", 2.0, "is no longer a voter"
     return None
 
 
 def _pauses(recording: Recording) -> Iterator[Sentence]:
     for server, intervals in recording.pauses.items():
         for one in intervals:
-            text = f"{server} stands still: nothing happens to it"
+            text = f"{server} is paused and handles no events"
             yield Sentence(one.began, text, "bad", "pause", 3.0)
 
 
 def _lines(recording: Recording) -> Iterator[Sentence]:
     for line in recording.schedule.transcript.said:
-        # Without details, which only a transcript needs.
+        # Drop the details that only a transcript needs.
         what, kind = re.split(" after | at s", line.what)[0], line.kind or ""
-        if kind in _NOT_AGAIN:
+        if kind in _SHOWN_ELSEWHERE:
             continue
         if line.who == "*" and what.startswith("trouble: "):
-            text = _OF_THE_NETWORK.get(kind) or _cut_off(recording, line.time)
+            text = _NETWORK_FAULTS.get(kind) or _cut_off(recording, line.time)
             if text:
                 yield Sentence(line.time, text, "bad", kind, 3.0)
         elif line.who == "*":
@@ -185,7 +188,7 @@ def _lines(recording: Recording) -> Iterator[Sentence]:
             text = f"operators {what.partition(': ')[0]}: {outcome}"
             yield Sentence(line.time, text, "", kind, 4.0 if is_done else 0.3)
         elif line.who in recording.states:
-            tone, weight = _OF_SERVERS.get(kind or what, ("bad", 3.0))
+            tone, weight = _SERVER_EVENTS.get(kind or what, ("bad", 3.0))
             before = [one for one in recording.states[line.who] if one.time < line.time]
             is_leader = tone == "bad" and before and before[-1].role == "leader"
             who = f"{line.who}, the leader," if is_leader else line.who
@@ -193,7 +196,7 @@ def _lines(recording: Recording) -> Iterator[Sentence]:
 
 
 def _cut_off(recording: Recording, time: float) -> str:
-    """Return who cannot reach whom from a moment on; empty if that is as before."""
+    """Describe the paths that became blocked at this time; empty if none did."""
     unheard = defaultdict[str, list[str]](list)
     for (sender, receiver), intervals in sorted(recording.blocks.items()):
         if any(one.began == time for one in intervals):
@@ -202,15 +205,15 @@ def _cut_off(recording: Recording, time: float) -> str:
     for sender, receivers in unheard.items():
         senders[_listed(receivers)].append(sender)
     ways = {_listed(some): others for others, some in senders.items()}
-    told = []
+    described = []
     for some, others in ways.items():
         if ways.get(others) != some:
-            told.append(f"{some} cannot reach {others}")
+            described.append(f"{some} cannot reach {others}")
         elif (len(some), some) < (len(others), others):
-            told.append(
+            described.append(
                 f"{some} {'are' if ' ' in some else 'is'} cut off from {others}"
             )
-    return "; ".join(told)
+    return "; ".join(described)
 
 
 def _listed(names: list[str]) -> str:
@@ -223,10 +226,11 @@ def _listed(names: list[str]) -> str:
 
 def in_words(message: Message) -> tuple[str, str]:
     """
-    Return the style of a message's arrow and the words beside it.
+    Return the style and the label of a message's arrow.
 
-    They are those of a laboratory; there are no words if nothing comes of the message.
-    A client's request on its way to the leader, and its answer, are ``forwarded``.
+    The labels are the same as in ``hraftd dev``. A message that has no effect gets an
+    empty label. A client request forwarded to the leader and its response have the
+    style ``forwarded``.
     """
     question, content = message.question, message.content
     if question is None and isinstance(content, Request):

@@ -1,4 +1,4 @@
-"""The sums of many schedules, as a table."""
+"""Totals over many schedules, formatted as a table."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.runs import Result
 
-#: Outcomes of clients' requests are classes, so their names begin with a capital
-#: letter, but for requests that the client has given up.
+#: Outcomes of client requests are named after classes, so they begin with a capital
+#: letter. The exception is a request that the client abandoned.
 _ABANDONED = "abandoned"
 
 
@@ -47,23 +47,23 @@ class Summary:
         self.seen += result.seen
 
     def lines(self, took: float) -> Iterator[str]:
-        """Return the table; all schedules together took so many real seconds."""
+        """Yield the lines of the table. ``took`` is the wall-clock time in seconds."""
         rate = f"{self.schedules / took:.1f} a second" if took else "at once"
         for number, what in (
             (f"{self.schedules}", f"schedules in {duration(took)}, {rate}"),
             (duration(self.seconds), "of virtual time"),
             (f"{self.events}", "events"),
-            (f"{self.requests}", "requests of clients"),
+            (f"{self.requests}", "client requests"),
         ):
             yield f"{number:>12} {what}"
         groups: dict[str, dict[str, int]] = {
-            # A zero is worth knowing too: that fault was not tested.
+            # Show zeros too: they mean that a fault was not tested.
             "faults": dict.fromkeys(KINDS, 0),
-            "what became of servers": {},
-            "clusters in the end": {},
-            "what clients wanted": {},
-            "what clients were told": {},
-            "what operators were told": {},
+            "server events": {},
+            "final cluster sizes": {},
+            "client requests": {},
+            "client outcomes": {},
+            "operator outcomes": {},
         }
         for kind, count in self.seen.items():
             groups[_group_of(kind)][kind] = count
@@ -78,11 +78,11 @@ def _group_of(kind: str) -> str:
     if kind in KINDS:
         return "faults"
     if kind.startswith("of "):
-        return "clusters in the end"
+        return "final cluster sizes"
     if kind.startswith("to "):
-        return "what clients wanted"
+        return "client requests"
     if ": " in kind:
-        return "what operators were told"
+        return "operator outcomes"
     if kind[0].isupper() or kind == _ABANDONED:
-        return "what clients were told"
-    return "what became of servers"
+        return "client outcomes"
+    return "server events"

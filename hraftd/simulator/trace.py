@@ -1,11 +1,11 @@
 """
-The transcript of a world: what happened, in lines, to be read or compared.
+The transcript of a world: one line per event, for reading or comparing.
 
 Each line has a time, a subject and a sentence. The subject is the id of a server or the
 name of a client; ``*`` is the whole world, ``ops`` the operators, ``log`` a line that a
 server logged, and ``!`` a violation.
 
-Most transcripts are not kept. So code that would have to compute a sentence asks
+Most transcripts are discarded, so code that would have to format a line checks
 :attr:`Transcript.is_open` first.
 """
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def shortened(text: str) -> str:
-    """Return a text in which large values are cut off, which are padded with dots."""
+    """Abbreviate the runs of dots that pad large values in ``text``."""
     return re.sub(r"\.{4,}", "...", text)
 
 
@@ -47,7 +47,7 @@ class Transcript:
     #: Whether lines are kept.
     is_open: bool = False
     said: list[Line] = field(factory=list)
-    #: The number of events of each kind; also counted if no lines are kept.
+    #: The number of events of each kind, counted even if no lines are kept.
     seen: Counter[str] = field(factory=Counter)
 
     @property
@@ -55,6 +55,7 @@ class Transcript:
         return list(map(str, self.said))
 
     def say(self, who: str, what: str, kind: str | None = None) -> None:
+        """Add a line, if lines are being kept."""
         if self.is_open:
             self.said.append(Line(self._world.now, who, shortened(what), kind))
 

@@ -1,4 +1,4 @@
-"""The version and the commit that run: with other code, a seed is another history."""
+"""The running version and commit. A seed is reproducible only with the same code."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import hraftd
 
 
 def origin() -> str:
-    """Return which version runs, and which commit if that is known."""
+    """Describe the running version, and the commit if it is known."""
     found = [f"hraftd {hraftd.__version__}"]
     checkout = Path(hraftd.__file__).parent.parent
-    # An installation may be in somebody else's checkout.
+    # The package may be installed inside another project's checkout.
     if os.path.exists(checkout / ".git"):
         command = ["git", "-C", str(checkout), "rev-parse", "HEAD"]
         with suppress(OSError, CalledProcessError):
             commit = check_output(command, text=True, stderr=DEVNULL).strip()
-            found.append(f"commit {commit}, and whatever was changed since")
+            found.append(f"commit {commit}, plus any uncommitted changes")
     return f"with {', '.join(found)}"

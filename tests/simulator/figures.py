@@ -81,14 +81,14 @@ class Figure:
 FIGURES = (
     Figure(
         "crash",
-        r"(s\d), the leader, is killed(?=.*\1 starts).*hears no leader"
+        r"(s\d), the leader, is killed(?=.*\1 starts).*starts a pre-vote"
         r".*asks for votes in term.*leads term",
         8,
         r"restored|killed.*\n.*killed",
     ),
     Figure(
         "partition",
-        r"(s\d) stands still.*leads term.*\1 goes on.*\1 leads no more",
+        r"(s\d) is paused.*leads term.*\1 goes on.*\1 steps down",
         10,
     ),
     Figure(

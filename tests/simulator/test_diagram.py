@@ -7,7 +7,7 @@ from itertools import combinations, pairwise
 from typing import TYPE_CHECKING
 from xml.etree.ElementTree import fromstring
 
-from hraftd.simulator.diagram import _LETTER, draw
+from hraftd.simulator.diagram import _CHAR_WIDTH, draw
 
 if TYPE_CHECKING:
     from hraftd.simulator.recording import Recording
@@ -51,7 +51,7 @@ def test_labels_never_overlap(recording: Recording) -> None:
     ]
     assert len(labels) > 50
     for (x, y, length), (other_x, other_y, other) in combinations(labels, 2):
-        is_beside = x + length * _LETTER <= other_x or other_x + other * _LETTER <= x
+        is_beside = x + length * _CHAR_WIDTH <= other_x or other_x + other * _CHAR_WIDTH <= x
         assert is_beside or abs(y - other_y) > 11
 
 

@@ -1,15 +1,15 @@
 """
-Compares what clients were told with what was committed.
+Compares the responses that clients received with the committed log.
 
-The log is the order of all writes, and a simulation knows the whole log. So there is no
-need to search for an order that explains a history, as a general check of
-linearizability does. An answer names the index of its entry, or of the last change that
-a read saw. It is enough to check that a request which began after an answer arrived
-does not get an older index. The effect of each command is computed here once more, in a
-few lines, and not by the store that is to be checked.
+The log orders all writes, and a simulation knows the whole log. Unlike a general
+linearizability checker, this one therefore does not have to search for an order that
+explains the history. Each response carries the index of its entry, or of the last
+change that a read saw. It is enough to check that a request which began after a
+response arrived does not get an older index. The effect of each command is recomputed
+by a small model here, rather than by the store under test.
 
-:func:`check_history` also checks the other promises to clients: an acknowledged write
-is in the log, a declined one is not, and none is applied twice.
+:func:`check_history` also checks the other guarantees to clients: an acknowledged write
+is in the log, a rejected write is not, and no write is applied twice.
 """
 
 from __future__ import annotations
@@ -51,50 +51,50 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Entry
     from hraftd.simulator.world.clock import Process, World
 
-#: The levels of reads that must be linearizable.
+#: The read levels that must be linearizable.
 FRESH = (ReadLevel.LEASE, ReadLevel.LINEARIZABLE, ReadLevel.STRONG)
 
-#: Milliseconds by which a time in the log may be late, as it is rounded to whole ones.
+#: The tolerance for log timestamps, which are rounded to whole milliseconds.
 _ROUNDED = 1.001
 
-#: By key: the indexes of all its changes, and its value after each.
+#: For each key, the indexes of all its changes and its value after each change.
 _Changes: TypeAlias = "dict[str, tuple[list[int], list[str | None]]]"
 
 
 @frozen
 class Read:
-    """The answer to a read: what the key holds; ``None`` if there is no such key."""
+    """The result of a read: the key's value, or ``None`` if the key is absent."""
 
     found: Versioned | None
 
 
 @define(eq=False)
 class Operation:
-    """A client's request, and the answer to it."""
+    """A client's request and its response."""
 
     #: The client's name; each client has one request at a time.
     client: str
     key: str
     #: The command, or the level at which the key is to be read.
     request: Write | ReadLevel
-    #: When it began: in seconds, and its place in the order of all beginnings and
-    #: answers.
+    #: When the request began: in seconds, and as a position in the sequence of all
+    #: requests and responses.
     invoked: float
     invoked_as: int
-    #: The same for its answer; ``None`` if there was none.
+    #: The same for the response; ``None`` if there was none.
     returned: float | None = None
     returned_as: int | None = None
     outcome: Applied | Read | Refusal | None = None
     #: The server that it was first sent to.
     server: str = ""
-    #: The token that makes it safe to send a write again.
+    #: The idempotency token that makes a write safe to retry.
     token: str | None = None
-    #: Whether its outcome was unknown once, so that a later error does not mean that it
-    #: was not carried out.
+    #: Whether any attempt had an unknown outcome. If so, a later error does not prove
+    #: that the request had no effect.
     is_unsure: bool = False
 
     def __str__(self) -> str:
-        """Return the request and its answer as error messages name them."""
+        """Describe the request and its response for error messages."""
         request = repr(self.request)
         if len(request) >= 99:
             request = request[:99] + "..."
@@ -120,11 +120,11 @@ class Operation:
 
 @define
 class _Order:
-    """The effects of all committed commands, in their order."""
+    """A model of the store that replays all committed commands in order."""
 
     committed: Mapping[int, Entry]
     changes: _Changes = field(factory=dict)
-    #: How often which command was committed.
+    #: How many times each command was committed.
     times: dict[bytes, int] = field(factory=dict)
     #: The index and the bytes of each write in the log, retries included.
     places: set[tuple[int, bytes]] = field(factory=set)
@@ -132,15 +132,16 @@ class _Order:
     results: dict[tuple[int, bytes], object] = field(factory=dict)
     #: The result of the first write with each token.
     tokens: dict[str, object] = field(factory=dict)
-    #: The latest time in the log, and by key the time at which it expires.
+    #: The latest timestamp in the log, and the expiry time of each key.
     clock: int = 0
     deadlines: dict[str, int] = field(factory=dict)
-    #: Each time in the log, and the command that has it.
+    #: Each timestamp in the log, with the command that carries it.
     told: list[tuple[int, bytes]] = field(factory=list)
-    #: How many keys have expired, and what batches have held.
+    #: Counts of expired keys, and of batched writes by kind.
     seen: Counter[str] = field(factory=Counter)
 
     def read_log(self, keys: Sequence[str]) -> None:
+        """Replay the committed log, starting with all ``keys`` absent."""
         for key in keys:
             self.changes[key] = ([0], [None])
         for index in sorted(self.committed):
@@ -163,40 +164,42 @@ class _Order:
                 self._read_writes(index, command.command)
 
     def _read_writes(self, index: int, command: Command) -> None:
-        """Carry out the writes of one entry, one after the other."""
+        """Apply the writes of one entry in order."""
         writes = _writes_in(command)
         _check_independent(index, [write for _, write in writes])
-        room = command.result_bytes if isinstance(command, Batch) else inf
+        budget = command.result_bytes if isinstance(command, Batch) else inf
         for token, write in writes:
             is_retry = token in self.tokens
             if len(writes) > 1:
                 kind = "retry" if is_retry else type(write).__name__.lower()
                 self.seen[f"batched {kind}"] += 1
-            result = self.tokens[token] if token in self.tokens else self._try(write)
-            if _size_of(result) > room:
+            result = (
+                self.tokens[token] if token in self.tokens else self._dry_run(write)
+            )
+            if _size_of(result) > budget:
                 self.seen["skipped in a batch"] += 1
                 continue
-            room -= _size_of(result)
+            budget -= _size_of(result)
             encoded = encode_command(
                 write if token is None else Idempotent(token, write)
             )
             self.times[encoded] = self.times.get(encoded, 0) + 1
             self.places.add((index, encoded))
             if not is_retry:
-                result = self.results[index, encoded] = self._carry_out(index, write)
+                result = self.results[index, encoded] = self._apply(index, write)
                 if token is not None:
                     self.tokens[token] = result
 
-    def _try(self, write: Write) -> object:
+    def _dry_run(self, write: Write) -> object:
         """Return the result that a transaction would have, without changing a key."""
         if not isinstance(write, Transaction):
             return None
         trial = _Order({})
         for key, (indexes, values) in self.changes.items():
             trial.changes[key] = indexes[-1:], values[-1:]
-        return trial._carry_out(0, write)
+        return trial._apply(0, write)
 
-    def _carry_out(self, index: int, command: Write | Part) -> object:
+    def _apply(self, index: int, command: Write | Part) -> object:
         match command:
             case Set(pairs, ttl):
                 for key, value in pairs:
@@ -213,8 +216,7 @@ class _Order:
             case Transaction(conditions, then, otherwise):
                 holds = all(map(self._holds, conditions))
                 results = [
-                    self._carry_out(index, one)
-                    for one in (then if holds else otherwise)
+                    self._apply(index, one) for one in (then if holds else otherwise)
                 ]
                 return TransactionResult(holds, tuple(results))  # type: ignore[arg-type]
             case _:
@@ -253,7 +255,7 @@ class _Order:
 
     def seen_by(self, operation: Operation, since: int) -> int:
         """
-        Return the first index, from ``since`` on, at which a read's result was correct.
+        Return the first index, at or after ``since``, at which a read was correct.
 
         :param since: the index that a linearizable read must have seen.
         """
@@ -283,7 +285,7 @@ class _Order:
 
 
 def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
-    """Return the writes of clients in a command, each with its token."""
+    """Return the client writes in a command, each with its token."""
     match command:
         case Batch(writes):
             return [(each.token, each.write) for each in writes]
@@ -299,9 +301,9 @@ def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
 
 
 def _check_independent(index: int, writes: Sequence[Write]) -> None:
-    """Check that no write of an entry changes a key that another one names."""
+    """Check that no write in an entry changes a key that another write uses."""
     for one, other in permutations(writes, 2):
-        shared = _named(one, changed_only=True) & _named(other, changed_only=False)
+        shared = _keys_of(one, changed_only=True) & _keys_of(other, changed_only=False)
         if shared:
             raise InvariantViolated(
                 f"one write in entry {index} changes {min(shared)}, which another one "
@@ -309,8 +311,8 @@ def _check_independent(index: int, writes: Sequence[Write]) -> None:
             )
 
 
-def _named(part: Write | Part, *, changed_only: bool) -> set[str]:
-    """Return the keys in a write, without the function that the batcher relies on."""
+def _keys_of(part: Write | Part, *, changed_only: bool) -> set[str]:
+    """Return the keys that a write uses, independently of the batcher's code."""
     match part:
         case Set(pairs):
             return {key for key, _ in pairs}
@@ -319,14 +321,14 @@ def _named(part: Write | Part, *, changed_only: bool) -> set[str]:
         case Transaction(conditions, then, otherwise):
             keys = set() if changed_only else {each.key for each in conditions}
             for operation in (*then, *otherwise):
-                keys |= _named(operation, changed_only=changed_only)
+                keys |= _keys_of(operation, changed_only=changed_only)
             return keys
         case _:
             return {part.key}
 
 
 def _size_of(result: object) -> int:
-    """Return the bytes of the values in a result; they are ASCII."""
+    """Return the size in bytes of the values in a result, which are ASCII."""
     found = result.results if isinstance(result, TransactionResult) else ()
     return sum(
         INDEX_BYTES + len(each.value) for each in found if isinstance(each, Versioned)
@@ -336,24 +338,24 @@ def _size_of(result: object) -> int:
 @define(eq=False)
 class Stamps:
     """
-    Records at which moment of the world each time was written into a command.
+    Records the virtual time at which each command received its timestamp.
 
-    Keys expire by the time in the log alone. Between any two entries it may not advance
-    more than the time of the world. Then no key lives shorter than was asked for,
-    whenever a client might have set it.
+    Key expiry depends only on the timestamps in the log. Between any two entries, they
+    must not advance by more than the world's time did. This guarantees that no key
+    expires before its TTL, no matter when a client set it.
     """
 
     world: World
-    #: By encoded command: the first and the last moment at which it got its time.
+    #: The first and last time at which each encoded command was stamped.
     _first: dict[bytes, float] = field(factory=dict)
     _last: dict[bytes, float] = field(factory=dict)
-    #: The speeds of the clocks of all processes.
+    #: The clock rates of all processes.
     _rates: set[float] = field(factory=set)
 
     def recorded(
         self, process: Process, stamp: Callable[[bytes], bytes | None]
     ) -> Callable[[bytes], bytes | None]:
-        """Return a function that does the same as ``stamp`` and records when."""
+        """Wrap ``stamp`` so that the time of each stamping is recorded."""
         self._rates.add(process.rate)
 
         def watched(command: bytes) -> bytes | None:
@@ -367,21 +369,20 @@ class Stamps:
 
     def check(self, told: Sequence[tuple[int, bytes]]) -> None:
         """
-        Check that the time in the log never goes back, nor too fast.
+        Check that log timestamps never decrease or advance too fast.
 
-        It may not be faster than the clocks. That is checked only if all clocks have
-        the same speed, since there is no exact limit otherwise.
+        They must not advance faster than the servers' clocks. This is checked only if
+        all clocks run at the same rate, since there is no exact bound otherwise.
 
-        :param told: each time in the log and the command that has it, in their order.
-        :raises InvariantViolated: if not.
+        :param told: each timestamp in the log with its command, in log order.
+        :raises InvariantViolated: if either rule is broken.
         """
         for (before, _), (now, _) in pairwise(told):
             require(now >= before, f"{now} ms were told behind {before} ms")
         if len(self._rates) > 1:
             return
         [rate] = self._rates
-        #: The least number of milliseconds by which a time was ahead of the clocks so
-        #: far.
+        #: The smallest lead of any timestamp over the clocks so far, in milliseconds.
         least = inf
         for now, command in told:
             ahead = now - self._last[command] * rate * 1000
@@ -400,9 +401,10 @@ def check_history(
     stamps: Stamps | None = None,
 ) -> Counter[str]:
     """
-    Compare the answers to clients with the log, which is given by index.
+    Check the clients' responses against the committed entries, keyed by index.
 
     :return: how many keys have expired, and how many writes of each kind were batched.
+    :raises InvariantViolated: if a response is inconsistent with the log.
     """
     order = _Order(committed)
     order.read_log(keys)
@@ -416,7 +418,7 @@ def check_history(
         if operation.command is not None:
             _check_write(operation, operation.command, order)
     moments.sort(key=lambda moment: moment[0])
-    #: The highest index in any answer so far, and the same when each request began.
+    #: The highest index in any response so far, and its value when each request began.
     known = 0
     known_before: dict[Operation, int] = {}
     for _, is_return, operation in moments:

@@ -1,10 +1,10 @@
 """
-Checks that a cluster keeps working while a minority of it is slow.
+Checks that a cluster keeps working while a minority of its voters is slow.
 
-The other checks are about safety, and only ask for progress once all faults have ended.
-This one degrades a minority of the voters and leaves it so: their disks hang or are
-slow, or the links to them are thin. A healthy majority is left, so every write has to
-succeed within a bound.
+The other checks are about safety, and require progress only after all faults have
+ended. This check degrades a minority of the voters and keeps them degraded: their disks
+hang or are slow, or the links to them have little bandwidth. A healthy majority
+remains, so every write must succeed within a bounded time.
 """
 
 from __future__ import annotations
@@ -23,43 +23,44 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.world.machines import Machine, SimulatedCluster
 
-#: Within this many election timeouts a write has to succeed, retries included. With
-#: the default timeout that is three seconds.
+#: A write must succeed within this many election timeouts, including retries. With the
+#: default timeout, that is three seconds.
 WRITE_TIMEOUTS = 6
 
 #: Seconds between two writes, and between two attempts.
 _PAUSE = 0.2
 
-#: Seconds within which all members have to be connected before the trial.
+#: Seconds to wait for all members to connect before the check starts.
 _LINK_SECONDS = 8.0
 
-#: Seconds for a sync on a slow disk, and bytes per second on a thin link.
+#: The sync time of a slow disk in seconds, and the bytes per second of a thin link.
 _SLOW_SYNC = 4.0
 _THIN_LINK = 2000
 
 
 @define(eq=False)
 class DegradedMinority:
-    """One trial in a cluster that has recovered from all faults."""
+    """One run of the check, on a cluster that has recovered from all faults."""
 
     _cluster: SimulatedCluster
     _rng: Random
 
     def run(self) -> None:
         """
-        Degrade a minority for longer than a stall timeout, write, and repair it.
+        Degrade a minority, write for longer than the stall timeout, then repair it.
 
         :raises InvariantViolated: if a write does not succeed in time.
         """
         cluster, world = self._cluster, self._cluster.world
         for machine in cluster.running:
             assert machine.running is not None
-            # A crash may still be waiting for this server's next write.
+            # Cancel any crash that is still waiting for this server's next write.
             machine.running.storage.on_write = None
         is_stopping = any(machine.is_stopping for machine in cluster.running)
         if is_stopping or not self._wait_for_links():
-            # A server is about to end, or the leader has moved so that the others
-            # cannot forward writes to it. Then the majority may not be healthy.
+            # A server is about to exit, or the leader has changed its address and the
+            # others cannot forward writes to it. In either case the majority may not be
+            # healthy.
             return
         leader = cluster.leader()
         assert leader is not None
@@ -82,7 +83,7 @@ class DegradedMinority:
         cluster.network.heal()
 
     def _wait_for_links(self) -> bool:
-        """Return whether all members connect to each other before long."""
+        """Wait for all members to connect; return whether they did in time."""
         world = self._cluster.world
         deadline = world.now + _LINK_SECONDS
         while world.now < deadline:
@@ -97,9 +98,10 @@ class DegradedMinority:
         return False
 
     def _degrade(self, machine: Machine, leads: bool) -> str:
-        """Make one part of a machine slow, and say which."""
+        """Slow down a machine's disk or links, and return a description."""
         name, disk = machine.server_id, machine.disk
-        # A leader's thin uplink leaves no healthy majority that includes the leader.
+        # Never throttle the leader's links: no majority that includes the leader would
+        # then be healthy.
         match self._rng.randrange(2 if leads else 3):
             case 0:
                 disk.is_hung = True
@@ -113,7 +115,7 @@ class DegradedMinority:
                 return f"the links to {name} are thin"
 
     def _write(self, machine: Machine, what: str) -> None:
-        """Commit an empty entry through this server, which then has to apply it."""
+        """Commit an empty entry through this server, and wait for it to be applied."""
         world = self._cluster.world
         timeout = max(
             one.server.consensus.timing.election_timeout

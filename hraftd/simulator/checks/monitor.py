@@ -1,14 +1,15 @@
 """
 Passes everything that simulated servers do to the checks.
 
-:class:`Monitor` tells :class:`~hraftd.simulator.checks.observer.Observer`, which has
-the invariants, what each server writes, sends, applies and restores. It looks at a
-server after each event that has changed its state, and at all servers together whenever
-the leader changes. It also compares state machines: two that have applied the same
-entries must be equal.
+:class:`Monitor` reports what each server writes, sends, applies and restores to
+:class:`~hraftd.simulator.checks.observer.Observer`, which checks the invariants. It
+checks a server after each event that changes the server's state, and checks all servers
+together whenever the leader changes. It also compares state machines: two that have
+applied the same entries must be equal.
 
-Exceptions in real code may end in a Deferred that nobody handles. So the first
-violation is kept in :attr:`Monitor.violation`, even if its exception is lost.
+An exception raised inside the code under test may end up in a Deferred that nothing
+handles. The first violation is therefore kept in :attr:`Monitor.violation`, even if its
+exception is lost.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.trace import Transcript
 
 #: The methods of a server that return a Deferred to clients and operators.
-_QUESTIONS = (
+_REQUEST_METHODS = (
     "add_server",
     "ask_leader",
     "propose",
@@ -49,10 +50,10 @@ _QUESTIONS = (
 
 def state_of(store: KeyValueStore) -> tuple[object, ...]:
     """
-    Return the content of a store.
+    Return the contents of a store in a form that can be compared.
 
-    It has the keys, the number of tokens, the time, the number of keys that will
-    expire, and when the next one does.
+    The result holds the keys, the number of tokens, the store's clock, the number of
+    keys with a TTL, and the time of the next expiry.
     """
     keys = store.page("", None, 99).items
     return keys, store.tokens, store.clock, store.deadlines, store.next_due
@@ -76,7 +77,7 @@ class MonitoredStore(KeyValueStore):
     def apply_in_steps(
         self, index: int, command: bytes
     ) -> Generator[None, None, object] | None:
-        """Apply a long command as :meth:`apply`, with up to six pauses more."""
+        """Apply a long command like :meth:`apply`, with up to six extra yields."""
         steps = super().apply_in_steps(index, command)
         return None if steps is None else self._compared(index, steps)
 
@@ -96,8 +97,8 @@ class _MonitoredServer:
 
     core: ConsensusModule
     store: MonitoredStore
-    #: The fields that decide whether it has changed.
-    looked: tuple[object, ...] = ()
+    #: The fields that are compared to detect a change.
+    fingerprint: tuple[object, ...] = ()
     led_term: int | None = None
     last_index: int = 0
     last_term: int = 0
@@ -108,7 +109,7 @@ class Monitor:
     Checks all servers of one world.
 
     :ivar violation: the first error; ``None`` if there was none.
-    :ivar on_elected: called with the id and term of each server that begins to lead.
+    :ivar on_elected: called with the id and term of each newly elected leader.
     """
 
     def __init__(self, transcript: Transcript) -> None:
@@ -117,13 +118,13 @@ class Monitor:
         self.on_elected: Callable[[str, int], object] = lambda *_: None
         self._transcript = transcript
         self._watched: dict[str, _MonitoredServer] = {}
-        #: By index of a command: the content of the store after it.
+        #: The contents of the store after the command at each index.
         self._states: dict[int, tuple[object, ...]] = {}
-        #: The last index and the digest of each snapshot that was compared with that.
+        #: The last index and digest of each snapshot that has already been checked.
         self._compared: set[tuple[int, bytes]] = set()
 
     def object_to(self, error: BaseException) -> None:
-        """Record an error, unless there was one before."""
+        """Record an error, unless one has already been recorded."""
         if self.violation is None:
             self.violation = error
             self._transcript.say("!", f"{type(error).__name__}: {error}")
@@ -132,22 +133,22 @@ class Monitor:
         assert failure.value is not None
         self.object_to(failure.value)
 
-    def _show(self, tell: Callable[..., object], *arguments: Any) -> None:
+    def _show(self, check: Callable[..., object], *arguments: Any) -> None:
         try:
-            tell(*arguments)
+            check(*arguments)
         except InvariantViolated as error:
             self.object_to(error)
             raise
 
-    # The start and the end of servers.
+    # Servers starting and stopping.
 
     def enter(self, core: ConsensusModule, store: MonitoredStore) -> None:
-        """Check a server from now on. It has read its disk and done nothing else."""
+        """Start checking a server that has loaded its disk but not yet run."""
         self._watched[core.server_id] = _MonitoredServer(core, store)
         self._show(self.observer.observe, core)
         if core.log.snapshot is not None:
             self._show(self._compare_stored, core.server_id, core.log.snapshot, store)
-        # The algorithm reports its events to nobody, so its methods are replaced.
+        # The algorithm has no event hooks, so wrap its methods.
         ready, read_index, restored = core.ready, core.read_index, core.restored
         handle = core.handle
 
@@ -164,7 +165,7 @@ class Monitor:
             return response
 
         def watched_ready(tell: int | None) -> Ready:
-            # The state before was checked after the previous event.
+            # The state on entry was already checked after the previous event.
             result = ready(tell)
             if result.committed or result.confirmed_reads:
                 self._show(self.observer.handed_out, core, result)
@@ -199,7 +200,7 @@ class Monitor:
         core = watched.core
         log = core.log
         last_index, last_term = log.last_index, log.last_term
-        looks = (
+        fingerprint = (
             core.current_term,
             core.voted_for,
             core.role.__class__,
@@ -209,9 +210,9 @@ class Monitor:
             last_term,
             log.snapshot,
         )
-        if looks == watched.looked:
+        if fingerprint == watched.fingerprint:
             return
-        watched.looked = looks
+        watched.fingerprint = fingerprint
         self._show(self.observer.observe, core)
         if watched.last_index > log.snapshot_index and not log.matches(
             watched.last_index, watched.last_term
@@ -229,6 +230,7 @@ class Monitor:
             self._show(self.compare_all)
 
     def compare_all(self) -> None:
+        """Check the invariants that relate all running servers to each other."""
         check_group([watched.core for watched in self._watched.values()])
 
     # Writes and messages.
@@ -243,7 +245,7 @@ class Monitor:
         pieces: Sequence[Piece],
         first_index: int,
     ) -> None:
-        """Check a server's own snapshot that has replaced its log on the disk."""
+        """Check a local snapshot that has replaced part of the log on disk."""
         self._transcript.count(
             "compacted",
             server_id,
@@ -262,7 +264,7 @@ class Monitor:
         self._show(self.observer.answered, server_id, request, response)
 
     def expect_read_index(self, follower_id: str) -> Callable[[int], int]:
-        """Return a check for the answer to a question that a follower asks now."""
+        """Return a check for the read index that a follower is requesting now."""
         committed = max(self.observer.committed, default=0)
 
         def check(index: int) -> int:
@@ -295,7 +297,7 @@ class Monitor:
     ) -> None:
         which = snapshot.last_index, snapshot.digest
         if which in self._compared:
-            # Another server had the same one; the observer compares the pieces.
+            # Another server had the same snapshot; the observer compares the pieces.
             return
         self._compared.add(which)
         store = KeyValueStore()
@@ -324,10 +326,11 @@ class Monitor:
 
 def record_questions(server: RaftServer) -> dict[Deferred[Any], str]:
     """
-    Return what a server has been asked from now on, and has not answered.
+    Track a server's pending requests, and return them as a live mapping.
 
-    Clients time out after some seconds, so they cannot tell a forgotten request from a
-    slow one. But a server that was stopped in order has answered everything.
+    Clients time out after a few seconds, so they cannot distinguish a forgotten request
+    from a slow one. After a graceful shutdown, however, the server must have answered
+    every request.
     """
     unanswered: dict[Deferred[Any], str] = {}
 
@@ -346,5 +349,5 @@ def record_questions(server: RaftServer) -> dict[Deferred[Any], str]:
 
         return asked
 
-    vars(server).update((name, recorded(name)) for name in _QUESTIONS)
+    vars(server).update((name, recorded(name)) for name in _REQUEST_METHODS)
     return unanswered

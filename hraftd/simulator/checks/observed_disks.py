@@ -3,11 +3,11 @@ The content of all disks, and the checks that depend on it.
 
 :class:`ObservedDisks` is the part of
 :class:`~hraftd.simulator.checks.observer.Observer` that checks writes and messages: no
-disk loses a committed entry, no two snapshots are mixed, and no message is sent before
-what it promises is on disk.
+disk loses a committed entry, pieces of different snapshots are never mixed, and no
+message is sent before the state that it promises is on disk.
 
 Raft 5.1 to 5.4 and 7, "updated on stable storage before responding"; dissertation 3.8
-and 10.2.1 for what has to be on disk when, 5.1 for what a snapshot stands for.
+and 10.2.1 (what must be on disk, and when) and 5.1 (what a snapshot replaces).
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ class ObservedDisk:
     received: list[Piece] = Factory(list)
     #: The last index that the running server has applied.
     applied: int = 0
-    #: Up to this index, the entries that the server believes to be on disk were
-    #: compared.
+    #: The index up to which the server's stable entries have been compared with the
+    #: disk.
     compared: int = 0
 
     @property
@@ -63,7 +63,7 @@ class ObservedDisk:
 
 class ObservedDisks:
     """
-    Checks every write, and every message that promises something about a disk.
+    Checks every write, and every message that implies durable state.
 
     All methods raise :exc:`~hraftd.raft.invariants.InvariantViolated`.
 
@@ -74,7 +74,7 @@ class ObservedDisks:
         self.committed: dict[int, Entry] = {}
         #: The committed configurations, in the order of their indexes.
         self._configurations: dict[int, Configuration] = {}
-        #: By digest: the pieces of each snapshot that was on any disk.
+        #: The pieces of every snapshot that has been on any disk, keyed by digest.
         self._contents: dict[bytes, tuple[Piece, ...]] = {}
         self._disks: dict[str, ObservedDisk] = {}
 
@@ -102,10 +102,10 @@ class ObservedDisks:
             self._replace(server_id, ready.entries[0].index, ready.entries)
 
     def _replace(self, server_id: str, first: int, entries: tuple[Entry, ...]) -> None:
-        """Replace all entries of a disk from an index on by these."""
+        """Replace a disk's entries from index ``first`` onwards with ``entries``."""
         disk = self._disks[server_id]
         written = {entry.index: entry for entry in entries}
-        # The entries of a disk are in the order of their indexes, without a gap.
+        # A disk's entries are in index order, with no gaps.
         begin, end = next(iter(disk.entries), 0), next(reversed(disk.entries), 0)
         for index in range(max(first, begin), end + 1):
             lost = disk.entries.pop(index)
@@ -131,7 +131,7 @@ class ObservedDisks:
         pieces: Iterable[Piece],
         first_index: int,
     ) -> None:
-        """Check a server's own snapshot, behind which its log begins at that index."""
+        """Check a local snapshot, after which the log starts at ``first_index``."""
         disk = self._disks[server_id]
         require(
             snapshot.last_index <= disk.applied,
@@ -154,7 +154,7 @@ class ObservedDisks:
         snapshot: Snapshot,
         pieces: tuple[Piece, ...],
     ) -> None:
-        """Check that a new snapshot on a disk is later, and complete (camunda 3573)."""
+        """Check that a saved snapshot is newer and complete (camunda 3573)."""
         self._check_snapshot(server_id, snapshot)
         require(
             snapshot.last_index > disk.snapshot_index,
@@ -174,8 +174,8 @@ class ObservedDisks:
         """
         Check that a snapshot contains committed entries only.
 
-        Its configuration must be the latest one up to its last index. One that is not
-        committed yet may never be (canonical/raft 250).
+        Its configuration must be the latest one up to its last index. An uncommitted
+        configuration might never be committed (canonical/raft 250).
         """
         last = self.committed.get(snapshot.last_index)
         require(
@@ -192,7 +192,7 @@ class ObservedDisks:
         )
 
     def _holds(self, disk: ObservedDisk, index: int, term: int) -> bool:
-        """Whether the entry of that index and term is on a disk, or in its snapshot."""
+        """Whether a disk holds this entry, in its log or in its snapshot."""
         entry = disk.entries.get(index)
         if entry is None and index <= disk.snapshot_index:
             # All entries in a snapshot are committed.
@@ -200,7 +200,7 @@ class ObservedDisks:
         return index == 0 or (entry is not None and entry.term == term)
 
     def called(self, server_id: str, request: Request) -> None:
-        """Check that the sender's disk has the term of a request, and its own vote."""
+        """Check that the sender has saved the request's term and its own vote."""
         if isinstance(request, RequestVote) and request.pre_vote:
             return
         saved = self._disks[server_id].hard_state
@@ -223,10 +223,11 @@ class ObservedDisks:
 
     def answered(self, server_id: str, request: Request, response: Response) -> None:
         """
-        Check that what an answer promises is on disk.
+        Check that the state which a response promises is on disk.
 
-        A server that is in a later term by now may have replaced entries that it
-        accepted in this one. Then the answer counts as sent earlier.
+        A server that has since moved to a later term may have replaced entries that it
+        accepted in the request's term. The response is then treated as if it had been
+        sent earlier.
         """
         disk = self._disks[server_id]
         if disk.hard_state.current_term > request.term:
@@ -269,7 +270,7 @@ class ObservedDisks:
 def check_succession(
     server_id: str, before: HardState, after: HardState | ConsensusModule
 ) -> None:
-    """Check that the term never goes back, nor the vote changes in one (Raft 5.2)."""
+    """Check that terms never decrease and votes last for a term (Raft 5.2)."""
     require(
         after.current_term > before.current_term
         or (

@@ -1,12 +1,12 @@
 """
-The invariants of Raft over a whole history: figure 3, and the rules that it rests on.
+Checks Raft's invariants over a whole history: figure 3 and its supporting rules.
 
 :class:`Observer` is called for each event at each server. It remembers all leaders, all
-committed entries, the content of each disk and how far each state machine has applied.
-At the first event that breaks a rule it raises
-:exc:`~hraftd.raft.invariants.InvariantViolated`. The checks of disks and messages are
-in :mod:`hraftd.simulator.checks.observed_disks`; those that need no history, but only
-all servers at one moment, in :mod:`hraftd.raft.invariants`.
+committed entries, the contents of each disk and the last index that each state machine
+has applied. It raises :exc:`~hraftd.raft.invariants.InvariantViolated` at the first
+event that breaks a rule. The checks on disks and messages are in
+:mod:`hraftd.simulator.checks.observed_disks`. Checks that need only the current state
+of all servers, and no history, are in :mod:`hraftd.raft.invariants`.
 
 The observer takes no part in the algorithm.
 
@@ -49,10 +49,10 @@ class _Life:
     last_index: int = 0
     led_term: int | None = None
     snapshot: Snapshot | None = None
-    #: By round of reads: the last index that was committed anywhere when it was
-    #: requested.
+    #: For each read round, the highest index that was committed on any server when the
+    #: read was requested.
     reads: dict[int, int] = Factory(dict)
-    #: By id of each other member: the leader's progress for it, and its match index.
+    #: The leader's progress record and match index for each other member, keyed by id.
     known: dict[str, tuple[Progress, int]] = Factory(dict)
 
 
@@ -64,19 +64,19 @@ class Observer(ObservedDisks):
 
     - :meth:`observe` after each event at a server;
     - :meth:`handed_out` for each Ready, and :meth:`saved` when its content is on disk;
-    - :meth:`called` and :meth:`answered` when a request or an answer is being sent;
+    - :meth:`called` and :meth:`answered` when a request or a response is sent;
     - :meth:`compacted` when a server's own snapshot is on its disk, and
-      :meth:`restored` when a received one is in its state machine;
-    - :meth:`elected` when a server begins to lead, and :meth:`asked` for each read.
+      :meth:`restored` when a received snapshot has been loaded into its state machine;
+    - :meth:`elected` when a server becomes leader, and :meth:`asked` for each read.
 
     A server that restarts is a new :class:`~hraftd.raft.consensus.ConsensusModule` with
     the same id. Call :meth:`forget` first if its disk was wiped. The observer must know
     all servers before they commit anything.
 
-    A check costs as much as the event has changed, however long the logs are: entries
-    are compared from the end back to the first one that was there before. The entries
-    before that one are right by induction, since each new entry is checked together
-    with the term of its predecessor.
+    The cost of a check depends on how much the event changed, not on the length of the
+    logs. Entries are compared backwards from the end, until one is found that was
+    already there. Earlier entries are correct by induction, since each new entry is
+    checked together with the term of its predecessor.
 
     :ivar leaders: the leader of each term.
     """
@@ -86,19 +86,20 @@ class Observer(ObservedDisks):
         self.leaders: dict[int, str] = {}
         #: The term in which each entry was committed.
         self._committed_in: dict[int, int] = {}
-        #: By index and term: the payload of an entry, and the term of its predecessor.
+        #: Each entry's payload and its predecessor's term, keyed by index and term.
         self._entries: dict[tuple[int, int], tuple[Payload, int | None]] = {}
         self._lives: dict[str, _Life] = {}
-        #: By id of each wiped server: the latest term with a leader at that time.
+        #: For each wiped server, the latest term that had a leader when it was wiped.
         self._wiped_in: dict[str, int] = {}
 
     def forget(self, server_id: str) -> None:
-        """Forget a server whose disk was wiped: the next one with its id is empty."""
+        """Forget a server whose disk was wiped, so that it can restart empty."""
         self._lives.pop(server_id, None)
         self._disks.pop(server_id, None)
         self._wiped_in[server_id] = max(self.leaders, default=0)
 
     def observe(self, server: ConsensusModule) -> None:
+        """Check a server's current state against the history so far."""
         life = self._life(server)
         before = life.hard_state
         if (server.current_term, server.voted_for) != (
@@ -115,7 +116,7 @@ class Observer(ObservedDisks):
         self._check_stable(life, kept)
         self._check_followers(life)
         if server.led_term != life.led_term:
-            # The rounds of reads begin anew with each term of a leader.
+            # Read rounds are numbered afresh in each leader's term.
             life.reads.clear()
         life.configuration = server.configuration
         life.configuration_index = server.log.configuration_index
@@ -140,8 +141,9 @@ class Observer(ObservedDisks):
             and life.entries
             and not any(one.entries or one.snapshot for one in self._disks.values())
         ):
-            # It began a cluster, and ended before any disk had the first entry. That
-            # entry was never sent, so the next attempt may differ from it.
+            # The server bootstrapped a cluster but went down before any disk had the
+            # first entry. That entry was never sent, so the next attempt may differ
+            # from it.
             self._entries.clear()
         held = {
             index: entry
@@ -217,7 +219,7 @@ class Observer(ObservedDisks):
     @staticmethod
     def _check_configuration(life: _Life) -> None:
         """
-        Check that the current configuration is the log's, and changes one at a time.
+        Check that the configuration matches the log, and changes step by step.
 
         A leader may begin a change only when the previous one and an entry of its own
         term are committed (dissertation 4.1; Ongaro on raft-dev, 2015).
@@ -308,7 +310,7 @@ class Observer(ObservedDisks):
         life.commit_index = commit_index
 
     def _check_commitment(self, life: _Life, entry: Entry) -> None:
-        """Check that a leader commits an entry first, and a majority has it on disk."""
+        """Check that a leader commits each entry first, once a majority stores it."""
         server = life.server
         require(
             server.led_term is not None,
@@ -360,9 +362,10 @@ class Observer(ObservedDisks):
         """
         Check that entries up to each match index are on that member's disk.
 
-        The match index may never go back either. A member in a later term may have
-        replaced entries that it accepted in this one. A removed server may have lost
-        its disk, and a deposed leader may not know yet that it was removed.
+        A match index must also never decrease. There are two exceptions to the disk
+        check: a member in a later term may have replaced entries that it accepted in
+        this term, and a removed server may have lost its disk before a deposed leader
+        learns of the removal.
         """
         role = life.server.role
         if not isinstance(role, Leader):
@@ -393,9 +396,10 @@ class Observer(ObservedDisks):
 
     def elected(self, server: ConsensusModule) -> None:
         """
-        Check that a new leader has votes on the disks of a majority.
+        Check that a majority of the voters have saved a vote for a new leader.
 
-        Servers that are in a later term by now, or were wiped, may have voted for it.
+        Servers that have since moved to a later term, or were wiped, are assumed to
+        have voted for it.
         """
         term, leader_id = server.current_term, server.server_id
         against = {

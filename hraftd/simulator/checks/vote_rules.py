@@ -1,18 +1,18 @@
 """
-What must be true when a leader moves votes by itself.
+The rules that a leader must follow when it promotes and demotes members.
 
-:class:`VoteRules` sees the answers that one server gets and the changes of members that
-it begins as the leader. It measures silence with the clock of the world, without the
-time in which the process was paused, and knows nothing of the ticks that the server
-counts:
+:class:`VoteRules` observes the responses that one server receives and the membership
+changes that it starts as leader. It measures how long a member has been silent in
+virtual time, excluding any time for which the process was paused, and ignores the
+server's own tick count. The rules are:
 
-- No member loses its vote that has answered a short time ago.
-- A dead member helps when it comes back, as long as it has its vote. So with an odd
-  number of voters it loses that only to one that answers.
-- A join never weakens a cluster: when a leader gives somebody a vote, the voters that
-  answer are a majority without that.
-- Who gets a vote has all that the log held when it answered for the first time, or for
-  the first time since it lost its vote.
+- A member that responded recently never loses its vote.
+- A dead voter is useful again as soon as it comes back. With an odd number of voters,
+  it is therefore demoted only if a responsive learner can replace it.
+- A join never weakens a cluster: when a leader promotes a member, the responsive voters
+  must form a majority even without that member.
+- A promoted member has every entry that was in the log when it first responded, or when
+  it first responded after being demoted.
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ if TYPE_CHECKING:
     from hraftd.simulator.trace import Transcript
     from hraftd.simulator.world.clock import ProcessClock
 
-#: A leader counts whole ticks, and looks only now and then.
-_INACCURACY = 0.8
+#: A tolerance factor: a leader counts whole ticks and checks only periodically.
+_TOLERANCE = 0.8
 
 
 @define(eq=False)
 class VoteRules:
-    """Checks the votes that one server gives and takes as the leader."""
+    """Checks the promotions and demotions that one server makes as leader."""
 
     _core: ConsensusModule
     _policy: VotePolicy
     _clock: ProcessClock
     _transcript: Transcript
     _led_term: int | None = None
-    #: When this server became the leader, and when each other one has answered last.
+    #: When this server became leader, and when each other member last responded.
     _since: float = 0.0
     _heard: dict[str, float] = field(factory=dict)
-    #: The last index of the log when each other one answered for the first time.
-    _to_have: dict[str, int] = field(factory=dict)
+    #: The last log index at the time when each other member first responded.
+    _required_index: dict[str, int] = field(factory=dict)
 
     def watch(self) -> None:
-        """Check all that the server does from now on."""
+        """Start checking the server's promotions and demotions."""
         core = self._core
         received, take_vote = core.response_received, core.take_vote
 
@@ -60,7 +60,7 @@ class VoteRules:
             self._poll()
             if call.request.term == core.current_term == response.term:
                 self._heard[call.to] = self._clock.awake()
-                self._to_have.setdefault(call.to, core.log.last_index)
+                self._required_index.setdefault(call.to, core.log.last_index)
             before = core.configuration
             received(call, response)
             self._poll()
@@ -71,7 +71,10 @@ class VoteRules:
             configuration = core.configuration
             require(
                 len(configuration.voters) % 2 == 0
-                or any(self._answers(learner.id) for learner in configuration.learners),
+                or any(
+                    self._is_responsive(learner.id)
+                    for learner in configuration.learners
+                ),
                 f"{server_id} loses its vote, and nobody is there who could get it",
             )
             entry = take_vote(server_id)
@@ -80,11 +83,11 @@ class VoteRules:
             )
             silence = self._silence(server_id)
             require(
-                silence >= self._policy.dead_after * _INACCURACY,
+                silence >= self._policy.dead_after * _TOLERANCE,
                 f"{server_id} loses its vote and has answered {core.server_id} "
                 f"{silence:.2f} s ago",
             )
-            self._to_have.pop(server_id, None)
+            self._required_index.pop(server_id, None)
             return entry
 
         vars(core).update(
@@ -96,13 +99,13 @@ class VoteRules:
             self._led_term = self._core.led_term
             self._since = self._clock.awake()
             self._heard.clear()
-            self._to_have.clear()
+            self._required_index.clear()
 
     def _silence(self, server_id: str) -> float:
         return self._clock.awake() - self._heard.get(server_id, self._since)
 
-    def _answers(self, server_id: str) -> bool:
-        # Twice the time after which the leader takes a member for silent.
+    def _is_responsive(self, server_id: str) -> bool:
+        # Twice the time after which the leader considers a member unresponsive.
         longest = 2 * self._core.timing.election_timeout * TICK
         return server_id == self._core.server_id or self._silence(server_id) < longest
 
@@ -111,12 +114,17 @@ class VoteRules:
         if not given:
             return
         for server_id in given:
-            has, to_have = self._core.match_index(server_id), self._to_have[server_id]
-            require(
-                has is not None and has >= to_have,
-                f"{server_id} gets a vote with {has} entries and should have {to_have}",
+            has, needed = (
+                self._core.match_index(server_id),
+                self._required_index[server_id],
             )
-        answering = {voter.id for voter in before.voters if self._answers(voter.id)}
+            require(
+                has is not None and has >= needed,
+                f"{server_id} gets a vote with {has} entries and should have {needed}",
+            )
+        answering = {
+            voter.id for voter in before.voters if self._is_responsive(voter.id)
+        }
         require(
             answering == before.voter_ids or after.is_majority(answering),
             lambda: (

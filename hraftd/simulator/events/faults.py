@@ -1,9 +1,9 @@
 """
-The faults of servers, disks and the network, and when each kind of fault happens.
+Server, disk and network faults, and when each kind of fault occurs.
 
-Faults of each kind begin at random moments and end by themselves some time later. The
-seed decides which kinds a world has, and how often they happen: some bugs show only
-where most things work.
+Faults of each kind begin at random times and end on their own a little later. The seed
+decides which kinds a world has and how often they occur, because some bugs appear only
+when most things are working.
 """
 
 from __future__ import annotations
@@ -23,25 +23,26 @@ if TYPE_CHECKING:
     from hraftd.simulator.world.machines import SimulatedCluster
     from hraftd.simulator.world.network import Path
 
-#: The rates of clocks in worlds with the fault "skew".
+#: The range of clock rates in worlds with the "skew" fault.
 SLOWEST, FASTEST = 0.5, 2.0
 
 
 @define(eq=False)
 class Faults:
     """
-    Causes faults of some kinds in one world, until :meth:`heal` ends them.
+    Injects the selected kinds of faults until :meth:`heal` is called.
 
-    The methods for a fault return whether it was possible, or get a server that runs.
+    Each fault method either takes the machine of a running server, or returns whether
+    the fault could be injected.
     """
 
     cluster: SimulatedCluster
     rng: Random
     kinds: Sequence[str] = ()
-    #: A factor for how often faults happen.
+    #: A multiplier for the frequency of faults.
     pace: float = 1.0
     is_over: bool = False
-    #: By sender and receiver: how many current faults block that path.
+    #: The number of active faults that block each path, keyed by sender and receiver.
     _blocked: dict[tuple[str, str], int] = field(factory=dict)
 
     def set_clocks(self) -> None:
@@ -51,29 +52,30 @@ class Faults:
                 machine.rate = self._rate()
 
     def start(self) -> None:
+        """Schedule the first fault of each kind."""
         for kind in self.kinds:
-            self._wait(kind)
+            self._schedule_next(kind)
 
-    def _wait(self, kind: str) -> None:
+    def _schedule_next(self, kind: str) -> None:
         average, _ = KINDS[kind]
         seconds = self.rng.expovariate(self.pace / average)
-        self.cluster.world.after(seconds, None, self._strike, kind)
+        self.cluster.world.after(seconds, None, self._inject, kind)
 
-    def _strike(self, kind: str) -> None:
+    def _inject(self, kind: str) -> None:
         if self.is_over:
             return
         _, begin = KINDS[kind]
         if begin(self):
             self.cluster.transcript.count(kind, "*", f"trouble: {kind}")
-        self._wait(kind)
+        self._schedule_next(kind)
 
     def _later(self, longest: float, run: Callable[..., object], *what: object) -> None:
-        """Call something after a random time; half of these are short."""
+        """Schedule a call after a random delay, which is short half of the time."""
         seconds = self.rng.uniform(0, self.rng.choice((longest / 10, longest)))
         self.cluster.world.after(seconds, None, run, *what)
 
     def heal(self) -> None:
-        """End all faults, and start all servers that do not run."""
+        """End all faults, and start every server that is down."""
         self.is_over = True
         self._blocked.clear()
         self.cluster.network.heal()
@@ -88,7 +90,7 @@ class Faults:
     # Servers.
 
     def choose(self) -> Machine | None:
-        """Choose a server that runs, often the leader."""
+        """Choose a running server, with a bias towards the leader."""
         running = self.cluster.running
         leader = self.cluster.leader()
         if leader is not None and self.rng.random() < 0.3:
@@ -100,7 +102,7 @@ class Faults:
             machine.start()
 
     def end(self, machine: Machine, end: Callable[[Machine], object]) -> None:
-        """End a server, mostly during its next write, and start it again."""
+        """Crash a server, usually during its next write, and restart it later."""
         running = machine.running
 
         def end_now() -> None:
@@ -114,12 +116,14 @@ class Faults:
             end_now()
 
     def black_out(self) -> bool:
+        """Cut the power to all running machines, and restart them later."""
         for machine in self.cluster.running:
             machine.cut_power()
             self._later(1.0, self._start, machine)
         return True
 
     def stop(self, machine: Machine) -> None:
+        """Shut a server down gracefully, and restart it later."""
         machine.stop()
         # If it does not stop in time, it is killed.
         self.cluster.world.after(3.0, None, self._kill_stopping, machine)
@@ -131,6 +135,7 @@ class Faults:
             machine.kill()
 
     def pause(self, machine: Machine) -> None:
+        """Pause a server's process, as ``SIGSTOP`` would, and resume it later."""
         assert machine.running is not None
         self.cluster.world.pause(machine.running.process)
         self._later(4.0, self._resume, machine)
@@ -143,7 +148,7 @@ class Faults:
             )
 
     def skew(self, machine: Machine) -> None:
-        """Restart a server with a clock of another speed."""
+        """Restart a server with a newly chosen clock rate."""
         machine.rate = self._rate()
         machine.kill()
         self._later(0.2, self._start, machine)
@@ -155,7 +160,8 @@ class Faults:
         """
         Pause the leader, and resume it while it is cut off from its successor.
 
-        :param followers: how many followers share its fate, and still believe in it.
+        :param followers: how many followers are paused and cut off with the leader, and
+            so continue to follow it.
         """
         leader = self.cluster.leader()
         if leader is None or leader.running is None:
@@ -176,23 +182,25 @@ class Faults:
     # Disks.
 
     def slow_disk(self, machine: Machine) -> None:
+        """Make some of a disk's operations stall for a while."""
         disk = machine.disk
         disk.stalls = self.rng.choice((20, 200, 1000))
         disk.longest_stall = self.rng.choice((0.05, 0.5, 1.5))
         self._later(4.0, setattr, disk, "stalls", 0)
 
     def hang_disk(self, machine: Machine) -> None:
+        """Stop a disk from completing any operation for a while."""
         machine.disk.is_hung = True
         seconds = self.rng.uniform(0.5, 8.0)
         self.cluster.world.after(seconds, None, setattr, machine.disk, "is_hung", False)
 
     def break_disk(self, machine: Machine) -> None:
-        """Let a server's next write fail, which ends the server, and start it again."""
+        """Make a server's next write fail, which stops it, and restart it later."""
         machine.disk.breaks = True
         self.cluster.world.after(self.rng.uniform(1, 3), None, self._start, machine)
 
     def fill_disk(self, machine: Machine) -> None:
-        """Let all writes of a server fail, and restart it twice meanwhile."""
+        """Make all of a server's writes fail for a while, and restart it twice."""
         world, disk = self.cluster.world, machine.disk
         disk.is_full = True
         world.after(2.0, None, setattr, disk, "is_full", False)
@@ -218,7 +226,7 @@ class Faults:
         return bool(pairs)
 
     def _unblock(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """Open those of these paths that no other fault blocks."""
+        """Unblock these paths, except those that another fault still blocks."""
         if self.is_over:
             return
         for pair in pairs:
@@ -227,7 +235,7 @@ class Faults:
                 self.cluster.network.unblock(*pair)
 
     def part(self) -> bool:
-        """Split the cluster in two parts that cannot reach each other."""
+        """Split the cluster into two groups that cannot reach each other."""
         names = self._names()
         if len(names) < 2:
             return False
@@ -235,7 +243,7 @@ class Faults:
         return self._block_for_a_while(_both_ways(names[:size], names[size:]))
 
     def part_one_way(self) -> bool:
-        """Block one direction between one server and all others, or one other."""
+        """Block one direction between a server and either one peer or all peers."""
         one, *others = self._names()
         if self.rng.random() < 0.5:
             others = others[:1]
@@ -245,7 +253,7 @@ class Faults:
         return self._block_for_a_while(pairs)
 
     def leave_bridges(self) -> bool:
-        """Let each server reach only its neighbours in a ring, or only the same one."""
+        """Restrict the network to a ring, or to a star around one server."""
         names = self._names()
         if self.rng.random() < 0.5:
             reached = {(names[0], name) for name in names[1:]}
@@ -259,17 +267,18 @@ class Faults:
         return self._block_for_a_while(apart)
 
     def isolate_leader(self) -> bool:
+        """Cut the leader off from all other servers for a while."""
         leader = self.cluster.leader()
         return leader is not None and self._block_for_a_while(self._around(leader))
 
     def _around(self, *machines: Machine) -> list[tuple[str, str]]:
-        """Return all pairs of one of these machines and another, in both directions."""
+        """Return all paths between these machines and the rest, in both directions."""
         names = [machine.server_id for machine in machines]
         others = [other for other in self.cluster.machines if other not in names]
         return _both_ways(names, others)
 
     def mistreat(self, how: str) -> bool:
-        """Let some paths do this to a part of their messages."""
+        """Make some paths lose, duplicate or reorder a fraction of their messages."""
         network = self.cluster.network
         some, part = self.rng.choice((0.3, 1.0)), self.rng.choice((0.03, 0.2, 0.5))
         paths = [
@@ -310,7 +319,7 @@ class Faults:
         return bool(others)
 
     def move_apart(self) -> bool:
-        """Put all servers far from each other, until all faults end."""
+        """Add latency between all servers, until all faults end."""
         seconds = self.rng.choice((0.002, 0.01, 0.04))
         pairs = list(permutations(self.cluster.machines, 2))
         for pair in pairs:
@@ -324,8 +333,10 @@ def _both_ways(some: Sequence[str], others: Sequence[str]) -> list[tuple[str, st
     return [*pairs, *((other, one) for one, other in pairs)]
 
 
-def _to_one(fault: Callable[[Faults, Machine], None]) -> Callable[[Faults], bool]:
-    """Return a fault that happens to one of the servers that run."""
+def _on_one_server(
+    fault: Callable[[Faults, Machine], None],
+) -> Callable[[Faults], bool]:
+    """Return a fault that affects one randomly chosen running server."""
 
     def begin(faults: Faults) -> bool:
         machine = faults.choose()
@@ -337,15 +348,18 @@ def _to_one(fault: Callable[[Faults, Machine], None]) -> Callable[[Faults], bool
     return begin
 
 
-#: The kinds of faults. Of each, the average seconds between two of them in worlds that
-#: have it, and what it does; that returns whether it was possible.
+#: The kinds of faults. Each has the average number of seconds between occurrences, and
+#: a function that injects the fault and returns whether that was possible.
 KINDS: dict[str, tuple[float, Callable[[Faults], bool]]] = {
-    "kill": (2.0, _to_one(lambda faults, one: faults.end(one, Machine.kill))),
-    "power": (3.0, _to_one(lambda faults, one: faults.end(one, Machine.cut_power))),
+    "kill": (2.0, _on_one_server(lambda faults, one: faults.end(one, Machine.kill))),
+    "power": (
+        3.0,
+        _on_one_server(lambda faults, one: faults.end(one, Machine.cut_power)),
+    ),
     "blackout": (8.0, Faults.black_out),
-    "stop": (4.0, _to_one(Faults.stop)),
-    "pause": (2.0, _to_one(Faults.pause)),
-    "skew": (4.0, _to_one(Faults.skew)),
+    "stop": (4.0, _on_one_server(Faults.stop)),
+    "pause": (2.0, _on_one_server(Faults.pause)),
+    "skew": (4.0, _on_one_server(Faults.skew)),
     "partition": (3.0, Faults.part),
     "one-way": (3.0, Faults.part_one_way),
     "bridge": (4.0, Faults.leave_bridges),
@@ -359,8 +373,8 @@ KINDS: dict[str, tuple[float, Callable[[Faults], bool]]] = {
     "duplicate": (3.0, lambda faults: faults.mistreat("duplication")),
     "reorder": (3.0, lambda faults: faults.mistreat("overtaking")),
     "reset": (0.5, lambda faults: faults.cluster.network.break_one()),
-    "slow disk": (3.0, _to_one(Faults.slow_disk)),
-    "hung disk": (5.0, _to_one(Faults.hang_disk)),
-    "disk error": (4.0, _to_one(Faults.break_disk)),
-    "disk full": (6.0, _to_one(Faults.fill_disk)),
+    "slow disk": (3.0, _on_one_server(Faults.slow_disk)),
+    "hung disk": (5.0, _on_one_server(Faults.hang_disk)),
+    "disk error": (4.0, _on_one_server(Faults.break_disk)),
+    "disk full": (6.0, _on_one_server(Faults.fill_disk)),
 }

@@ -1,10 +1,10 @@
 """
-Machines without data that agree on the one that begins their cluster.
+Machines without data that agree on which of them bootstraps the cluster.
 
-Each machine asks the others over the network, with all its faults, and passes the
-answers to the real :class:`~hraftd.server.bootstrap.Bootstrap`. That is what
-:mod:`hraftd.node.joining` does over HTTP. As soon as a cluster is there, the others ask
-a member of it to add them.
+Each machine queries the others over the faulty network and passes the responses to the
+real :class:`~hraftd.server.bootstrap.Bootstrap`, just as :mod:`hraftd.node.joining`
+does over HTTP. As soon as a cluster exists, the remaining machines ask one of its
+members to add them.
 """
 
 from __future__ import annotations
@@ -30,32 +30,32 @@ if TYPE_CHECKING:
 
     from hraftd.simulator.world.machines import Machine, Running, SimulatedCluster
 
-#: Seconds between two rounds of questions, at most.
+#: The maximum number of seconds between two rounds of queries.
 _PAUSE = 0.5
 
 
 @define(eq=False)
 class Founders:
-    """The part of all machines in the agreement."""
+    """Runs the bootstrap protocol on all machines."""
 
     cluster: SimulatedCluster
-    #: The machines that take part, fewer than twice the expected number.
+    #: The participating machines. There are fewer than twice ``expected``.
     names: Sequence[str]
     expected: int
     #: The ids of the clusters whose first entry is committed.
     begun: set[str] = field(factory=set)
 
     def started(self, machine: Machine) -> None:
-        """Let a server take part that has just started, unless it is in a cluster."""
+        """Enrol a server that has just started, unless it is already in a cluster."""
         running = machine.running
         assert running is not None
         if machine.server_id in self.names and running.server.cluster_id is None:
             running.server.mark_joining()
-            part = Deferred.fromCoroutine(_Part(self, machine, running).agree())
+            part = Deferred.fromCoroutine(_Participant(self, machine, running).agree())
             part.addErrback(lambda failure: failure.trap(Stopped))
 
     def poll(self) -> None:
-        """Check that there is one cluster at most."""
+        """Check that at most one cluster exists."""
         for machine in self.cluster.running:
             server = machine.server
             if server.cluster_id is not None and server.status().commit_index:
@@ -64,8 +64,8 @@ class Founders:
         require(len(self.begun) <= 1, f"there are several clusters: {self.begun}")
 
 
-class _Part:
-    """The part of one process."""
+class _Participant:
+    """One process's side of the bootstrap protocol."""
 
     def __init__(self, founders: Founders, machine: Machine, running: Running) -> None:
         self._founders = founders
@@ -73,13 +73,13 @@ class _Part:
         self._running = running
         chance = f"{founders.cluster.seed} {machine.server_id} founding"
         self._rng = Random(f"{chance} {founders.cluster.world.now}")
-        # Operators may have changed what it is to be later.
+        # Operators may have changed the suffrage that it will request later.
         me = evolve(machine.member, suffrage=Suffrage.VOTER)
         self._founding = Bootstrap(running.server, me, founders.expected, self._rng)
         self._seen: dict[str, str] = {}
 
     async def agree(self) -> None:
-        """Ask all other machines again and again, until there is a cluster."""
+        """Poll all other machines until this server is a member of a cluster."""
         while not self._running.server.is_member:
             self._ask()
             await deferLater(self._running.clock, self._rng.uniform(0.1, _PAUSE))
@@ -93,8 +93,8 @@ class _Part:
         for other in cluster.machines.values():
             if other is not self._machine:
                 there = cluster.network.path(me, other.server_id)
-                knock = Stream(cluster.network, there, cluster.network.nobody)
-                knock.send(0, partial(self._arrived, other))
+                stream = Stream(cluster.network, there, cluster.network.nobody)
+                stream.send(0, partial(self._arrived, other))
 
     def _arrived(self, other: Machine) -> None:
         if other.running is not None:
@@ -107,10 +107,10 @@ class _Part:
         back = network.path(other.server_id, self._machine.server_id)
         status = running.server.status()
         Stream(network, back, self._running.process).send(
-            0, self._told, other, status.cluster_id, status.founder
+            0, self._response_received, other, status.cluster_id, status.founder
         )
 
-    def _told(
+    def _response_received(
         self, other: Machine, cluster_id: str | None, founder: str | None
     ) -> None:
         server = self._running.server

@@ -1,9 +1,10 @@
 """
-The operators of a cluster: they add, move and remove servers, and so on.
+Simulated operators, who add, move and remove servers, among other actions.
 
-Mostly they do one thing at a time, through the same methods as clients. Whether it
-succeeds or not, they go on with the next. At most one server at a time listens at
-another address than its cluster knows.
+Operators usually perform one action at a time, through the same methods that clients
+use. They continue with the next action whether or not the previous one succeeded. At
+most one server at a time listens on an address that differs from the one in the
+cluster's configuration.
 """
 
 from __future__ import annotations
@@ -29,40 +30,41 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
     from hraftd.simulator.world.machines import Machine, Running, SimulatedCluster
 
-#: The action that only worlds have in which silent members lose their vote.
+#: An action that is used only in worlds where unresponsive voters are demoted.
 LET_DIE = "let die"
 
-#: The action that few worlds have, since others can do little meanwhile.
+#: An action that few worlds use, because little else can happen while it runs.
 MOVE_ALL = "move all"
 
-#: Machines in one world, at most.
+#: The maximum number of machines in a world.
 MOST_MACHINES = 7
 
-#: Seconds after which operators no longer wait for an answer.
-_PATIENCE = 5.0
+#: Seconds after which an operator stops waiting for a response.
+_TIMEOUT = 5.0
 
 
 @define(eq=False)
 class Operators:
-    """Does actions of some kinds in one world, until ``is_over`` is set."""
+    """Performs the selected operator actions until ``is_over`` is set."""
 
     cluster: SimulatedCluster
     rng: Random
     actions: Sequence[str]
     #: How many actions may run at a time; they may then conflict with each other.
     at_once: int = 1
-    #: A factor for how often there are actions.
+    #: A multiplier for the frequency of actions.
     pace: float = 1.0
     is_over: bool = False
     _under_way: set[object] = field(factory=set)
     _machines: int = 0
 
     def start(self) -> None:
+        """Schedule the first action of each kind."""
         self._machines = len(self.cluster.machines)
         for action in self.actions:
-            self._wait(action)
+            self._schedule_next(action)
 
-    def _wait(self, action: str) -> None:
+    def _schedule_next(self, action: str) -> None:
         average, _ = ACTIONS[action]
         seconds = self.rng.expovariate(self.pace / average)
         self.cluster.world.after(seconds, None, self._begin, action)
@@ -70,7 +72,7 @@ class Operators:
     def _begin(self, action: str) -> None:
         if self.is_over:
             return
-        self._wait(action)
+        self._schedule_next(action)
         if len(self._under_way) >= self.at_once:
             return
         _, begin = ACTIONS[action]
@@ -79,11 +81,13 @@ class Operators:
     # The actions.
 
     def add(self) -> None:
-        """Add a new machine's server, or one that is not a member any more."""
+        """Add a server on a new machine, or add back one that was removed."""
         known = self._members()
-        strangers = [one for one in self.cluster.running if one.server_id not in known]
-        if strangers and self.rng.random() < 0.5:
-            machine = self.rng.choice(strangers)
+        non_members = [
+            one for one in self.cluster.running if one.server_id not in known
+        ]
+        if non_members and self.rng.random() < 0.5:
+            machine = self.rng.choice(non_members)
         elif len(self.cluster.machines) < MOST_MACHINES:
             self._machines += 1
             machine = self.cluster.add(f"s{self._machines}")
@@ -96,7 +100,7 @@ class Operators:
         self.join(machine)
 
     def join(self, machine: Machine, what: str = "add") -> None:
-        """Make a machine's server a member, with its current address and vote."""
+        """Ask to add a machine's server with its current address and suffrage."""
         member = machine.member
         if self.rng.random() < 0.5 and not self.is_over:
             # Restart it during a write, while it receives the log or a snapshot.
@@ -120,12 +124,13 @@ class Operators:
         running.storage.on_write = end_writing
 
     def _members(self) -> list[str]:
-        machine = self.cluster.leader() or self._some()
+        machine = self.cluster.leader() or self._random_machine()
         if machine is None:
             return list(self.cluster.machines)
         return [member.id for member in machine.members]
 
     def remove(self) -> None:
+        """Ask to remove a random member, unless it is the only one."""
         members = self._members()
         if len(members) > 1:
             self._ask_to_remove("remove", self.rng.choice(members))
@@ -160,9 +165,9 @@ class Operators:
         """Restart a server at another address, and tell the cluster that address."""
         members = self._members()
         moving = [one for one in self.cluster.running if one.server_id in members]
-        elsewhere = [one for one in moving if not self._is_where_known(one)]
+        elsewhere = [one for one in moving if not self._has_known_address(one)]
         if elsewhere:
-            # First tell the cluster about the one that has moved already.
+            # First report the new address of the server that has already moved.
             self.join(elsewhere[0], "move")
         elif len(moving) > 1:
             machine = self.rng.choice(moving)
@@ -171,7 +176,7 @@ class Operators:
             self.join(machine, "move")
 
     def move_all(self) -> None:
-        """Restart all members at other addresses. Each asks the others to be moved."""
+        """Restart all members at new addresses, which each of them then announces."""
         self.cluster.transcript.count("moved", "*", "all members move")
         for machine in self.cluster.running:
             if machine.server.is_member:
@@ -180,7 +185,7 @@ class Operators:
                 self.cluster.world.after(1, None, self._ask_to_be_moved, machine)
 
     def _ask_to_be_moved(self, machine: Machine) -> None:
-        """Do what :class:`hraftd.node.joining.Joiner` does until it is known."""
+        """Announce a new address until it is accepted, as a node's joiner does."""
         known = {one.id: one for one in self._latest_members()}.get(machine.server_id)
         if self.is_over or known is None or known.raft == machine.address:
             return
@@ -197,7 +202,7 @@ class Operators:
                 world.after(0, other.process, _move_itself, other.server, member)
         world.after(1, None, self._ask_to_be_moved, machine)
 
-    def _is_where_known(self, machine: Machine) -> bool:
+    def _has_known_address(self, machine: Machine) -> bool:
         leader = self.cluster.leader()
         if leader is None:
             return False
@@ -205,7 +210,7 @@ class Operators:
         return known is None or known.raft == machine.address
 
     def move_back(self) -> None:
-        """Restart each server that has moved at the address that the cluster knows."""
+        """Restart each moved server at its address in the cluster's configuration."""
         leader = self.cluster.leader()
         for known in self._latest_members():
             machine = self.cluster.machines[known.id]
@@ -216,9 +221,9 @@ class Operators:
 
     def _latest_members(self) -> Sequence[Server]:
         """
-        Return the members that the leader knows, or the server that can be the next.
+        Return the members according to the leader, or to its likeliest successor.
 
-        After a restart no server knows what is committed, so that is not looked at.
+        The commit index is ignored, because no server knows it after a restart.
         """
         latest = max(
             (machine.server.consensus for machine in self.cluster.running),
@@ -232,12 +237,14 @@ class Operators:
         return () if latest is None else latest.configuration.servers
 
     def change_suffrage(self) -> None:
-        machine = self._some()
+        """Ask to make a random server a voter or a nonvoter."""
+        machine = self._random_machine()
         if machine is not None:
             machine.suffrage = self.rng.choice((Suffrage.VOTER, Suffrage.NONVOTER))
             self.join(machine, "vote")
 
     def transfer(self) -> None:
+        """Ask to transfer leadership to a random member, or to any member."""
         members = self._members()
         to = self.rng.choice([None, *members])
         self._ask(
@@ -249,16 +256,18 @@ class Operators:
         self._ask("take snapshot", lambda running: running.requests.take_snapshot())
 
     def let_die(self) -> None:
-        """End a member for a long time, and mostly let a new one join instead."""
+        """Take a member down for a long time, and usually add a replacement."""
         members = self._members()
         alive = [one for one in self.cluster.running if one.server_id in members]
         if 2 * len(alive) <= len(members) + 1 and self.rng.random() < 0.9:
-            # Without a majority nobody could lose a vote.
+            # Without a majority, no voter could be demoted.
             return
         if not alive:
             return
         machine = self.rng.choice(alive)
-        self.cluster.transcript.count("died", machine.server_id, "dies for long")
+        self.cluster.transcript.count(
+            "died", machine.server_id, "goes down for a long time"
+        )
         machine.cut_power()
         self.cluster.world.after(self.rng.uniform(2, 9), None, self._revive, machine)
         if self.rng.random() < 0.7:
@@ -268,19 +277,19 @@ class Operators:
         if not self.is_over:
             machine.start()
 
-    # How an action is done.
+    # Sending an action to a server.
 
-    def _some(self) -> Machine | None:
+    def _random_machine(self) -> Machine | None:
         running = self.cluster.running
         return self.rng.choice(running) if running else None
 
-    def _whom_to_ask(self) -> Machine | None:
-        """Choose a server to ask: mostly a member, sometimes any."""
+    def _choose_target(self) -> Machine | None:
+        """Choose a server to send a request to, usually a current member."""
         members = self._members()
         known = [one for one in self.cluster.running if one.server_id in members]
         if known and self.rng.random() < 0.8:
             return self.rng.choice(known)
-        return self._some()
+        return self._random_machine()
 
     def _ask(
         self,
@@ -288,7 +297,7 @@ class Operators:
         ask: Callable[[Running], Deferred[Any]],
         then: Callable[[], object] = lambda: None,
     ) -> None:
-        machine = self._whom_to_ask()
+        machine = self._choose_target()
         if machine is None or machine.running is None:
             return
         action, running = object(), machine.running
@@ -324,7 +333,7 @@ class Operators:
 
         world = self.cluster.world
         world.after(0, running.process, ask_now)
-        world.after(_PATIENCE, None, over, "no answer")
+        world.after(_TIMEOUT, None, over, "no answer")
 
 
 def _ask_to_join(running: Running, member: Server) -> None:
@@ -339,8 +348,8 @@ def _move_itself(server: RaftServer, member: Server) -> None:
     server.add_server(member).addErrback(declined)
 
 
-#: The kinds of actions. Of each, the average seconds between two of them in worlds that
-#: have it, and what it does.
+#: The kinds of actions. Each has the average number of seconds between occurrences, and
+#: the method that performs it.
 ACTIONS: dict[str, tuple[float, Callable[[Operators], None]]] = {
     "add": (3.0, Operators.add),
     "remove": (4.0, Operators.remove),

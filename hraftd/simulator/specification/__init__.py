@@ -1,8 +1,8 @@
 """
-Writes down what servers did, for the specification in ``spec/Raft.tla``.
+Records traces to be checked against the specification in ``spec/Raft.tla``.
 
 :mod:`~hraftd.simulator.specification.steps` records one schedule as steps of the
-specification. :mod:`~hraftd.simulator.specification.tla` writes such traces in TLA+;
-with that, ``spec/TraceRaft.tla`` finds out whether the specification allows them. How
-to run it: ``docs/specification.rst``.
+specification. :mod:`~hraftd.simulator.specification.tla` writes these traces in TLA+,
+and ``spec/TraceRaft.tla`` checks whether the specification allows them. See
+``docs/specification.rst`` for how to run the check.
 """

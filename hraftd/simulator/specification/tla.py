@@ -1,9 +1,9 @@
 """
 Writes traces in TLA+.
 
-A trace has thousands of events, and most of what it says occurs more than once: the
-same request, the same state of a server. So the module gives such values names, in an
-order in which each refers only to earlier ones.
+A trace has thousands of events, and most of its values, such as requests and server
+states, occur more than once. The generated module therefore defines a name for each
+such value, ordered so that each definition refers only to earlier ones.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Named:
     value: dict[str, Any] | tuple[Any, ...]
 
 
-#: What can be written in TLA+. A dictionary is a record.
+#: The values that can be written in TLA+. A dictionary becomes a record.
 Value: TypeAlias = (
     Named | bool | int | str | tuple[Any, ...] | frozenset[Any] | dict[str, Any] | None
 )
@@ -31,23 +31,23 @@ Value: TypeAlias = (
 
 @frozen
 class Event:
-    """One step of the specification, as a server has taken it."""
+    """One step of the specification, as taken by a server."""
 
-    #: The second of the schedule.
+    #: The virtual time in seconds.
     time: float
-    #: Its name in ``Raft.tla``.
+    #: The step's name in ``Raft.tla``.
     step: str
-    #: The server; ``*`` if it is the network.
+    #: The server, or ``*`` for the network.
     server_id: str
-    #: The further arguments of the step.
+    #: The step's remaining arguments.
     arguments: tuple[Value, ...]
-    #: How the server was seen after it; ``None`` if nobody looked.
+    #: The server's state after the step; ``None`` if it was not observed.
     seen: Named | None = None
 
 
 def literal(value: Value, name: Callable[[Named], str] | None = None) -> str:
     """
-    Return a value in TLA+.
+    Format a value as a TLA+ expression.
 
     :param name: returns what to write in place of a named value; ``None`` to write it
         in full.
@@ -77,7 +77,7 @@ def literal(value: Value, name: Callable[[Named], str] | None = None) -> str:
 
 
 def module(traces: Sequence[tuple[frozenset[str], Sequence[Event]]]) -> str:
-    """Return a module with traces: of each, the founders and the events."""
+    """Return a TLA+ module of traces, each given as its founders and its events."""
     lines = ["---- MODULE Traces ----", "EXTENDS Raft"]
     names: dict[str, str] = {}
 

@@ -1,14 +1,14 @@
 """
 Virtual time: one queue of events for the whole world, and a clock for each process.
 
-Code takes no virtual time; only delays do. The next event is always the earliest, and
-of several at the same moment the one that was scheduled first. So a world whose random
-numbers come from a seed can be repeated exactly.
+Running code takes no virtual time; only delays do. Events run in time order, and
+simultaneous events run in the order in which they were scheduled. A world whose random
+numbers all come from a seed can therefore be reproduced exactly.
 
-A :class:`Process` runs on a machine from its start to its end. Its clock may be faster
-or slower than the world's. While it is paused, as by ``SIGSTOP``, its events are
-queued; after its end they are dropped. :class:`ProcessClock` is the ``IReactorTime`` of
-its services.
+A :class:`Process` represents one run of a server on a machine. Its clock may be faster
+or slower than the world's. While it is paused, as if by ``SIGSTOP``, its events are
+queued; after it exits, they are dropped. :class:`ProcessClock` is the ``IReactorTime``
+that its services use.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from hraftd.raft.invariants import InvariantViolated
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-#: More events within a millisecond belong to a loop that no time ends.
-_MOST_AT_ONCE = 50_000
+#: More events than this within one millisecond are treated as an infinite loop.
+_MAX_EVENTS_PER_MS = 50_000
 
 
 @define(eq=False)
@@ -38,28 +38,30 @@ class ScheduledEvent:
     arguments: tuple[Any, ...]
     process: Process | None
     is_timer: bool = False
-    #: Its number among all entries of the queue; another one if it is moved, and 0 if
-    #: it is cancelled.
+    #: The event's sequence number in the queue. It changes when the event is
+    #: rescheduled, and is 0 if the event is cancelled.
     place: int = 0
 
 
 @define(eq=False)
 class Process:
+    """One run of a server, which can be paused or killed."""
+
     name: str
-    #: The speed of its clock: its seconds per second of the world.
+    #: The rate of its clock, in seconds per second of world time.
     rate: float = 1.0
     is_alive: bool = True
     is_paused: bool = False
     #: The events that were due while it was paused.
     backlog: list[ScheduledEvent] = field(factory=list)
-    #: When the latest pause began, and how long all earlier ones were.
+    #: When the latest pause began, and the total duration of all completed pauses.
     paused_at: float = 0.0
     paused_for: float = 0.0
 
 
 class World:
     """
-    The time and the queue of events of one world.
+    The virtual time and the event queue of one world.
 
     :ivar now: seconds since the world began.
     :ivar events: how many events have happened.
@@ -72,7 +74,7 @@ class World:
         self.now = 0.0
         self.events = 0
         self._queue: list[tuple[float, int, ScheduledEvent]] = []
-        self._asked = 0
+        self._sequence = 0
 
     def at(
         self,
@@ -81,14 +83,14 @@ class World:
         run: Callable[..., object],
         *arguments: Any,
     ) -> ScheduledEvent:
-        """Schedule a call, in a process or in the world; at once if it is late."""
+        """Schedule a call, in a process or in the world. A past time means now."""
         event = ScheduledEvent(run, arguments, process)
         self.put(time, event)
         return event
 
     def put(self, time: float, event: ScheduledEvent) -> None:
-        """Schedule an event, or move it if it is scheduled already."""
-        self._asked = event.place = place = self._asked + 1
+        """Schedule an event, or reschedule it if it is already queued."""
+        self._sequence = event.place = place = self._sequence + 1
         now = self.now
         heappush(self._queue, (time if time > now else now, place, event))
 
@@ -99,10 +101,11 @@ class World:
         run: Callable[..., object],
         *arguments: Any,
     ) -> ScheduledEvent:
+        """Schedule a call like :meth:`at`, but ``seconds`` from now."""
         return self.at(self.now + seconds, process, run, *arguments)
 
     def run_until(self, time: float) -> None:
-        """Run all events up to a moment."""
+        """Run all events up to ``time``, and advance the clock to it."""
         queue, happened = self._queue, self.happened
         soon = limit = 0.0
         while queue and queue[0][0] <= time:
@@ -110,7 +113,7 @@ class World:
             if event.place != place:
                 continue
             if self.now > soon:
-                soon, limit = self.now + 0.001, self.events + _MOST_AT_ONCE
+                soon, limit = self.now + 0.001, self.events + _MAX_EVENTS_PER_MS
             elif self.events > limit:
                 raise InvariantViolated(f"what happens at {soon:.3f} s has no end")
             process = event.process
@@ -136,10 +139,10 @@ class World:
 
     def resume(self, process: Process, *, timers_first: bool = False) -> None:
         """
-        Run the events now that were due while the process was paused.
+        Resume a process, and run the events that fell due while it was paused.
 
-        :param timers_first: whether its timers come before or after the other events,
-            such as messages. A reactor may do either.
+        :param timers_first: whether its timers run before the other events, such as
+            messages, or after them. A real reactor may do either.
         """
         process.is_paused = False
         process.paused_for += self.now - process.paused_at
@@ -153,21 +156,23 @@ class World:
 
 @implementer(IReactorTime)
 class ProcessClock:
+    """The clock of one process, which starts at zero and runs at its own rate."""
+
     def __init__(self, world: World, process: Process) -> None:
         self._world = world
         self.process = process
-        #: When it showed zero, by the time of the world.
+        #: The world time at which this clock read zero.
         self.began = world.now
         self._rate = process.rate
-        #: What is scheduled and has not happened.
+        #: The pending calls.
         self._events: dict[DelayedCall, ScheduledEvent] = {}
 
     def seconds(self) -> float:
-        """Return for how many seconds the process has run, by its own clock."""
+        """Return how many seconds the process has run, by its own clock."""
         return (self._world.now - self.began) * self._rate
 
     def awake(self) -> float:
-        """Return :meth:`seconds` without the time in which the process was paused."""
+        """Return :meth:`seconds`, excluding the time spent paused."""
         return self.seconds() - self.process.paused_for * self._rate
 
     def callLater(
@@ -186,8 +191,8 @@ class ProcessClock:
         return call
 
     def _put(self, call: DelayedCall) -> None:
-        # A nanosecond later: rounding must not make this clock show an earlier time
-        # then.
+        # Add a nanosecond, so that rounding cannot make the call run before its time on
+        # this clock.
         time = self.began + call.getTime() / self._rate + 1e-9
         self._world.put(time, self._events[call])
 

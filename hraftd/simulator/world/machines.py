@@ -1,9 +1,10 @@
 """
 All machines of one world, and the servers that run on them.
 
-:class:`SimulatedCluster` has what the machines share. A :class:`Machine` has a disk and
-an address. It starts a server on what its disk holds, as a node does, and ends it in
-every possible way: in order, killed, by a power cut, or by an error of the disk.
+:class:`SimulatedCluster` holds the state that the machines share. A :class:`Machine`
+has a disk and an address. It starts a server from the contents of its disk, as a node
+does, and can end it in every possible way: a graceful shutdown, a kill, a power cut or
+a disk error.
 """
 
 from __future__ import annotations
@@ -45,44 +46,43 @@ if TYPE_CHECKING:
     from hraftd.simulator.world.clock import World
     from hraftd.simulator.world.storage import SimulatedStorage
 
-#: Timeout of clients' requests in seconds; then they are told that the outcome is
-#: unknown.
+#: The timeout for client requests in seconds, after which the server reports that the
+#: outcome is unknown.
 CLIENT_SECONDS = 4.0
 
-#: Seconds for handing over leadership, and for answering clients, when a server is
-#: stopped in order.
+#: Seconds allowed for handing over leadership, and again for answering clients, during
+#: a graceful shutdown.
 _HAND_OVER_SECONDS = 1.0
 
 
 @define(eq=False)
 class SimulatedCluster:
-    """What all machines of one world share."""
+    """The settings and state that all machines of one world share."""
 
     world: World
     monitor: Monitor
     transcript: Transcript
-    #: Of the random numbers of servers, network and disks.
+    #: The seed for the random numbers of the servers, the network and the disks.
     seed: str
     timing: Timing
     policy: SnapshotPolicy
-    #: Of a piece of a snapshot.
+    #: The size of a snapshot piece.
     piece_bytes: int
-    #: When silent members lose their vote; by default never.
+    #: When unresponsive voters are demoted; by default, never.
     votes: VotePolicy = field(factory=VotePolicy)
-    #: What leaders assume about clocks; and by how much those of two machines differ,
-    #: at most.
+    #: What leaders assume about clock drift, and the actual maximum drift between two
+    #: machines.
     leases: LeasePolicy = field(factory=LeasePolicy)
     drift: float = 0.0
-    #: The election timeouts, in ticks, of which a server chooses one at each start; by
-    #: default all have that of ``timing``.
+    #: The election timeouts, in ticks, that a server chooses from each time it starts.
+    #: By default, all servers use the timeout in ``timing``.
     election_timeouts: Sequence[int] = ()
-    #: Bytes of values in the results of one batch of writes.
+    #: The maximum total size of the values in the results of one write batch.
     batch_result_bytes: int = RESULT_BYTES
     machines: dict[str, Machine] = field(factory=dict)
     #: The cluster that new servers expect to join.
     cluster_id: str | None = None
-    #: Called with each machine on which a server has started, and with each process
-    #: that has ended.
+    #: Callbacks for when a server starts on a machine, and for when a process ends.
     on_start: Callable[[Machine], object] = lambda _: None
     on_end: Callable[[Running], object] = lambda _: None
     stamps: Stamps = field(init=False)
@@ -95,7 +95,7 @@ class SimulatedCluster:
     def add(self, server_id: str) -> Machine:
         """Add a machine with an empty disk."""
         rng = Random(f"{self.seed} clock of {server_id}")
-        # A leader with a slow clock among fast ones is the worst for leases.
+        # A slow leader clock among fast follower clocks is the worst case for leases.
         rate = 1 + self.drift * rng.choice((1, 1, rng.random())) if self.machines else 1
         machine = self.machines[server_id] = self.new_machine(server_id, rate)
         return machine
@@ -105,7 +105,7 @@ class SimulatedCluster:
         return Machine(self, server_id, Disk(server_id, chance, self.monitor), rate)
 
     def found(self, server_ids: list[str]) -> None:
-        """Add machines on whose disks all of them are voters of one cluster."""
+        """Add machines whose disks already list them as the voters of a cluster."""
         members = Configuration(tuple(self.add(one).member for one in server_ids))
         self.cluster_id = "simulated"
         for server_id in server_ids:
@@ -115,16 +115,16 @@ class SimulatedCluster:
 
     @property
     def running(self) -> list[Machine]:
-        """The machines on which a server runs; it may be paused."""
+        """The machines with a running server, including paused servers."""
         return [one for one in self.machines.values() if one.running is not None]
 
     def leader(self) -> Machine | None:
-        """Return the machine whose server leads the highest term, if any leads."""
+        """Return the machine of the leader with the highest term, or ``None``."""
         cores = {one: one.server.consensus for one in self.running}
         leaders = [one for one, core in cores.items() if core.led_term is not None]
         return max(leaders, key=lambda one: cores[one].current_term, default=None)
 
-    # For the network.
+    # Used by the network.
 
     def machine_at(self, address: str) -> str | None:
         for machine in self.machines.values():
@@ -148,12 +148,13 @@ class Machine:
     cluster: SimulatedCluster
     server_id: str
     disk: Disk
-    #: The speed of the next process's clock.
+    #: The clock rate of the next process to start.
     rate: float = 1.0
-    #: Whether the machine has power, so that it refuses connections if no server runs.
+    #: Whether the machine has power. If so, it refuses connections while no server
+    #: runs.
     is_up: bool = True
     running: Running | None = None
-    #: Whether its server is being stopped in order.
+    #: Whether its server is shutting down gracefully.
     is_stopping: bool = False
     suffrage: Suffrage = Suffrage.VOTER
     _moves: int = 0
@@ -164,7 +165,7 @@ class Machine:
         return f"{self.server_id}:{12000 + self._moves}"
 
     def move(self, address: str | None = None) -> None:
-        """Restart the server at a new address, or at one that it had before."""
+        """Kill the server, and switch to a new address or back to ``address``."""
         self.kill()
         self._moves += 1
         if address is not None:
@@ -192,7 +193,7 @@ class Machine:
         return self.server.status().configuration.servers
 
     def start(self, *, begins: bool = False) -> None:
-        """Start a server, unless one runs; if it ``begins``, with a new cluster."""
+        """Start a server unless one is running. ``begins`` bootstraps a cluster."""
         if self.running is not None:
             return
         cluster, world = self.cluster, self.cluster.world
@@ -269,7 +270,7 @@ class Machine:
 
     def new_store(self) -> MonitoredStore:
         """Return an empty state machine for the next server."""
-        # Every command is a long one on some servers, and none on the others.
+        # Some servers apply every command in steps, and the others apply none in steps.
         many_keys = 1 if self.server_id[-1] in "13579" else MANY_KEYS
         return MonitoredStore(
             self.server_id, self.cluster.monitor, self.cluster.piece_bytes, many_keys
@@ -279,7 +280,7 @@ class Machine:
         """End the process after this event, as a node does when its disk fails."""
         if failure.check(DiskTrouble) is None:
             self.cluster.monitor.failed(failure)
-        self._end_soon(self.running, "failed", "ends: its disk fails")
+        self._end_soon(self.running, "failed", "exits because its disk failed")
 
     def _end_soon(self, running: Running | None, kind: str, what: str) -> None:
         def end() -> None:
@@ -290,10 +291,11 @@ class Machine:
         self.cluster.world.after(0, None, end)
 
     def kill(self) -> None:
+        """Kill the process. The machine stays up and closes its connections."""
         self._crash("is killed", says_so=True)
 
     def wipe(self) -> None:
-        """Replace the disk by an empty one. The server must be no member any more."""
+        """Replace the disk with an empty one. The server must not be a member."""
         self.kill()
         self.cluster.transcript.count("replaced", self.server_id, "has an empty disk")
         self.disk.platter = MemoryStorage()
@@ -308,7 +310,7 @@ class Machine:
         if self.running is not None:
             unheard = self.running.storage.crash()
             if unheard:
-                what += f" after {unheard} writes that it had not heard of"
+                what += f" after {unheard} unacknowledged writes"
                 self.cluster.transcript.seen["unheard writes"] += unheard
             self.cluster.transcript.say(self.server_id, what)
             self._end(says_so=says_so)
@@ -322,7 +324,7 @@ class Machine:
         self.cluster.on_end(running)
 
     def stop(self) -> None:
-        """Stop in order: hand over leadership, answer clients, and close."""
+        """Shut down gracefully: hand over leadership, answer clients, and close."""
         running = self.running
         if running is None or self.is_stopping:
             return
@@ -348,7 +350,7 @@ class Machine:
 
 @frozen(eq=False)
 class Running:
-    """A running server and the parts of its process."""
+    """A running server and the other components of its process."""
 
     process: Process
     clock: ProcessClock
@@ -358,5 +360,5 @@ class Running:
     server: RaftServer
     requests: Gateway
     expiry: Expiry
-    #: What its server has been asked (:func:`.record_questions`).
+    #: The requests that the server has not answered yet (:func:`.record_questions`).
     unanswered: dict[Deferred[Any], str]

@@ -1,8 +1,8 @@
 """
 The links of a simulated server to the other members.
 
-They are real ones (:mod:`hraftd.peers.links`). Only their connections are simulated
-(:mod:`hraftd.simulator.world.network`), and so is how these are opened: a server
+The links are real (:mod:`hraftd.peers.links`). Only their connections
+(:mod:`hraftd.simulator.world.network`) and the handshake are simulated. A server
 accepts a Hello only from its own cluster.
 """
 
@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 
 class SimulatedPeers(PeerLinks):
+    """Peer links that connect over the simulated network."""
+
     def __init__(
         self,
         server_id: str,
@@ -54,7 +56,7 @@ class SimulatedPeers(PeerLinks):
         return super().call(call)
 
     def _dial(self, server: Server) -> Deferred[Any]:
-        """Connect to a server and say Hello."""
+        """Connect to a server and send a Hello."""
         opening: Deferred[Connection] = Deferred()
         address, cluster_id = server.raft, self._cluster_id
         assert cluster_id is not None
@@ -109,7 +111,7 @@ class SimulatedPeers(PeerLinks):
             self._network.connections[connection] = None
             opening.callback(connection)
 
-        # Which process listens is only known when this message arrives.
-        knock = Stream(self._network, there, self._network.nobody)
-        knock.send(0, hello)
+        # The listening process is not known until this message arrives.
+        stream = Stream(self._network, there, self._network.nobody)
+        stream.send(0, hello)
         return opening

@@ -1,14 +1,14 @@
 """
-Disks that are slow, hang, lose writes that are not synced, fail, and are full.
+Simulated disks, which can be slow, hang, lose unsynced writes, fail or fill up.
 
 A :class:`Disk` belongs to a machine and outlives its processes; its content is in a
 :class:`~hraftd.storage.memory_storage.MemoryStorage`, which checks each write as the
 real storage does. A process uses it through a :class:`SimulatedStorage`.
 
-As in the real storage, operations run one after the other, a save before all others
-that wait, and each write is one transaction. After a crash, all writes whose Deferred
-had fired are on the disk. Of the others, any number of the first ones may be: they
-reached the disk, but the process ended before it was told.
+As in the real storage, operations run one at a time, a save takes priority over other
+queued operations, and each write is one transaction. After a crash, every write whose
+Deferred had fired is on the disk. Any prefix of the remaining writes may be there too:
+they reached the disk, but the process died before it was notified.
 """
 
 from __future__ import annotations
@@ -36,44 +36,46 @@ if TYPE_CHECKING:
     from hraftd.simulator.checks.monitor import Monitor
     from hraftd.simulator.world.clock import Process, World
 
-#: The longest time of an operation on a good disk, in seconds.
+#: The maximum duration of an operation on a healthy disk, in seconds.
 FAST = 0.002
 
-#: Seconds between two checks whether a hung disk works again.
+#: Seconds between checks of whether a hung disk has recovered.
 _RETRY_SECONDS = 0.1
 
 
 class DiskTrouble(StorageError):
-    """An error of a disk that the schedule has caused."""
+    """A disk error injected by the schedule."""
 
 
 @define(eq=False)
 class Disk:
+    """The contents, speed and current faults of one machine's disk."""
+
     server_id: str
     rng: Random
     monitor: Monitor
-    #: Its content.
+    #: The contents of the disk.
     platter: MemoryStorage = field(factory=MemoryStorage)
-    #: The shortest and, without a stall, the longest time of an operation, in seconds.
+    #: The minimum and maximum latency of an operation that does not stall, in seconds.
     fastest: float = 0.0001
     slowest: float = FAST
-    #: Bytes per second; each operation takes some time in addition.
+    #: Bytes per second. The latency is added to the transfer time.
     rate: float = 50 << 20
-    #: How many operations of a thousand stall, and for how many seconds at most.
+    #: How many operations per thousand stall, and the longest stall in seconds.
     stalls: int = 0
     longest_stall: float = 0.0
     #: The next write fails.
     breaks: bool = False
     #: All writes fail.
     is_full: bool = False
-    #: No operation ends.
+    #: No operation completes.
     is_hung: bool = False
 
     def open(self, world: World, process: Process) -> SimulatedStorage:
         return SimulatedStorage(world, process, self)
 
     def time_for(self, size: int) -> float:
-        """Return how many seconds it takes to read or write so many bytes."""
+        """Return a random duration in seconds for transferring ``size`` bytes."""
         if self.stalls and self.rng.randrange(1000) < self.stalls:
             return self.rng.uniform(self.slowest, self.longest_stall)
         return self.rng.uniform(self.fastest, self.slowest) + size / self.rate
@@ -83,7 +85,7 @@ class Disk:
 class _Operation:
     work: Callable[[], Deferred[Any]]
     size: int
-    #: ``None`` for a read.
+    #: Called with the result of a write; ``None`` for a read.
     witness: Callable[[Any], object] | None
     done: Deferred[Any] = field(factory=Deferred)
 
@@ -106,15 +108,15 @@ class SimulatedStorage:
         self._process = process
         self._disk = disk
         self._platter = disk.platter
-        #: The running operation, and the queues of urgent and of other ones.
+        #: The running operation, and the queues of urgent and ordinary operations.
         self._current: _Operation | None = None
         self._urgent: deque[_Operation] = deque()
         self._others: deque[_Operation] = deque()
-        #: Why all further operations fail.
+        #: If set, the error with which all further operations fail.
         self._refusal: DiskTrouble | None = None
         #: Called once, during the next write.
         self.on_write: Callable[[], object] | None = None
-        #: The pieces of this server's own snapshot that is being written.
+        #: The pieces written so far of this server's own snapshot.
         self._taken: list[Piece] = []
 
     def load(self) -> PersistentState:
@@ -128,7 +130,7 @@ class SimulatedStorage:
         return evolve(stored, entries=entries)
 
     def crash(self) -> int:
-        """End with the process. So many of the pending writes are on the disk."""
+        """Simulate a crash; return how many pending writes reached the disk."""
         waiting = self._take_all()
         reached = waiting[: self._disk.rng.randint(0, len(waiting))]
         written = [one for one in reached if one.witness is not None]
@@ -160,7 +162,7 @@ class SimulatedStorage:
         *,
         is_urgent: bool = False,
     ) -> Deferred[Any]:
-        """Queue an operation. The result of a write is shown to the witness."""
+        """Queue an operation. For a write, ``witness`` is called with the result."""
         if self._refusal is not None:
             return fail(self._refusal)
         operation = _Operation(work, size, witness)
@@ -268,7 +270,7 @@ class SimulatedStorage:
 
     def close(self) -> Deferred[None]:
         if self._refusal is not None:
-            # Closed already, or broken: there is nothing to wait for.
+            # The storage is already closed or broken, so there is nothing to wait for.
             return succeed(None)
         closing = self._do(self._platter.close)
         self._refusal = DiskTrouble("this storage is closed")
