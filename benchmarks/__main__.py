@@ -51,9 +51,9 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("python -m benchmarks", description=__doc__)
     add = parser.add_argument
     add("names", nargs="*", metavar="NAME", help="measurements or groups; see --list")
-    add("--systems", nargs="+", metavar="SYSTEM", help=f"of: {', '.join(SYSTEMS)}")
-    add("--rounds", type=_count, default=5, help="turns of each cluster [5]")
-    add("--seconds", type=_count, default=1, help="length of a turn [1]")
+    add("--systems", nargs="+", metavar="SYSTEM", help=f"any of: {', '.join(SYSTEMS)}")
+    add("--rounds", type=_count, default=5, help="turns per cluster [5]")
+    add("--seconds", type=_count, default=1, help="seconds per turn [1]")
     add("--beside", type=Path, metavar="DIR", help="also measure this other checkout")
     add(
         "--data",
@@ -117,7 +117,8 @@ def _with_checkout(plan: Plan, root: Path, everywhere: bool) -> Plan:
     """
     Add another checkout of hraftd to a plan.
 
-    :param everywhere: whether it also takes part where there is no regression target.
+    :param everywhere: whether to measure it even on loads that have no regression
+        target.
     """
     if not (root / "hraftd" / "__main__.py").is_file():
         sys.exit(f"benchmarks: --beside {root} is not a checkout of hraftd")

@@ -1,4 +1,4 @@
-"""Single requests, and waiting for something: what a run does besides its loads."""
+"""Helpers for single requests, polling, and filling a cluster with keys."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 __all__ = ["TlsPort", "Unanswered", "ask", "ask_raw", "fill", "until"]
 
-#: Connections that fill a cluster.
+#: The number of connections used to fill a cluster.
 _FILLERS = 8
 
 
 class TlsPort(int):
-    """The number of a port that speaks TLS, with what clients need there."""
+    """A port number that carries the TLS settings that its clients need."""
 
     context: ssl.SSLContext
     authorization: str
@@ -31,9 +31,9 @@ class TlsPort(int):
         cls, port: int, context: ssl.SSLContext, authorization: str = ""
     ) -> Self:
         """
-        Return the number with these.
+        Create the port number.
 
-        :param authorization: the value of that header; empty for none.
+        :param authorization: the ``Authorization`` header, or empty to send none.
         """
         new = super().__new__(cls, port)
         new.context, new.authorization = context, authorization
@@ -42,7 +42,7 @@ class TlsPort(int):
 
 def _connection(port: int, timeout: float) -> http.client.HTTPConnection:
     if isinstance(port, TlsPort):
-        # A socket takes no other numbers than plain ones.
+        # Pass the socket a plain int rather than this subclass.
         return http.client.HTTPSConnection(
             "127.0.0.1", int(port), timeout=timeout, context=port.context
         )
@@ -50,16 +50,16 @@ def _connection(port: int, timeout: float) -> http.client.HTTPConnection:
 
 
 class Unanswered(Exception):
-    """No answer, or one that says that it was not done."""
+    """A request got no response, or an error response."""
 
 
 def ask(
     port: int, method: str, path: str, content: object = None, timeout: float = 5.0
 ) -> Any:
     """
-    Make a request, and return the JSON that comes back.
+    Make a request, and return the decoded JSON response.
 
-    :raises Unanswered: if none does, or one with a status of 400 or more.
+    :raises Unanswered: if there is no JSON response, or its status is 400 or above.
     """
     body = None if content is None else json.dumps(content)
     headers = {}
@@ -80,9 +80,9 @@ def ask(
 
 def ask_raw(port: int, request: bytes, timeout: float) -> None:
     """
-    Send these bytes on a new connection, and wait for a good answer.
+    Send raw bytes on a new connection, and wait for a successful response.
 
-    :raises Unanswered: as :func:`ask`.
+    :raises Unanswered: if there is no response, or its status is 400 or above.
     """
     connection = _connection(port, timeout)
     with closing(connection):
@@ -107,9 +107,11 @@ def until(
     condition: Callable[[], Any], what: str, seconds: float = 60.0, pause: float = 0.05
 ) -> Any:
     """
-    Wait for something to be true, and return it; not being answered is not yet.
+    Poll ``condition`` until it returns a true value, and return that value.
 
-    :raises TimeoutError: with what was waited for.
+    If it raises :exc:`Unanswered`, polling continues.
+
+    :raises TimeoutError: after ``seconds``, with ``what`` in the message.
     """
     end = time.monotonic() + seconds
     last = ""
@@ -126,23 +128,25 @@ def until(
 
 def fill(port: int, pattern: Pattern, keys: int) -> None:
     """
-    Write each key once, with requests of as many keys as the pattern holds.
+    Write ``keys`` keys, in requests of ``pattern.count`` keys each.
 
-    :raises Unanswered: if any of these fails.
+    :raises Unanswered: if any request fails.
     """
     starts = range(0, keys, pattern.count)
 
-    def share(mine: Sequence[int]) -> None:
+    def write_batches(own_starts: Sequence[int]) -> None:
         connection = _connection(port, 60)
         with closing(connection):
-            for start in mine:
-                # The last ones may be written twice, but no key twice in one request.
+            for start in own_starts:
+                # The last request may overlap the previous one, but no request contains
+                # a key twice.
                 first = max(0, min(start, keys - pattern.count))
                 numbers = range(first, first + pattern.count)
                 _exchange(connection, pattern.with_keys(numbers))
 
     with ThreadPoolExecutor(_FILLERS) as pool:
         for done in [
-            pool.submit(share, starts[each::_FILLERS]) for each in range(_FILLERS)
+            pool.submit(write_batches, starts[each::_FILLERS])
+            for each in range(_FILLERS)
         ]:
             done.result()

@@ -2,8 +2,9 @@
 A program that calls one Python client in a loop, and prints its rate and its cost.
 
 Run it as ``python -m benchmarks.client_calls CLIENT METHOD CALLERS PORT SECONDS``,
-against a cluster that holds the keys and values of a default ``Setting``. A failed call
-or a wrong value ends it without figures. Each client is only imported when it is used.
+against a cluster that holds the keys and values of a default ``Setting``. If a call
+fails or returns a wrong value, it exits without printing figures. Each client is
+imported only when it is used.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ _KEYS = [key_name(number) for number in range(1000)]
 _VALUE = value_of(100)
 _VALUE_BYTES = _VALUE.encode()
 
-#: Seconds of the phases that are not measured: one call each to connect, and a warm-up.
+#: The lengths in seconds of the unmeasured phases: one call per caller to connect, then
+#: a warm-up.
 _WARM_UP = (0.0, 0.1)
 
 
@@ -42,7 +44,7 @@ class Phase:
 
     seconds: float
     _start: float = field(factory=time.monotonic)
-    #: Of all threads, including those that a client runs in the background.
+    #: The CPU time of all threads, including a client's background threads.
     _cpu_start: float = field(factory=time.process_time)
     _calls: list[int] = field(factory=list)
 
@@ -102,7 +104,7 @@ def _in_threads(job: Job, calls: Sequence[Callable[[str], None]]) -> None:
 
 
 def _http_client(job: Job) -> None:
-    """Do the least that works: no JSON, no retries and no idempotency keys."""
+    """Make minimal requests: no JSON, no retries and no idempotency keys."""
 
     def call(connection: HTTPConnection, key: str) -> None:
         if job.method == "get":

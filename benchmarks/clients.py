@@ -31,7 +31,8 @@ REFERENCE = "http.client"
 #: The clients of each system, by their names in :mod:`benchmarks.client_calls`.
 _CLIENTS = {"hraftd": (REFERENCE, "blocking", "asyncio", "Twisted"), "etcd": ("aetcd",)}
 
-#: A client's turn as a share of a load's. Processor time varies less than throughput.
+#: The length of a client's turn relative to a load's turn. It can be shorter because
+#: processor time varies less than throughput.
 _TURN_SHARE = 0.5
 
 
@@ -51,11 +52,12 @@ class ClientCalls(Measurement):
     method: str
     #: The number of threads or tasks that call it.
     callers: int = 1
-    #: The highest acceptable processor time by client, in multiples of the reference's.
+    #: The highest acceptable processor time for each client, as a multiple of the
+    #: reference client's.
     targets: Mapping[str, float] = field(factory=dict)
 
     def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:
-        """Let the clients take turns at the leader of their system's cluster."""
+        """Run the clients in turn, each against the leader of its system's cluster."""
         with ExitStack() as stack:
             clusters = {}
             for system in systems:

@@ -28,19 +28,19 @@ if TYPE_CHECKING:
 
 __all__ = ["CatchUp", "LargeWrites", "Latency"]
 
-#: Seconds of requests that are discarded, and seconds that are measured after them.
+#: The lengths in seconds of the unmeasured warm-up and of the measured period.
 _WARM_UP, _DURATION = 1.0, 4.0
 
 #: The size of the values that a follower misses.
 _BACKLOG_VALUE_BYTES = 100_000
 
-#: The number of the key that is written last, so a follower that has it has caught up.
+#: The number of the key that is written last. A follower that has it has caught up.
 _MARKER = 999_999_999
 
 
 @frozen
 class Latency(Scenario):
-    """The latency of requests that arrive at random, in measured round trips."""
+    """The latency of randomly arriving requests, as a multiple of the measured RTT."""
 
     LABELS = {
         "p50_rtt": "median, RTT",
@@ -132,7 +132,7 @@ class CatchUp(Scenario):
             relay.set_link(self.link)
 
             follower.child.start()
-            # The clock starts here to leave out the time that a process takes to load.
+            # Start timing here, to exclude the process's start-up time.
             peer_port = relay.routes[cluster.nodes.index(follower)].listen
             until(lambda: _is_listening(peer_port), "the follower to listen", 30, 0.01)
             start = time.monotonic()

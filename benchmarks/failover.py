@@ -1,4 +1,4 @@
-"""How long writes are impossible when the leader's machine is gone."""
+"""How long writes are unavailable after the leader is killed."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ if TYPE_CHECKING:
 
 __all__ = ["Failover"]
 
-#: Seconds for which an attempt waits. Whoever is asked may wait for a new leader, too.
-_PATIENCE = 1.0
-_PAUSE = 0.002
-_GIVE_UP = 60.0
+#: The timeout of each attempt in seconds. The node may itself wait for a new leader.
+_ATTEMPT_TIMEOUT = 1.0
+_RETRY_DELAY = 0.002
+_TOTAL_TIMEOUT = 60.0
 
 
 def first_write(nodes: Sequence[Node], request: bytes) -> float:
     """
-    Ask all of these nodes again and again, until one of them has written.
+    Retry a write on all of these nodes in parallel until one of them succeeds.
 
-    :return: the time of that, by :func:`time.monotonic`.
-    :raises TimeoutError: if none does.
+    :return: the :func:`time.monotonic` time of the first success.
+    :raises TimeoutError: if no write succeeds within a minute.
     """
     times: list[float] = []
     written = threading.Event()
-    end = time.monotonic() + _GIVE_UP
+    end = time.monotonic() + _TOTAL_TIMEOUT
 
     def try_at(node: Node) -> None:
         while not written.is_set() and time.monotonic() < end:
             try:
-                ask_raw(node.http, request, _PATIENCE)
+                ask_raw(node.http, request, _ATTEMPT_TIMEOUT)
             except Unanswered:
-                time.sleep(_PAUSE)
+                time.sleep(_RETRY_DELAY)
             else:
                 times.append(time.monotonic())
                 written.set()
@@ -53,13 +53,13 @@ def first_write(nodes: Sequence[Node], request: bytes) -> float:
     for thread in threads:
         thread.join()
     if not times:
-        raise TimeoutError(f"no write succeeded within {_GIVE_UP:g} s")
+        raise TimeoutError(f"no write succeeded within {_TOTAL_TIMEOUT:g} s")
     return min(times)
 
 
 @frozen
 class Failover(Scenario):
-    """Kill the leader, wait for a write elsewhere, start it again; several times."""
+    """Repeatedly kill the leader, time the next successful write, and restart it."""
 
     LABELS = {"failover_s": "until a write succeeds, s"}
 
@@ -77,7 +77,7 @@ class Failover(Scenario):
     def _once(self, cluster: Cluster, request: bytes) -> float:
         leader = cluster.until_led()
         others = [node for node in cluster.nodes if node is not leader]
-        # All of them follow: it is one of these that takes over.
+        # Check that the cluster works under this leader before killing it.
         first_write([leader], request)
         leader.child.kill()
         start = time.monotonic()

@@ -124,11 +124,11 @@ type settings struct {
 	Connections int
 	Clients     int
 	Seconds     float64
-	// Seconds after which an answer counts as late.
+	// Seconds after which a response counts as late.
 	Timeout float64
 	// A value of Kind in requests.py.
 	Kind string
-	// As Keys in requests.py.
+	// The same as Keys in requests.py.
 	Keys     struct{ Count, First, Stride uint64 }
 	Value    string
 	PageKeys int64
@@ -229,7 +229,7 @@ func (seen *outcome) client(ctx context.Context, connection *grpc.ClientConn, gi
 		}
 		switch status.Code(err) {
 		case codes.Canceled:
-			// It was under way when the time was over.
+			// The request was still in flight when the time ran out.
 			continue
 		case codes.Unavailable:
 			seen.broken++

@@ -30,7 +30,7 @@ INSTALL = (
     "install Go with gRPC (Debian: apt-get install golang-go golang-google-grpc-dev)"
 )
 
-#: At most, for all clients together.
+#: The maximum number of connections, shared by all clients.
 CONNECTIONS = 4
 
 #: Where Debian's packages put the source of Go's libraries.
@@ -40,7 +40,7 @@ _SOURCE = Path(__file__).with_name("grpc.go")
 
 
 def why_no_grpc() -> str | None:
-    """Return what is to be installed, as one line; ``None`` if everything is there."""
+    """Return installation instructions, or ``None`` if Go and gRPC are present."""
     has_library = (_GOPATH / "src" / "google.golang.org" / "grpc").is_dir()
     return None if shutil.which("go") and has_library else INSTALL
 
@@ -48,9 +48,9 @@ def why_no_grpc() -> str | None:
 @cache
 def _program() -> Path:
     """
-    Compile the clients, which takes a while the first time: Go keeps what it has made.
+    Compile the load generator. Only the first build is slow, as Go caches it.
 
-    :raises ValueError: if that fails, with what the compiler says.
+    :raises ValueError: with the compiler's output, if compilation fails.
     """
     program = ROOT / "build" / "benchmarks-grpc"
     done = subprocess.run(
@@ -67,7 +67,7 @@ def _program() -> Path:
 
 def run_grpc(port: int, workload: Workload) -> Result:
     """
-    Load one member of etcd.
+    Run a workload against one etcd member.
 
     :raises ValueError: with the generator's output, if it fails.
     """

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 __all__ = ["headline", "update_readme"]
 
-#: The words by which the paragraph is found.
+#: The opening words that identify the paragraph.
 _OPENING = "Three nodes that share"
 
 _WIDTH = 100

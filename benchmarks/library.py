@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 __all__ = ["TUNED", "CounterCluster", "LibraryCalls"]
 
-#: The contender that is PySyncObj without batching, and with a shorter tick.
+#: The name of the contender that runs PySyncObj without batching and with a shorter
+#: tick.
 TUNED = "pysyncobj tuned"
 
 _PROGRAM = Path(__file__).with_name("library_node.py")
@@ -41,7 +42,7 @@ _WARM_UP_SECONDS = 0.5
 class CounterCluster(Cluster):
     """Processes that share a counter, and a tally of the calls that they have made."""
 
-    #: Its name in :mod:`benchmarks.library_node`.
+    #: The library's name in :mod:`benchmarks.library_node`.
     library: str = "hraftd"
     #: The checkout that the processes import hraftd from.
     root: Path = ROOT
@@ -61,9 +62,9 @@ class CounterCluster(Cluster):
 
     def leader(self) -> Node | None:
         """
-        Return the leader, if exactly one process claims to be it.
+        Return the leader, if exactly one process claims that role.
 
-        :raises ChildProcessError: if a process has ended.
+        :raises ChildProcessError: if a process has exited.
         """
         for node in self.nodes:
             if not node.child.is_running:
@@ -78,7 +79,7 @@ class CounterCluster(Cluster):
         return max(ask(node.http, "GET", "/status")["term"] for node in self.nodes)
 
     def call(self, node: Node, callers: int, seconds: float) -> Figures:
-        """Have threads of one process increment the counter, and return the figures."""
+        """Increment the counter from one process's threads; return the figures."""
         job = {"callers": callers, "seconds": seconds}
         figures: Figures = ask(node.http, "POST", "/calls", job, timeout=seconds + 60)
         self.answered += figures["calls"]
@@ -114,11 +115,11 @@ class CounterCluster(Cluster):
 
 @frozen(kw_only=True)
 class LibraryCalls(Measurement):
-    """Threads that each increment a replicated counter, as fast as it answers."""
+    """Threads that each increment a replicated counter as fast as they can."""
 
     callers: int
     at_follower: bool = False
-    #: The lowest acceptable throughput of hraftd, in multiples of each contender's.
+    #: The lowest acceptable throughput of hraftd, as a multiple of each contender's.
     targets: Mapping[str, float] = field(factory=dict)
 
     def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:

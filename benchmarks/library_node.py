@@ -1,5 +1,5 @@
 """
-One process of a replicated counter, which calls it from threads when asked to.
+One replica of a counter, which increments it from several threads on request.
 
 Run it as ``python -P library_node.py LIBRARY NUMBER PORTS``. ``PORTS`` is JSON with the
 control port, HTTP port and Raft port of each process; PySyncObj has no use for an HTTP
@@ -67,8 +67,8 @@ def time_calls(
     """
     Call a function in a loop from several threads, and return the figures.
 
-    Calls that are in flight after ``seconds`` are awaited, and count with their time.
-    There is no latency if every call failed.
+    Calls that are still in flight after ``seconds`` are awaited and included. If every
+    call fails, the figures contain no latency.
     """
     latencies: list[float] = []
     errors: list[Exception] = []

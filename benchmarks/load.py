@@ -1,9 +1,10 @@
 """
 The throughput of one kind of request, on several clusters that take turns.
 
-A shared machine can be twice as fast in one minute as in the next. So all clusters of a
-comparison run at the same time, and each is loaded briefly while the others are idle.
-Turns of the same round are disturbed alike, which keeps their ratio meaningful.
+The speed of a shared machine can vary greatly from one minute to the next. All clusters
+in a comparison therefore run at the same time, and each is loaded briefly while the
+others are idle. Turns in the same round suffer similar noise, which keeps their ratio
+meaningful.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = ["BASELINE", "Load"]
 
-#: The contender that is hraftd under the load's baseline.
+#: The name of the contender that runs the baseline load on hraftd.
 BASELINE = "baseline"
 
 #: Keys to delete per second of a turn. A system that runs out of them reports errors.
@@ -39,7 +40,7 @@ _ALL_KEYS = 10**9
 
 @frozen(kw_only=True)
 class Load(Measurement):
-    """Clients that each send one kind of request, as fast as it is answered."""
+    """Clients that each send one kind of request in a closed loop."""
 
     kind: Kind
     clients: int = 64
@@ -49,12 +50,12 @@ class Load(Measurement):
     features: Features = field(factory=Features)
     #: The number of requests to send before the first round.
     warm_up_requests: int = 1
-    #: A load that another cluster of hraftd runs in the same rounds.
+    #: A load to compare with, which another hraftd cluster runs in the same rounds.
     baseline: Load | None = None
     #: The lowest acceptable throughput, as a share of the baseline's.
     target: float | None = None
-    #: The same, as a share of an earlier version's. Only loads that have such a target
-    #: include the other checkout in a full run.
+    #: The lowest acceptable throughput, as a share of an earlier version's. In a full
+    #: run, the other checkout is measured only on loads that have this target.
     regression_target: float | None = None
 
     def why_missing(self) -> str | None:
@@ -165,7 +166,7 @@ class _Contender:
         return self.system.run_load(node.http, workload)
 
     def _prepare_next_turn(self, result: Result) -> None:
-        """Make sure that the next turn's requests can succeed, on an idle machine."""
+        """Wait for the cluster to go idle, and prepare the keys for the next turn."""
         self.cluster.until_at_rest()
         # Each client leaves a request in flight, and wrk builds one to inspect it.
         unanswered = result.socket_errors + self.load.clients + 1

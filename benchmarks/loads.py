@@ -48,7 +48,7 @@ def _request(name: str, title: str, kind: Kind, target: float, **fields: Any) ->
 def _idempotent(
     name: str, title: str, kind: Kind, target: float, **fields: Any
 ) -> Load:
-    """Return the same with idempotency keys, which an asterisk marks in the tables."""
+    """Like ``_request``, but with idempotency keys, marked * in the tables."""
     return _request(
         name, f"{title} *", kind, target, has_idempotency_key=True, **fields
     )

@@ -1,4 +1,4 @@
-"""Where and with what a run was made: what has to stand beside its figures."""
+"""Describes the machine and software versions that a run's figures came from."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def checkout_version(root: Path = ROOT) -> str:
 
 
 def sync_ms(folder: Path) -> float:
-    """Return how long the disk takes to write 4 kB and sync them: the median."""
+    """Return the median time to write and sync 4 kB, in milliseconds."""
     taken = []
     file = os.open(folder / "probe", os.O_CREAT | os.O_WRONLY, 0o600)
     try:
@@ -68,7 +68,7 @@ def _file_system(folder: Path) -> str:
 
 def describe_machine(folder: Path) -> dict[str, str]:
     """
-    Return what to print above the figures.
+    Return the facts about this machine that are printed with the figures.
 
     :param folder: where the clusters keep their data.
     """

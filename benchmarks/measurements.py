@@ -2,8 +2,8 @@
 The interface that all measurements share, and the clusters that they start.
 
 A measurement starts whatever it needs and yields plain figures, which are saved as JSON
-and have their units in their names. So the runner needs to know nothing about load
-generators or killed leaders.
+and have their units in their names. The runner therefore does not need to know about
+load generators or killed leaders.
 """
 
 from __future__ import annotations
@@ -100,11 +100,11 @@ class Turn:
 
 @frozen
 class Measurement:
-    """Something to measure."""
+    """The base class of all measurements."""
 
-    #: Selects it on the command line.
+    #: The name that selects it on the command line.
     name: str
-    #: Describes it in the tables.
+    #: Its description in the tables.
     title: str
     #: The names of the systems that take part.
     systems: tuple[str, ...]

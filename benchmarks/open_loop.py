@@ -2,7 +2,7 @@
 An open-loop client: it sends requests on a schedule, without waiting for responses.
 
 A client that waits for each response, as wrk does, falls into step with the server's
-batches and sends nothing during an outage, so it sees too little of either.
+batches and sends nothing during an outage, so it understates the effects of both.
 """
 
 from __future__ import annotations

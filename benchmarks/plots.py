@@ -1,7 +1,7 @@
 """
-The plot of a run, as SVG that depends only on the figures.
+Plots the results of a run as a reproducible SVG file.
 
-It needs matplotlib, which nothing else here does.
+This is the only module that needs matplotlib.
 """
 
 from __future__ import annotations

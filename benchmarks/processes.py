@@ -1,8 +1,8 @@
 """
-Processes that are started, looked at and ended.
+Starting, inspecting and killing child processes.
 
-None outlives the run: each is killed when its turn ends, however that does, and by the
-kernel if the runner itself is killed.
+No child outlives the run. Each is killed when its turn ends, for whatever reason, and
+the kernel kills it if the runner itself is killed.
 """
 
 from __future__ import annotations
@@ -33,30 +33,30 @@ __all__ = [
 
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
-#: Of Linux: the signal that a child gets when its parent has ended.
+#: The Linux ``prctl`` option that sets the signal a child gets when its parent dies.
 _PR_SET_PDEATHSIG = 1
 
-#: End a run.
-_ENDINGS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+#: The signals that end a run.
+_TERMINATION_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 _libc = ctypes.CDLL(None)
 
-#: OpenSSL has its own settings. Those of a machine may prefer slow kinds of keys, and
-#: then a handshake takes as long as hundreds of requests.
-_SETTINGS = {"OPENSSL_CONF": os.devnull, "PYTHONDONTWRITEBYTECODE": "1"}
+#: Ignore the machine's OpenSSL configuration, which may prefer slow key types that make
+#: handshakes very expensive.
+_ENVIRONMENT = {"OPENSSL_CONF": os.devnull, "PYTHONDONTWRITEBYTECODE": "1"}
 
 #: The process that starts all others.
 _RUNNER = os.getpid()
 
 
 def allow_many_files() -> None:
-    """Let this process, and those that it starts, open as many files as they may."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    """Raise the open-file limit to its maximum, for this process and its children."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
 def run(*command: str) -> str:
-    """Return what a short command prints."""
+    """Run a short command, and return its standard output and error."""
     done = subprocess.run(
         command, capture_output=True, text=True, check=False, timeout=30
     )
@@ -66,39 +66,39 @@ def run(*command: str) -> str:
 @contextmanager
 def _without_signals() -> Iterator[None]:
     """
-    Hold back what ends a run while a process is started with :func:`_end_with_parent`.
+    Block termination signals while a child process is being started.
 
-    Python runs code of its own around such a fork, and ignores what that raises: a
-    signal that came then would be lost.
+    Python runs its own hooks around a fork with a ``preexec_fn`` and ignores their
+    exceptions, so a signal that arrived then would be lost.
     """
-    signal.pthread_sigmask(signal.SIG_BLOCK, _ENDINGS)
+    signal.pthread_sigmask(signal.SIG_BLOCK, _TERMINATION_SIGNALS)
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDINGS)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _TERMINATION_SIGNALS)
 
 
 def _end_with_parent() -> None:
-    """Have this process, which is to become a program, end with its parent."""
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDINGS)
+    """Make this newly forked process die when its parent does."""
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _TERMINATION_SIGNALS)
     _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != _RUNNER:
-        # It has ended before the kernel was told.
+        # The parent died before the ``prctl`` call took effect.
         os._exit(1)
 
 
 def run_clients(command: Sequence[str], seconds: float, given: str = "") -> str:
     """
-    Return what a load prints, errors included.
+    Run a load generator, and return its standard output and error.
 
-    :param seconds: after which it is ended.
-    :param given: is its standard input.
-    :raises subprocess.TimeoutExpired: if it had to be ended.
+    :param seconds: the timeout, after which it is killed.
+    :param given: its standard input.
+    :raises subprocess.TimeoutExpired: if it had to be killed.
     """
     with _without_signals():
         process = subprocess.Popen(
             command,
-            env=environment(_SETTINGS),
+            env=environment(_ENVIRONMENT),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -114,23 +114,23 @@ def run_clients(command: Sequence[str], seconds: float, given: str = "") -> str:
 
 
 class Child(Program):
-    """A server, out of reach of the terminal's Ctrl-C."""
+    """A server process in its own session, so that Ctrl-C does not reach it."""
 
     def start(self) -> None:
-        """Start a process."""
-        self.environment = _SETTINGS
+        """Start the process."""
+        self.environment = _ENVIRONMENT
         self.popen = {"start_new_session": True, "preexec_fn": _end_with_parent}
         with _without_signals():
             self.launch()
 
     def cpu_seconds(self) -> float:
-        """Return the time for which it has used a core, in the kernel and outside."""
+        """Return the user and system CPU time that the process has used."""
         text = Path(f"/proc/{self.pid}/stat").read_text()
-        # The name, in parentheses, may hold anything.
+        # The process name, in parentheses, may contain any character.
         fields = text.rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
 
     def rss_bytes(self) -> int:
-        """Return how much memory it holds now."""
+        """Return the current resident set size of the process."""
         text = Path(f"/proc/{self.pid}/statm").read_text()
         return int(text.split()[1]) * resource.getpagesize()

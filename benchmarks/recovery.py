@@ -1,10 +1,10 @@
 """
-How long a node takes that is started with a long log.
+How long a node takes to start with a long log.
 
-The log is written with hraftd's own storage, as a node that never took a snapshot would
-have left it: a million clients' worth of requests would take minutes, and would not be
-another log. The node is alone in its cluster, so what is timed is the process, and no
-election that others would vote in.
+The log is written directly with hraftd's storage, as a node that never took a snapshot
+would have left it. Sending a million requests would take minutes and produce the same
+log. The node is the only member of its cluster, so the measurement does not include
+waiting for other nodes to vote.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ _BATCH = 1000
 
 def write_log(data_dir: Path, me: Server, entries: int) -> None:
     """
-    Make the data directory of a node that is alone and has that many writes behind it.
+    Create the data directory of a single-node cluster with ``entries`` writes.
 
-    Each sets another key, to 100 bytes.
+    Each write sets a different key to a 100-byte value.
     """
     database = Database(data_dir, me.id)
     database.open()
@@ -67,14 +67,14 @@ def write_log(data_dir: Path, me: Server, entries: int) -> None:
 
 @frozen
 class Recovery(Scenario):
-    """Start a node with so many entries, and wait until it says that it is ready."""
+    """Start a node with a long log, and wait until it reports that it is ready."""
 
     LABELS = {"recovery_s": "until ready, s", "ready_mb": "memory, MB"}
 
     entries: int = 1_000_000
 
     def run(self, system: System, trial: Trial) -> dict[str, float]:
-        """Return the seconds from the start of the process, and its memory then."""
+        """Return the time from process start to readiness, and the memory in use."""
         entries = self.entries
         with trial.own_folder() as folder, system.cluster(folder) as cluster:
             assert isinstance(cluster, HraftdCluster)

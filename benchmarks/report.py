@@ -39,7 +39,7 @@ def _problems(results: Results) -> list[str]:
     problems = list(results.record["problems"])
     for name in MEASUREMENTS:
         for contender in results.contenders(name):
-            # Scenarios provoke elections, and have them in their tables.
+            # Scenarios cause elections on purpose, and report them in their own tables.
             if results.summary(name, contender, "rate") is None:
                 continue
             for figure in ("errors", "elections"):

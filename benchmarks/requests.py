@@ -1,8 +1,9 @@
 """
 The requests that the benchmarks send, as templates with placeholders for keys.
 
-Every key is ``key`` and nine digits, which is twelve bytes, or sixteen in base64. All
-requests of a load therefore have the same length, and their head is built only once.
+Every key is ``key`` followed by nine digits, which is twelve bytes, or sixteen in
+base64. All requests in a load therefore have the same length, so their headers are
+built only once.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class Kind(Enum):
 
     #: The system's cheapest write.
     WRITE = "write"
-    #: The write of a single key, where that is a different request.
+    #: A single-key write, for systems where that differs from ``WRITE``.
     PUT = "put"
     PUT_WITH_TTL = "put with ttl"
     #: Sets a key on the condition that it does not exist.
@@ -71,7 +72,7 @@ class Kind(Enum):
     #: Reads a key from the node's own state, which may be stale.
     LOCAL_READ = "local read"
     LINEARIZABLE_READ = "linearizable read"
-    #: A put, and one with a comparison, in etcd's JSON, which both systems understand.
+    #: A plain and a conditional put in etcd's JSON API, which both systems understand.
     GATEWAY_PUT = "gateway put"
     GATEWAY_TRANSACTION = "gateway transaction"
 
@@ -81,7 +82,7 @@ def key_name(number: int) -> str:
 
 
 def value_of(length: int) -> str:
-    """Return a value of that many bytes, always the same, that hardly compresses."""
+    """Return a fixed, poorly compressible value of ``length`` bytes."""
     return "".join(Random(length).choices(_LETTERS, k=length))
 
 
@@ -91,7 +92,8 @@ class Keys:
 
     count: int
     first: int = 0
-    #: A prime by default, so that all keys are used, but neighbours at different times.
+    #: A prime by default, so that every key is used but adjacent keys are not used
+    #: together.
     stride: int = 7919
 
 
@@ -100,7 +102,7 @@ class Workload:
     """What a load generator does in one turn."""
 
     kind: Kind
-    #: Each of them waits for a response before it sends its next request.
+    #: The number of clients. Each waits for a response before sending its next request.
     clients: int
     seconds: int
     keys: Keys
@@ -119,12 +121,13 @@ class Request:
     opening: str = ""
     item: str = ""
     closing: str = ""
-    #: Whether the system wants keys in base64.
+    #: Whether the system expects keys in base64.
     is_base64: bool = False
     #: Additional header lines.
     headers: tuple[str, ...] = ()
-    #: Text that the body of a good response has ``expected_count`` times. It is needed
-    #: where a request can have no effect and still get the status 200.
+    #: Text that must occur ``expected_count`` times in the body of a successful
+    #: response. This is needed where a request can have no effect and still get status
+    #: 200.
     expected: str = ""
     expected_count: int = 1
 
@@ -146,11 +149,11 @@ class Request:
 
 
 def gateway_request(kind: Kind, value: str) -> Request:
-    """Return one of the two requests in etcd's JSON."""
+    """Return a put or a transaction for etcd's JSON API."""
     put = f'{{"key": "{KEY}", "value": "{b64encode(value.encode()).decode()}"}}'
     if kind is Kind.GATEWAY_PUT:
         return Request("POST", "/v3/kv/put", item=put, is_base64=True)
-    # It holds for any key.
+    # This comparison is true for every key.
     compare = f'{{"key": "{KEY}", "result": "GREATER", "version": -1}}'
     body = f'{{"compare": [{compare}], "success": [{{"request_put": {put}}}]}}'
     return Request(
@@ -160,7 +163,7 @@ def gateway_request(kind: Kind, value: str) -> Request:
 
 @frozen
 class Pattern:
-    """A request as it is sent, but for its keys."""
+    """The text of a request, with gaps for its keys."""
 
     prefix: str
     between: str

@@ -39,12 +39,12 @@ class Results:
     record: dict[str, Any]
 
     def contenders(self, measurement: str) -> list[str]:
-        """Return those that had a turn, in the order of their first turns."""
+        """Return the contenders that had a turn, in the order they first ran."""
         turns = self._turns(measurement)
         return list(dict.fromkeys(turn["contender"] for turn in turns))
 
     def summary(self, measurement: str, contender: str, figure: str) -> Summary | None:
-        """Summarize a figure over all rounds. In a list, every value counts."""
+        """Summarize a figure over all rounds, flattening any lists of values."""
         values: list[float] = []
         for figures in self._rounds(measurement, contender).values():
             match figures.get(figure):

@@ -43,7 +43,7 @@ class Plan:
 
 
 def without_missing(plan: Plan) -> tuple[Plan, list[str]]:
-    """Return the part of a plan that can run here, and the reasons for the rest."""
+    """Return the part of a plan that can run here, and why the rest cannot."""
     skipped = []
 
     def is_available(part: System | Measurement) -> bool:
@@ -65,7 +65,7 @@ def run_plan(
     Run all measurements, and save their figures in ``file``.
 
     :param skipped: the reasons for what was left out, which are saved too.
-    :param log: gets a line of progress after each turn.
+    :param log: called with a progress line after each turn.
     """
     record: dict[str, Any] = {
         "date": time.strftime("%Y-%m-%d"),

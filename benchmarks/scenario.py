@@ -1,4 +1,4 @@
-"""What the measurements of crashes, slow disks and slow networks have in common."""
+"""Shared code for the crash, slow-disk and slow-network measurements."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Scenario(Measurement):
     LABELS: ClassVar[Mapping[str, str]]
 
     def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:
-        """Run the scenario, and spell out infinite figures, which JSON cannot hold."""
+        """Run the scenario, replacing infinite figures, which JSON cannot hold."""
         for number in range(1, trial.rounds + 1):
             for system in systems:
                 figures = {

@@ -1,9 +1,10 @@
 """
 Slow down the syncs of a running node by attaching strace to it.
 
-Tracing treats all systems alike, whereas ``LD_PRELOAD`` misses Go's raw system calls.
-strace cannot add a seccomp filter to a running process, so the node also stops briefly
-at every other system call. That is negligible beside delays of 0.3 s and more.
+Tracing works the same way for all systems, whereas ``LD_PRELOAD`` misses Go's raw
+system calls. strace cannot add a seccomp filter to a running process, so the node also
+stops briefly at each of its other system calls. That is negligible compared with delays
+of 0.3 s or more.
 """
 
 from __future__ import annotations

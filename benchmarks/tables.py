@@ -36,7 +36,7 @@ class Table:
     rows: Sequence[Sequence[str]]
 
     def as_text(self) -> str:
-        """Return it for a terminal."""
+        """Format the table for a terminal."""
         widths = [max(map(len, column)) for column in zip(*self.rows, strict=True)]
         lines = [
             "  ".join(
@@ -47,7 +47,7 @@ class Table:
         return "\n".join([self.title, "=" * len(self.title), *lines])
 
     def as_rst(self) -> str:
-        """Return it for the documentation, with a line for each row."""
+        """Format the table as reStructuredText, with one line per row."""
         text = StringIO()
         # A dash would begin a list.
         csv.writer(text, lineterminator="\n").writerows(
@@ -204,7 +204,7 @@ def library_table(results: Results) -> Table:
 
 
 def details(results: Results) -> list[Table]:
-    """Return the figures of every cluster under load, which only a terminal shows."""
+    """Return the detailed figures of each load, shown only in the terminal."""
     columns = {
         "rate": "Requests/s",
         "p50_ms": "p50, ms",

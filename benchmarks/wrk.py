@@ -26,8 +26,8 @@ INSTALL = "install wrk (Debian: apt-get install wrk)"
 #: Seconds after which a response counts as late.
 TIMEOUT = 5
 
-#: Extra seconds at the start of a turn with TLS that are not measured. A handshake
-#: costs as much as dozens of requests, and real clients keep their connections.
+#: Extra unmeasured seconds at the start of a turn with TLS. A handshake costs far more
+#: than a request, and real clients reuse their connections.
 _HANDSHAKE_SECONDS = 1
 
 _SCRIPT = Path(__file__).with_name("wrk.lua")
@@ -37,7 +37,7 @@ _SCRIPT = Path(__file__).with_name("wrk.lua")
 class Result:
     """The figures of one run of a load generator."""
 
-    #: Responses, both good and bad.
+    #: The number of responses, including bad ones.
     requests: int
     seconds: float
     p50_us: int
@@ -73,7 +73,8 @@ def _script(request: Request, keys: Keys, warm_up: int) -> str:
         **asdict(keys),
         # Seconds at the start that are not measured.
         "warm_up": warm_up,
-        # With a counter, this makes 32 characters, as the Python clients send.
+        # Together with a counter, this makes 32 characters, the length that the Python
+        # clients send.
         "nonce": secrets.token_hex(10),
         "is_base64": int(request.is_base64),
         "expected": request.expected,
@@ -99,7 +100,7 @@ def read_output(text: str) -> Result:
 
 
 def run_wrk(port: int, request: Request, workload: Workload) -> Result:
-    """Load one server, with a connection for each client."""
+    """Run wrk against one server, with one connection per client."""
     wrk = shutil.which("wrk")
     assert wrk is not None, INSTALL
     scheme, warm_up = "http", 0

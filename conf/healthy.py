@@ -1,11 +1,12 @@
-"""The health check of a container: the status is 0 if its node can go on."""
+"""Container health check: exits with status 0 if the node is healthy."""
 
 import os
 import ssl
 import sys
 from http.client import HTTPConnection, HTTPSConnection
 
-# Nothing secret is sent, and nothing but this container can answer.
+# Skipping certificate verification is safe: nothing secret is sent, and only this
+# container can respond.
 connection = (
     HTTPSConnection("localhost", 11000, context=ssl._create_unverified_context())
     if os.environ.get("HRAFTD_SECURE")

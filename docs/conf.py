@@ -1,7 +1,7 @@
 """
-How Sphinx builds these documents.
+Sphinx configuration.
 
-From the root of the checkout::
+To build the documentation, run this from the root of the checkout::
 
     pip install ".[docs]"
     python -m sphinx -W --keep-going -n docs docs/build/html
@@ -14,7 +14,7 @@ from runpy import run_path
 from docutils import nodes
 
 ROOT = Path(__file__).parent.parent
-# The code that is documented, and the extensions in docs/extensions.
+# Make the package and the extensions in docs/extensions importable.
 sys.path.insert(0, str(ROOT))
 
 project = "hraftd"
@@ -28,9 +28,10 @@ extensions = [
 ]
 exclude_patterns = ["build", "benchmarks/figures.rst"]
 nitpicky = True
-# Interfaces of Twisted, whose documentation has no inventory that Sphinx could read.
+# Twisted interfaces. Twisted's documentation has no inventory that Sphinx can read.
 nitpick_ignore = [("py:class", "IReactorTime"), ("py:class", "IAgent")]
-# Names for unions and functions, which autodoc takes for classes, and a base of Client.
+# Type aliases for unions and callables, which autodoc mistakes for classes, and a base
+# class of Client.
 nitpick_ignore += [
     ("py:class", name)
     for name in ("Condition", "Duration", "KeyIterators", "Operation", "Read", "Write")
@@ -61,14 +62,14 @@ def setup(app):
     """
     Leave tables of contents to the theme, which shows one beside each page.
 
-    On a code host those in the documents are the only ones.
+    The documents keep their own tables for readers on a code host, which adds none.
     """
     app.connect("doctree-read", _without_contents)
     app.connect("include-read", _with_images)
 
 
 def _with_images(app, path, document, content):
-    """Find images of the README, whose paths begin at the root."""
+    """Fix the README's image paths, which are relative to the repository root."""
     content[0] = content[0].replace(".. image:: docs/", ".. image:: ")
 
 
@@ -77,5 +78,5 @@ def _without_contents(app, doctree):
         if "contents" in topic["classes"]:
             topic.parent.remove(topic)
     for title in doctree.findall(nodes.title):
-        # It would lead back there.
+        # The title would link back to the removed table of contents.
         title.attributes.pop("refid", None)

@@ -1,8 +1,8 @@
 """
-Who takes part: one module for each system, with all that is particular to it.
+The systems under test, with one module for each.
 
-A system says what is missing, starts clusters of itself and says what its requests look
-like; what all clusters have in common is in :mod:`benchmarks.systems.cluster`.
+A system reports missing dependencies, starts its own clusters and defines its requests.
+The code that all clusters share is in :mod:`benchmarks.systems.cluster`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["SYSTEMS"]
 
-#: In the order of their turns.
+#: The systems, in the order in which they take turns.
 SYSTEMS: dict[str, System] = {
     system.name: system for system in (Hraftd(), Etcd(), PySyncObj())
 }

@@ -1,4 +1,4 @@
-"""What all systems share: nodes, one of which leads, and how they are ended."""
+"""Base classes for the systems under test and their clusters."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Route:
 
 @define(eq=False)
 class Node:
-    """One member: its process, and the port where clients find it."""
+    """One cluster member: its process and its client port."""
 
     name: str
     child: Child
@@ -45,7 +45,7 @@ class Node:
 
 @define(eq=False)
 class Cluster:
-    """A cluster that runs; use it in a ``with``, which ends it."""
+    """A cluster of processes. Use it as a context manager to kill them on exit."""
 
     folder: Path
     nodes: list[Node] = field(factory=list)
@@ -62,7 +62,7 @@ class Cluster:
         return Route(port, port)
 
     def add(self, name: str, http: int, *command: str) -> Node:
-        """Name a node; it is still to be started."""
+        """Add a node without starting it."""
         child = Child(self.folder / name, line=command)
         node = Node(name, child, http)
         self.nodes.append(node)
@@ -76,11 +76,11 @@ class Cluster:
             node.child.kill()
 
     def start(self, size: int) -> None:
-        """Start so many nodes, and return when one of them leads the others."""
+        """Start ``size`` nodes, and wait until they have a leader."""
         raise NotImplementedError
 
     def leader(self) -> Node | None:
-        """Return who leads now, if it is known."""
+        """Return the current leader, or ``None`` if it is not known."""
         raise NotImplementedError
 
     def term(self) -> int:
@@ -104,23 +104,23 @@ class Cluster:
         raise NotImplementedError
 
     def until_led(self, seconds: float = 60.0) -> Node:
-        """Wait for a leader among the nodes that run."""
+        """Wait for a leader and return it, or raise :exc:`TimeoutError`."""
         try:
             leader: Node = until(self.leader, "a leader", seconds)
         except TimeoutError as error:
             ended = [node for node in self.nodes if not node.child.is_running]
-            said = "".join(
+            logs = "".join(
                 f"\n{node.name} has ended: {node.child.log[-2000:]}" for node in ended
             )
-            raise TimeoutError(f"{error}{said}") from None
+            raise TimeoutError(f"{error}{logs}") from None
         return leader
 
     def cpu_seconds(self) -> float:
-        """Return what all of its processes have used so far."""
+        """Return the total CPU time that the cluster's processes have used."""
         return sum(node.child.cpu_seconds() for node in self.nodes)
 
     def until_at_rest(self) -> None:
-        """Wait until its processes are done with what they were asked for."""
+        """Wait until the cluster's processes are idle."""
         running = [node.child for node in self.nodes if node.child.is_running]
 
         def used() -> float:
@@ -135,13 +135,13 @@ class Cluster:
         until(is_at_rest, "an idle cluster", 120.0)
 
     def rss_bytes(self) -> list[int]:
-        """Return how much memory each of its processes holds."""
+        """Return the resident set size of each process."""
         return [node.child.rss_bytes() for node in self.nodes]
 
 
 @define(eq=False)
 class System:
-    """Somebody who takes part."""
+    """A system under test."""
 
     #: Options that make a follower forward writes to the leader.
     FORWARDING_OPTIONS: ClassVar[Sequence[str]] = ()
@@ -151,22 +151,22 @@ class System:
     name: str
 
     def why_missing(self) -> str | None:
-        """Return what to install, as one line; ``None`` if everything is there."""
+        """Return installation instructions, or ``None`` if nothing is missing."""
         raise NotImplementedError
 
     def version(self) -> str:
-        """Say of what version it is."""
+        """Return the system's version."""
         raise NotImplementedError
 
     def cluster(self, folder: Path) -> Cluster:
-        """Return a cluster that has not started yet, with its data below a folder."""
+        """Return an unstarted cluster that keeps its data in ``folder``."""
         raise NotImplementedError
 
     def request(self, kind: Kind, value: str) -> Request:
         """
-        Return the HTTP request of a kind.
+        Return this system's HTTP request for ``kind``.
 
-        :param value: what a write sets its key to.
+        :param value: the value that a write stores.
         :raises NotImplementedError: if the system has no such request.
         """
         raise NotImplementedError

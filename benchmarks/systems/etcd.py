@@ -41,10 +41,10 @@ _SNAPSHOT_COUNT = 500
 
 @define(eq=False)
 class EtcdCluster(Cluster):
-    """Members that know each other from the beginning."""
+    """An etcd cluster with a static list of initial members."""
 
     def start(self, size: int) -> None:
-        """Start all at once."""
+        """Start all members at once, and wait for a leader."""
         routes = {f"etcd{number}": self.route(number) for number in range(size)}
         members = ",".join(
             f"{name}={self._url(route.advertised)}" for name, route in routes.items()
@@ -76,7 +76,7 @@ class EtcdCluster(Cluster):
         ]
 
     def leader(self) -> Node | None:
-        """Return who leads, if all others know it."""
+        """Return the leader, if all running members agree on it."""
         statuses = self._statuses()
         named = {status.get("leader") for _, status in statuses}
         for node, status in statuses:
@@ -85,7 +85,7 @@ class EtcdCluster(Cluster):
         return None
 
     def term(self) -> int:
-        """Return the highest that any of them knows."""
+        """Return the highest term of any running member."""
         return max(int(status["raftTerm"]) for _, status in self._statuses())
 
     def has_key(self, node: Node, number: int) -> bool:
@@ -93,7 +93,7 @@ class EtcdCluster(Cluster):
         return "kvs" in ask(node.http, "POST", "/v3/kv/range", query)
 
     def compact_log(self) -> None:
-        """Push the log out with deletes of empty ranges; etcd has no such command."""
+        """Force log compaction with empty deletes, as etcd has no command for it."""
         item = f'{{"key": "{KEY}", "range_end": "{_encoded("a")}"}}'
         delete = Request("POST", "/v3/kv/deleterange", "", item, "", True)
         entries = _TRAILING_ENTRIES + 2 * _SNAPSHOT_COUNT
@@ -102,31 +102,31 @@ class EtcdCluster(Cluster):
 
 @define(eq=False)
 class Etcd(System):
-    """The store that most would take."""
+    """etcd, the most widely used alternative."""
 
     SHORT_LOG_OPTIONS = ("--snapshot-count", str(_SNAPSHOT_COUNT))
 
     name: str = "etcd"
 
     def why_missing(self) -> str | None:
-        """Return how to install it, if that is to be done."""
+        """Return installation instructions if etcd, Go or gRPC is missing."""
         if shutil.which("etcd") is None:
             return "install etcd (Debian: apt-get install etcd-server)"
         return why_no_grpc()
 
     def version(self) -> str:
-        """Ask it."""
+        """Return the versions of etcd and of the Go that built it."""
         text = run("etcd", "--version")
         found = re.search(r"etcd Version: (\S+)", text)
         go = re.search(r"Go Version: go(\S+)", text)
         return f"{found and found[1]} (Go {go and go[1]})"
 
     def cluster(self, folder: Path) -> EtcdCluster:
-        """Return a cluster that is still to be started."""
+        """Return an unstarted cluster."""
         return EtcdCluster(folder)
 
     def request(self, kind: Kind, value: str) -> Request:
-        """Write with ``put``, read with ``range``, linearizable by default."""
+        """Return a ``put`` for a write, or a ``range`` for a linearizable read."""
         match kind:
             case Kind.WRITE:
                 return gateway_request(Kind.GATEWAY_PUT, value)
@@ -137,7 +137,7 @@ class Etcd(System):
                 raise NotImplementedError(kind)
 
     def body_of_many(self, value: str) -> Request:
-        """Return a transaction that only writes; it takes 128 operations at most."""
+        """Return a write-only transaction. etcd allows at most 128 operations."""
         put = f'{{"key": "{KEY}", "value": "{_encoded(value)}"}}'
         item = f'{{"request_put": {put}}}'
         return Request("POST", "/v3/kv/txn", '{"success": [', item, "]}", True)

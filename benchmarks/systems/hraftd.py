@@ -55,7 +55,7 @@ class Features:
 
 @define(eq=False)
 class HraftdCluster(Cluster):
-    """Nodes that join the first one."""
+    """An hraftd cluster in which all other nodes join the first."""
 
     raft: list[int] = field(factory=list)
     #: The checkout that the nodes import hraftd from.
@@ -99,7 +99,7 @@ class HraftdCluster(Cluster):
         return directory
 
     def start(self, size: int) -> None:
-        """Let the first one begin, and the others join it."""
+        """Start the first node, then join the others and wait until all are voters."""
         first = self.prepare()
         first.child.start()
         self.until_led()
@@ -123,7 +123,7 @@ class HraftdCluster(Cluster):
         ]
 
     def leader(self) -> Node | None:
-        """Return who leads, if all others know it."""
+        """Return the leader, if all running nodes agree on it."""
         statuses = self._statuses()
         named = {(status["leader"] or {}).get("id") for _, status in statuses}
         for node, status in statuses:
@@ -132,7 +132,7 @@ class HraftdCluster(Cluster):
         return None
 
     def term(self) -> int:
-        """Return the highest that any of them knows."""
+        """Return the highest term of any running node."""
         return max(status["term"] for _, status in self._statuses())
 
     def has_key(self, node: Node, number: int) -> bool:
@@ -158,19 +158,19 @@ class Hraftd(System):
     SHORT_LOG_OPTIONS = ("--snapshot-trailing", "1")
 
     name: str = "hraftd"
-    #: The checkout whose nodes run.
+    #: The checkout to run the nodes from.
     root: Path = ROOT
     features: Features = field(factory=Features)
 
     def why_missing(self) -> None:
-        """Return nothing: it is what runs this."""
+        """Return ``None``: hraftd is always available."""
 
     def version(self) -> str:
-        """Return that of the checkout."""
+        """Return the version of the checkout."""
         return checkout_version(self.root)
 
     def cluster(self, folder: Path) -> HraftdCluster:
-        """Return a cluster that is still to be started."""
+        """Return an unstarted cluster."""
         return HraftdCluster(folder, root=self.root, features=self.features)
 
     def request(self, kind: Kind, value: str) -> Request:

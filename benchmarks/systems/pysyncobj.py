@@ -1,4 +1,4 @@
-"""PySyncObj: Python like hraftd, but a library; see the node for what it promises."""
+"""PySyncObj, a Python library. See ``pysyncobj_node.py`` for its guarantees."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ __all__ = ["PySyncObj"]
 
 @define(eq=False)
 class PySyncObjCluster(Cluster):
-    """Members that know each other from the beginning."""
+    """A PySyncObj cluster with a static list of members."""
 
-    #: Of each node, the name by which the others know it.
+    #: The nodes, keyed by the address that their peers use.
     addresses: dict[str, Node] = field(factory=dict)
 
     def start(self, size: int) -> None:
-        """Start all at once."""
+        """Start all members at once, and wait for a leader."""
         ports = [str(free_port()) for _ in range(size)]
         for number, port in enumerate(ports):
             http = free_port()
@@ -42,7 +42,7 @@ class PySyncObjCluster(Cluster):
         self.until_led()
 
     def leader(self) -> Node | None:
-        """Return who leads, if all others know it and are connected."""
+        """Return the leader, if all running nodes are connected and agree on it."""
         running = [node for node in self.nodes if node.child.is_running]
         statuses = [ask(node.http, "GET", "/status") for node in running]
         named = {status["leader"] for status in statuses}
@@ -55,7 +55,7 @@ class PySyncObjCluster(Cluster):
         return leader if leader in running else None
 
     def term(self) -> int:
-        """Return the highest that any of them knows."""
+        """Return the highest term of any running node."""
         return max(
             ask(node.http, "GET", "/status")["term"]
             for node in self.nodes
@@ -65,12 +65,12 @@ class PySyncObjCluster(Cluster):
 
 @define(eq=False)
 class PySyncObj(System):
-    """The Raft that Python programs have had so far."""
+    """PySyncObj, the established Raft library for Python."""
 
     name: str = "pysyncobj"
 
     def why_missing(self) -> str | None:
-        """Return how to install it, if that is to be done."""
+        """Return installation instructions if PySyncObj is missing."""
         try:
             version("pysyncobj")
         except PackageNotFoundError:
@@ -78,15 +78,15 @@ class PySyncObj(System):
         return None
 
     def version(self) -> str:
-        """Return what is installed."""
+        """Return the installed version."""
         return version("pysyncobj")
 
     def cluster(self, folder: Path) -> PySyncObjCluster:
-        """Return a cluster that is still to be started."""
+        """Return an unstarted cluster."""
         return PySyncObjCluster(folder)
 
     def request(self, kind: Kind, value: str) -> Request:
-        """Ask what the HTTP front of the node knows."""
+        """Return a write or a local read; the node's HTTP API supports no others."""
         match kind:
             case Kind.WRITE:
                 return self.body_of_many(value)
@@ -96,5 +96,5 @@ class PySyncObj(System):
                 raise NotImplementedError(kind)
 
     def body_of_many(self, value: str) -> Request:
-        """Return a body with pairs: they become one entry."""
+        """Return a write of several pairs, which become a single log entry."""
         return Request("POST", "/key", "{", f'"{KEY}": "{value}"', "}")

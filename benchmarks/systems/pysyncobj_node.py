@@ -1,13 +1,12 @@
 """
 One process of a PySyncObj cluster, with a small HTTP API in front of it.
 
-PySyncObj is a library without any interface to the outside, so this is what a user
-would have to write: a dictionary that is replicated, and twisted.web. Its requests are
-those of hraftd's API that the loads use.
+PySyncObj is a library with no client interface, so this is what a user would have to
+write: a replicated dictionary served by twisted.web. It implements the part of hraftd's
+API that the loads use.
 
-Its journal is on. It is a file mapped into memory, to which entries are copied; nothing
-of PySyncObj ever syncs it, so what was answered survives the process but not the
-machine.
+The journal is enabled. It is a memory-mapped file that PySyncObj never syncs, so an
+acknowledged write survives a crash of the process but not of the machine.
 
 Run with ``python -m benchmarks.systems.pysyncobj_node HTTP_PORT PORT OTHER_PORT...``.
 """
@@ -27,7 +26,7 @@ __all__ = ["Keys", "main"]
 
 
 class Keys(SyncObj):
-    """A dictionary on several machines."""
+    """A replicated dictionary."""
 
     def __init__(self, me: str, others: list[str]) -> None:
         super().__init__(
@@ -36,9 +35,9 @@ class Keys(SyncObj):
             SyncObjConf(
                 journalFile="journal",
                 fullDumpFile="dump",
-                # As its documentation says for short answer times: an entry is sent
-                # at once. By default entries leave ten times a second, so that one
-                # connection would make less than ten writes a second.
+                # Send each entry immediately, as PySyncObj's documentation recommends
+                # for low latency. By default entries are sent ten times a second, which
+                # would limit one connection to fewer than ten writes a second.
                 appendEntriesUseBatch=False,
             ),
         )
@@ -60,13 +59,13 @@ class Front(Resource):
         self._keys = keys
 
     def render_POST(self, request: Request) -> int:
-        """Write, and answer when that is committed."""
+        """Write the pairs, and respond once they are committed."""
         pairs = json.load(request.content)
         self._keys.set_all(pairs, callback=self._later(request))
         return NOT_DONE_YET
 
     def render_GET(self, request: Request) -> bytes:
-        """Read a key from this process, or report who leads."""
+        """Read a key from the local copy, or report the node's status."""
         if request.path == b"/status":
             status = self._keys.getStatus()
             leader = status["leader"] and str(status["leader"])
@@ -96,7 +95,7 @@ class Front(Resource):
             request.finish()
 
         def done(result: object, error: int) -> None:
-            # In PySyncObj's thread.
+            # This runs in PySyncObj's thread.
             reactor.callFromThread(answer, error)
 
         return done
@@ -110,7 +109,7 @@ def _as_json(request: Request, content: object) -> bytes:
 
 
 def main() -> None:
-    """Run one node until the process is ended."""
+    """Run one node until the process is killed."""
     http, me, *others = sys.argv[1:]
     addresses = [f"127.0.0.1:{port}" for port in others]
     keys = Keys(f"127.0.0.1:{me}", addresses)

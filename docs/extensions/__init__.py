@@ -1,1 +1,1 @@
-"""What the documentation needs of Sphinx that Sphinx does not bring."""
+"""Sphinx extensions for this project's documentation."""

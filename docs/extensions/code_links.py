@@ -1,18 +1,18 @@
 """
-Links from the documents to the lines of the code, and between the documents.
+Adds links from the documents to source lines and to other documents.
 
-The documents are written to be read as plain text, or on a code host, as well as in
-HTML, so nothing in them is for Sphinx alone. Here it is given a meaning:
+The documents must also read well as plain text and on a code host, so they contain no
+Sphinx-only markup. This extension turns ordinary markup into links:
 
-- ``hraftd.raft.log.Log.truncate`` between double backquotes becomes a link to its
-  lines; so does what is quoted from it, as in ``self._configurations.pop()`` in
+- An inline literal such as ``hraftd.raft.log.Log.truncate`` links to its definition. A
+  quotation links to the quoted lines, as in ``self._configurations.pop()`` in
   ``hraftd.raft.log.Log.truncate`` (see :mod:`docs.extensions.places`).
 - ``docs/tour.rst`` and ``hraftd/server/raft_server.py`` become links to that document
   and that file, and so do relative links to ``.rst`` files.
-- Names in docstrings that have no place in the API's reference lead to the code.
+- Names in docstrings that are not in the API reference link to the source.
 
-The pages with the code are made here, one for each module, with a target for each line.
-What cannot be found is a warning, which ends the build.
+The extension also generates a source page for each module, with an anchor for each
+line. A reference that cannot be resolved produces a warning, which fails the build.
 """
 
 from __future__ import annotations
@@ -52,18 +52,18 @@ _log = logging.getLogger(__name__)
 
 
 def setup(app: Sphinx) -> dict[str, Any]:
-    """Have Sphinx call this module in the course of the build."""
-    # Files outside of docs/ and the document that includes each.
+    """Register this extension with Sphinx."""
+    # Maps each file outside docs/ to the document that includes it.
     app.add_config_value("code_links_included", {}, "env", types=[dict])
     app.connect("doctree-resolved", _link)
     app.connect("missing-reference", _find_in_code)
     app.connect("html-collect-pages", _source_pages)
-    # Before the theme asks for the table of contents.
+    # This must run before the theme asks for the table of contents.
     app.connect("html-page-context", _share_contents, priority=400)
     return {"parallel_read_safe": True, "parallel_write_safe": True}
 
 
-# What is linked.
+# Links in documents.
 
 
 def _link(app: Sphinx, doctree: nodes.document, docname: str) -> None:
@@ -89,7 +89,7 @@ def _link(app: Sphinx, doctree: nodes.document, docname: str) -> None:
 
 
 def _definition(name: str) -> Place:
-    """Return where a member of a class is, or the class, if the member is inherited."""
+    """Locate a class member, or the class itself if the member is inherited."""
     try:
         return place_of(name)
     except NotThere:
@@ -97,7 +97,7 @@ def _definition(name: str) -> Place:
 
 
 def _reference(app: Sphinx, docname: str, literal: nodes.literal) -> nodes.Node | None:
-    """Return the link for what is between double backquotes, if it names code."""
+    """Return a link for an inline literal, if it names code or a document."""
     text = " ".join(literal.astext().split())
     if NAME.fullmatch(text):
         return _to_place(app, docname, place_of(text), literal.deepcopy())
@@ -112,14 +112,14 @@ def _reference(app: Sphinx, docname: str, literal: nodes.literal) -> nodes.Node 
 
 
 def _quoted_from(literal: nodes.literal) -> str | None:
-    """Return the name that stands behind a quotation and the word "in"."""
+    """Return the name that follows a quotation and the word "in", if any."""
     siblings = literal.parent.children
     position = siblings.index(literal)
     match siblings[position + 1 : position + 3]:
-        case [nodes.Text() as between, nodes.Element() as behind] if (
+        case [nodes.Text() as between, nodes.Element() as following] if (
             between.strip() == "in"
         ):
-            name = behind.astext()
+            name = following.astext()
             return name if NAME.fullmatch(name) else None
     return None
 
@@ -127,7 +127,7 @@ def _quoted_from(literal: nodes.literal) -> str | None:
 def _lead_to_document(app: Sphinx, docname: str, reference: nodes.reference) -> None:
     uri = reference.get("refuri", "")
     if not reference.get("internal") and re.fullmatch(r"[\w./-]+\.rst", uri):
-        # Relative to the page, or, in what is included from the root, to that.
+        # The path is relative to the page or, in an included file, to the root.
         for file in (normpath(f"docs/{dirname(docname)}/{uri}"), normpath(uri)):
             target = _document(app, file)
             if target is not None:
@@ -135,7 +135,7 @@ def _lead_to_document(app: Sphinx, docname: str, reference: nodes.reference) -> 
                 reference["internal"] = True
                 reference["classes"] = ["internal"]
                 return
-        _log.warning("no document is %s", uri, location=reference)
+        _log.warning("unknown document %s", uri, location=reference)
 
 
 def _document(app: Sphinx, file: str) -> str | None:
@@ -188,15 +188,15 @@ def _find_in_code(
     app: Sphinx, env: BuildEnvironment, node: addnodes.pending_xref, shown: nodes.Node
 ) -> nodes.Node | None:
     """
-    Lead to the code where the reference of the API has nothing of that name.
+    Link to the source when a name is not in the API reference.
 
-    What is no part of this project is left as it is written.
+    Names from outside this project are left as plain text.
     """
     if node.get("refdomain") != "py":
         return None
     module, in_class = _where(node)
     target = node["reftarget"]
-    for name in _meanings(target, module, in_class):
+    for name in _candidates(target, module, in_class):
         if name.split(".")[0] != "hraftd":
             return shown
         try:
@@ -208,9 +208,9 @@ def _find_in_code(
 
 def _where(node: addnodes.pending_xref) -> tuple[str, str]:
     """
-    Return the module in which a name is used, and the class, each empty if in none.
+    Return the module and class in which a name is used; either may be empty.
 
-    That is the module which defines the class, not one that only passes it on.
+    The module is the one that defines the class, not one that re-exports it.
     """
     around: nodes.Node | None = node
     while around is not None and not isinstance(around, addnodes.desc_signature):
@@ -218,7 +218,7 @@ def _where(node: addnodes.pending_xref) -> tuple[str, str]:
     if around is None:
         module, in_class = node.get("py:module"), node.get("py:class")
     else:
-        # In the signature of a class Sphinx has the module of what came before.
+        # In a class signature, Sphinx still reports the previous object's module.
         module, in_class = around.get("module"), around.get("fullname")
     if not module or not in_class:
         return module or "", in_class or ""
@@ -226,8 +226,8 @@ def _where(node: addnodes.pending_xref) -> tuple[str, str]:
     return module_of(file), in_class
 
 
-def _meanings(target: str, module: str, in_class: str) -> Iterator[str]:
-    """Return what a name may mean where it stands."""
+def _candidates(target: str, module: str, in_class: str) -> Iterator[str]:
+    """Yield the full names that ``target`` could refer to in this scope."""
     first, _, rest = target.partition(".")
     imported = imports_of(module) if module_file(module) else {}
     if first in imported:
@@ -239,7 +239,7 @@ def _meanings(target: str, module: str, in_class: str) -> Iterator[str]:
         yield target
 
 
-# The pages with the code.
+# Source pages.
 
 
 def _page(file: str) -> str:
@@ -247,7 +247,7 @@ def _page(file: str) -> str:
 
 
 def _source_pages(app: Sphinx) -> Iterator[tuple[str, dict[str, Any], str]]:
-    """Make a page of each module."""
+    """Generate a source page for each module."""
     formatter = HtmlFormatter(linenos="inline", linespans="line", wrapcode=True)
     for path in sorted((ROOT / "hraftd").rglob("*.py")):
         file = path.relative_to(ROOT).as_posix()
@@ -263,9 +263,10 @@ def _share_contents(
     _app: Sphinx, page: str, _template: str, context: dict[str, Any], _tree: object
 ) -> None:
     """
-    Let the pages of a package share the table of contents that the theme shows there.
+    Share one table of contents between all source pages of a package.
 
-    To make one for each of three hundred pages takes a third of the whole build.
+    Generating a separate one for each of the hundreds of pages slows the build
+    considerably.
     """
     if page.startswith("code/"):
         contents = _contents_for.setdefault(dirname(page), cache(context["toctree"]))

@@ -1,8 +1,8 @@
 """
-The directive ``interface``: a zope interface in the reference of the API.
+The ``interface`` directive, which documents a zope interface.
 
-To autodoc an interface is an object like any other, not a class with methods. So it is
-taken from the source as it is written there, with its annotations.
+Autodoc sees an interface as an ordinary object, not as a class with methods. This
+directive therefore reads the interface and its annotations from the source.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ if TYPE_CHECKING:
 
 
 def setup(app: Sphinx) -> dict[str, Any]:
-    """Make the directive known."""
+    """Register the directive."""
     app.add_directive("interface", Interface)
     return {"parallel_read_safe": True, "parallel_write_safe": True}
 
 
 class Interface(SphinxDirective):
-    """Shows an interface with its methods; its argument is the full name."""
+    """Documents an interface and its methods, given its full dotted name."""
 
     required_arguments = 1
 
     def run(self) -> list[nodes.Node]:
-        """Have it read as a class of Python's domain."""
+        """Render the interface as a ``py:class``."""
         name = self.arguments[0]
         place = place_of(name)
         if not isinstance(place.node, ast.ClassDef):
-            raise self.error(f"{name} is no interface")
+            raise self.error(f"{name} is not an interface")
         self.env.note_dependency(f"../{place.file}")
         module = name.rpartition(".")[0]
         text = "\n".join(_as_text(place.node, module))

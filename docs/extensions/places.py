@@ -1,12 +1,12 @@
 """
-Where in the code something is: the lines of a name, and of a few words quoted from it.
+Finds the source lines of a dotted name, or of a snippet quoted from it.
 
-The documents name code in two ways that read well as plain text, too:
-``hraftd.raft.log.Log.truncate`` is a function, a class, a module or a constant, and
-``self.last_index = index - 1`` in ``hraftd.raft.log.Log.truncate`` is a place inside of
-it. No document has a number of a line, which the next change of the code would make
-wrong. Here names and quotations become such numbers; in HTML they are links, and a test
-looks each of them up. Sources are parsed, not imported.
+The documents refer to code in two ways, both of which read well as plain text.
+``hraftd.raft.log.Log.truncate`` names a function, class, module or constant, and
+``self.last_index = index - 1`` in ``hraftd.raft.log.Log.truncate`` names a place inside
+it. Documents never contain line numbers, which would go stale with the next code
+change. This module resolves names and quotations to line numbers, for the HTML links
+and for a test that checks every reference. Source files are parsed, not imported.
 """
 
 from __future__ import annotations
@@ -36,23 +36,23 @@ __all__ = [
 
 ROOT = Path(__file__).parent.parent.parent
 
-#: A name of something in the code. Some files of hraftd are called so, too.
+#: A dotted name in the package. File names that look like dotted names are excluded.
 NAME = re.compile(r"hraftd(?:\.(?!sqlite3|rules\.yml)[A-Za-z_]\w*)+")
 
 
 class NotThere(LookupError):
-    """The code has no such name, or not those words. The text is a sentence."""
+    """A name or quotation was not found in the code. The message says which."""
 
 
 @frozen
 class Place:
-    """Some lines of a file."""
+    """A range of lines in a file."""
 
-    #: With slashes, from the root of the repository on.
+    #: The path relative to the repository root, with forward slashes.
     file: str
     first: int
     last: int
-    #: What begins there; ``None`` for a whole module and for quoted words.
+    #: The definition that starts there; ``None`` for a whole module or a quotation.
     node: ast.AST | None = None
 
 
@@ -67,7 +67,7 @@ def module_file(module: str) -> Path | None:
 
 
 def module_of(file: str) -> str:
-    """Return the name of the module in a file, named from the root on."""
+    """Return the module name for a path relative to the repository root."""
     return file.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
 
@@ -78,7 +78,7 @@ def _parsed(file: Path) -> ast.Module:
 
 @cache
 def imports_of(module: str) -> dict[str, str]:
-    """Return which full name stands behind each name that a module imports."""
+    """Map each name that a module imports to its full dotted name."""
     file = module_file(module)
     found: dict[str, str] = {}
     for node in ast.walk(_parsed(file)) if file else ():
@@ -94,9 +94,9 @@ def imports_of(module: str) -> dict[str, str]:
 
 def place_of(name: str) -> Place:
     """
-    Look a name up, such as ``hraftd.raft.log.Log.truncate``.
+    Locate a dotted name, such as ``hraftd.raft.log.Log.truncate``.
 
-    :raises NotThere: if nothing has it.
+    :raises NotThere: if the name is not defined.
     """
     parts = name.split(".")
     for length in range(len(parts), 0, -1):
@@ -129,7 +129,7 @@ def _inside(file: Path, parts: Sequence[str], name: str) -> Place:
 
 
 def _find(body: Sequence[ast.stmt], name: str) -> ast.stmt | None:
-    """Find what defines a name, directly in the body of a module or class."""
+    """Find the statement that defines a name directly in a module or class."""
     for node in body:
         match node:
             case ast.ClassDef(name=found) | ast.FunctionDef(name=found):
@@ -149,11 +149,12 @@ def _find(body: Sequence[ast.stmt], name: str) -> ast.stmt | None:
 
 def quoted(words: str, name: str) -> Place:
     """
-    Find words of the code inside of what has that name.
+    Locate a quotation within the definition of ``name``.
 
-    They may go on over several lines; how they are indented does not matter.
+    The quotation may span several lines. Indentation is ignored.
 
-    :raises NotThere: if they are not there exactly once, or if nothing has that name.
+    :raises NotThere: if the quotation does not occur exactly once, or if the name is
+        not defined.
     """
     place = place_of(name)
     lines = (ROOT / place.file).read_text("utf-8").splitlines()
@@ -165,7 +166,7 @@ def quoted(words: str, name: str) -> Place:
 
 
 def _occurrences(words: str, lines: Sequence[str], place: Place) -> Iterator[Place]:
-    #: The code on one line, and at which position in that each line begins.
+    #: The code joined into one line, and the offset at which each source line begins.
     text = ""
     starts: list[int] = []
     for line in lines[place.first - 1 : place.last]:
