@@ -1,8 +1,8 @@
-"""The errors of etcd's API. Clients recognise many of them by their sentences."""
+"""The errors of etcd's API. Clients recognise many of them by their messages."""
 
 from __future__ import annotations
 
-#: The gRPC code of an error that HTTP reports as 400 too.
+#: The gRPC code for out-of-range errors, which share HTTP status 400 with other errors.
 OUT_OF_RANGE = 11
 
 
@@ -10,8 +10,8 @@ class EtcdError(Exception):
     """
     A request was refused, and has changed nothing.
 
-    :ivar status: in HTTP.
-    :ivar grpc: the code in gRPC, if the status does not imply it; otherwise 0.
+    :ivar status: the HTTP status.
+    :ivar grpc: the gRPC code if the status does not imply it; otherwise 0.
     """
 
     def __init__(self, status: int, reason: str, grpc: int = 0) -> None:

@@ -1,18 +1,18 @@
 """
 The format of a backup file: the pieces of a snapshot, one after the other.
 
-The first line names the format, and the second one is JSON that describes the state.
-Each piece follows behind its length, an unsigned number of 32 bits, big-endian. The
-header says how many bytes there are and what their digest is, so a reader notices a
-file that is cut off or changed::
+The first line names the format, and the second is JSON that describes the state. The
+pieces follow, each preceded by its length as an unsigned 32-bit big-endian integer. The
+header gives their total size and digest, so a reader can detect a truncated or modified
+file::
 
     hraftd backup 1
     {"cluster": "...", "index": 42, "term": 3, "size": 1234, "digest": "..."}
     (length  piece) *
 
-This module does not look into the pieces; their format is in :mod:`hraftd.kv.snapshot`.
-Size and digest (BLAKE2b of 32 bytes, in hexadecimal) are of the pieces alone, without
-their lengths.
+This module treats the pieces as opaque; their format is in :mod:`hraftd.kv.snapshot`.
+The size and the digest (32-byte BLAKE2b, in hexadecimal) cover only the pieces, not
+their length prefixes.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from hraftd.raft.snapshot_digest import DIGEST_BYTES
 
 _FIRST_LINE = b"hraftd backup 1\n"
 
-#: Limit for both lines of the header. They are far shorter.
+#: The size limit for the two header lines together. Real headers are far shorter.
 _MAX_HEADER_BYTES = 4096
 
-#: Limit for a piece. Permitted keys and values never make one that long.
+#: The size limit for a piece. Keys and values within their limits never reach it.
 MAX_PIECE_BYTES = 12 << 20
 
 _LENGTH = Struct(">I")
 
 
 class BackupDamaged(ValueError):
-    """These bytes are not a backup, or not a complete one. The text is a sentence."""
+    """The data is not a backup, or is incomplete. The message is meant for users."""
 
 
 @frozen
@@ -46,10 +46,10 @@ class BackupHeader:
 
     #: The cluster that it was taken from.
     cluster: str
-    #: The last entry that is in it, and that entry's term.
+    #: The index and term of the last entry that it includes.
     index: int
     term: int
-    #: Bytes of all pieces, and their digest.
+    #: The total size of the pieces in bytes, and their digest.
     size: int
     digest: bytes
 
@@ -69,7 +69,7 @@ class BackupHeader:
         """
         Return the header from the second line of a backup.
 
-        :raises BackupDamaged: if :meth:`encode` never writes such a line.
+        :raises BackupDamaged: if the line is not a valid header.
         """
         try:
             match json.loads(line):
@@ -87,32 +87,32 @@ class BackupHeader:
 
 
 def frame(piece: bytes) -> bytes:
-    """Return a piece with its length, as it stands in a backup."""
+    """Return a piece with its length prefix, as it appears in a backup."""
     return _LENGTH.pack(len(piece)) + piece
 
 
 class BackupReader:
     """
-    Takes the bytes of a backup as they arrive, and returns its pieces.
+    Incrementally parses the bytes of a backup into pieces.
 
-    :ivar header: of the backup; ``None`` until it has arrived.
+    :ivar header: the backup's header; ``None`` until it has arrived.
     """
 
     def __init__(self) -> None:
         self.header: BackupHeader | None = None
-        self._held = bytearray()
+        self._buffer = bytearray()
         self._size = 0
         self._digest = blake2b(digest_size=DIGEST_BYTES)
 
     def feed(self, data: bytes) -> list[bytes]:
         """
-        Return the pieces that are complete with these bytes.
+        Add bytes, and return the pieces that they complete.
 
-        The last piece is returned only if size and digest of all pieces are right.
+        The last piece is returned only if the total size and the digest are correct.
 
         :raises BackupDamaged: as soon as it is certain that the backup is damaged.
         """
-        self._held += data
+        self._buffer += data
         if self.header is None:
             self.header = self._read_header()
         pieces: list[bytes] = []
@@ -122,13 +122,13 @@ class BackupReader:
             if self._size >= self.header.size:
                 self._check_whole(self.header)
             pieces.append(piece)
-        if self.is_complete and self._held:
-            raise BackupDamaged("something follows the end of the backup")
+        if self.is_complete and self._buffer:
+            raise BackupDamaged("there is extra data after the end of the backup")
         return pieces
 
     @property
     def is_complete(self) -> bool:
-        """Whether all pieces were returned."""
+        """Whether all pieces have been returned."""
         return self.header is not None and self._size == self.header.size
 
     def end(self) -> None:
@@ -138,36 +138,38 @@ class BackupReader:
         :raises BackupDamaged: if bytes are missing.
         """
         if not self.is_complete:
-            raise BackupDamaged("the backup breaks off")
+            raise BackupDamaged("the backup is truncated")
 
     def _read_header(self) -> BackupHeader | None:
-        held = self._held
-        begins = held[: len(_FIRST_LINE)]
+        buffer = self._buffer
+        begins = buffer[: len(_FIRST_LINE)]
         if not _FIRST_LINE.startswith(begins):
-            raise BackupDamaged("this is no backup of this version of hraftd")
-        end = held.find(b"\n", len(_FIRST_LINE))
+            raise BackupDamaged(
+                "this is not a backup that this hraftd version can read"
+            )
+        end = buffer.find(b"\n", len(_FIRST_LINE))
         if end < 0:
-            if len(held) > _MAX_HEADER_BYTES:
+            if len(buffer) > _MAX_HEADER_BYTES:
                 raise BackupDamaged("the header of the backup is damaged")
             return None
-        header = BackupHeader.decode(bytes(held[len(_FIRST_LINE) : end]))
-        del held[: end + 1]
+        header = BackupHeader.decode(bytes(buffer[len(_FIRST_LINE) : end]))
+        del buffer[: end + 1]
         return header
 
     def _read_piece(self) -> bytes | None:
-        held = self._held
-        if self.is_complete or len(held) < _LENGTH.size:
+        buffer = self._buffer
+        if self.is_complete or len(buffer) < _LENGTH.size:
             return None
-        (length,) = _LENGTH.unpack_from(held)
+        (length,) = _LENGTH.unpack_from(buffer)
         if not 0 < length <= MAX_PIECE_BYTES:
             raise BackupDamaged("a piece of the backup has an impossible length")
         end = _LENGTH.size + length
-        if len(held) < end:
+        if len(buffer) < end:
             return None
-        piece = bytes(held[_LENGTH.size : end])
-        del held[:end]
+        piece = bytes(buffer[_LENGTH.size : end])
+        del buffer[:end]
         return piece
 
     def _check_whole(self, header: BackupHeader) -> None:
         if self._size > header.size or self._digest.digest() != header.digest:
-            raise BackupDamaged("the backup is damaged: its digest is another one")
+            raise BackupDamaged("the backup is damaged: its digest does not match")

@@ -1,17 +1,17 @@
 """
-Backups of the whole state of a cluster, and their restoration.
+Backing up and restoring the whole state of a cluster.
 
-A backup is a snapshot that this node takes when its state is as fresh as a read would
-need, in the format of :mod:`hraftd.gateway.backup_file`.
+A backup is a snapshot in the format of :mod:`hraftd.gateway.backup_file`. This node
+takes it once its state is fresh enough for the requested read level.
 
-A restoration goes through the log: each piece of the backup is a command. No client
-sees anything of it until the last command replaces the whole state, at one index and on
-every node. So a node that was down, or that joins later, has the same state as the
+A restore goes through the log: each piece of the backup is a command. Clients see no
+effect until the last command replaces the whole state, at the same index on every node.
+A node that was down, or that joins later, therefore ends up with the same state as the
 others.
 
-These commands are numbered, and one that was applied already does nothing. So a piece
-whose outcome is unknown is simply sent again, and a restoration survives the election
-of a new leader.
+These commands are numbered, and repeating one that was already applied has no effect.
+So a piece whose outcome is unknown is simply sent again, and a restore survives the
+election of a new leader.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: Seconds for which sending a piece is retried. An election takes two or three.
+#: How many seconds sending a piece is retried. An election takes two or three.
 PATIENCE_SECONDS = 30.0
 
 #: Seconds between two attempts.
@@ -54,7 +54,7 @@ PAUSE_SECONDS = 0.25
 
 
 class Backup:
-    """A backup that is being read. The caller has to close it, also after an error."""
+    """A backup that is being read. The caller must close it, even after an error."""
 
     def __init__(self, cluster: str, reading: SnapshotReading, index: int) -> None:
         snapshot = reading.snapshot
@@ -68,7 +68,7 @@ class Backup:
         self._reading = reading
 
     async def read(self) -> bytes:
-        """Return the next bytes behind the header; no bytes at the end."""
+        """Return the next bytes after the header, or empty bytes at the end."""
         piece = await self._reading.read()
         return frame(piece) if piece else b""
 
@@ -89,7 +89,7 @@ class Backups:
         """
         Take a snapshot of the state when it is fresh enough.
 
-        :raises Refusal: if that is not possible now.
+        :raises Refusal: if the node cannot catch up or take a snapshot now.
         """
         await self.requests.until_fresh(consistency)
         cluster_id = self.server.cluster_id
@@ -106,7 +106,7 @@ class RestoreUpload:
     """Sends one backup to the cluster, piece by piece."""
 
     def __init__(self, backups: Backups, on_follower: OnFollower | None) -> None:
-        """Start under a unique name, so that pieces of two backups never get mixed."""
+        """Pick a unique name, so that pieces of two backups never get mixed up."""
         self._backups = backups
         self._on_follower = on_follower
         self._name = uuid.uuid4().hex
@@ -115,11 +115,12 @@ class RestoreUpload:
 
     def continue_after(self, index: int) -> None:
         """
-        Continue behind the last index that clients may know; before the first piece.
+        Make indexes continue above any that clients may have seen.
 
-        If a server is too old for that, indexes continue as the log does.
+        Call this before the first piece. If any server is too old to support it,
+        indexes simply continue with the log.
 
-        :param index: the last one in the backup. There may have been more after it.
+        :param index: the last index in the backup. Clients may have seen later ones.
         """
         requests = self._backups.requests
         index_offset = requests.store.index_offset
@@ -129,16 +130,16 @@ class RestoreUpload:
             else:
                 _log.warn(
                     "clients may know larger indexes than this cluster has after the "
-                    "restore, since a member is of an earlier version"
+                    "restore, because a member runs an earlier version"
                 )
         self._name = name_with(self._name, index_offset)
 
     async def put(self, piece: bytes) -> Applied:
         """
-        Have the next piece applied on all nodes.
+        Replicate and apply the next piece.
 
-        :param piece: no bytes for the end. All pieces together are the state then.
-        :raises Refusal: if it was not, or may not have been.
+        :param piece: empty to mark the end, which replaces the state with the backup.
+        :raises Refusal: if the piece was not applied, or its outcome is unknown.
         """
         requests = self._backups.requests
         if self._number == 0:
@@ -146,22 +147,22 @@ class RestoreUpload:
         self._has_leases |= LEASES.encode() in piece
         involves_leases = self._has_leases or has_leases(requests.store.etcd_state)
         if not piece and involves_leases and requests.gate.allows(ETCD_VERSION):
-            # Only from that version on does a restore leave etcd's leases as they are.
+            # Earlier versions do not preserve etcd leases across a restore.
             await self._require(ETCD_VERSION)
         command = BackupPiece(self._name, self._number, piece)
         applied = await self._write(command, is_last=not piece)
         self._number += 1
-        # If another node leads from now on, it gets the other pieces.
+        # If leadership changes from here on, forward the remaining pieces.
         self._on_follower = OnFollower.FORWARD
         return applied
 
     async def _require(self, version: int) -> None:
-        """Have the cluster require a wire version; refused if a member is too old."""
+        """Make the cluster require a wire version; fails if a member is too old."""
         if version > self._backups.requests.store.version:
             await self._write(RequireVersion(version), is_last=False)
 
     async def _write(self, command: Command, *, is_last: bool) -> Applied:
-        """Have a command applied that is safe to repeat."""
+        """Apply an idempotent command, retrying through an election."""
         requests, clock = self._backups.requests, self._backups.clock
         until = clock.seconds() + PATIENCE_SECONDS
         may_have_happened = False
@@ -180,8 +181,8 @@ class RestoreUpload:
                 break
             await deferLater(clock, PAUSE_SECONDS)
         if may_have_happened and is_last:
-            raise unknown("the restore was sent to the end, and may or may not happen")
+            raise unknown("the whole backup was sent, but may or may not be restored")
         raise unavailable(
-            f"no leader took a piece of the backup for {PATIENCE_SECONDS:g} seconds; "
+            f"no leader accepted the next piece within {PATIENCE_SECONDS:g} seconds; "
             "nothing has changed, try again"
         )

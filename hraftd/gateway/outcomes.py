@@ -12,8 +12,8 @@ def outcome_of(index: int, plain: object) -> Applied:
     """
     Return the outcome of a write, with a result of :mod:`hraftd.kv.results`.
 
-    :param index: of its entry, as clients see it.
-    :param plain: what the store has returned for it.
+    :param index: the index of its entry, as clients see it.
+    :param plain: the raw result that the store returned.
     :raises Refusal: if the write was not carried out.
     """
     try:
@@ -21,26 +21,26 @@ def outcome_of(index: int, plain: object) -> Applied:
     except CodecError:
         raise not_understood() from None
     if isinstance(result, RecordedResult):
-        # Of a retry: the index of the first entry, not of this one.
+        # For a retry, report the index of the original entry.
         index, result = result.index, result.result
     if isinstance(result, TokenReused):
         # A 409 would mean that the first request is not done yet
         # (draft-ietf-httpapi-idempotency-key-header, 2.7).
         raise Refusal(
             422,
-            "the idempotency key belongs to another request, done at index "
+            "the idempotency key belongs to another request, applied at index "
             f"{result.index}",
         )
     if isinstance(result, TooLarge):
         raise Refusal(
             413,
-            f"the values that the transaction gets hold more than {result.limit} bytes",
+            f"the values that the transaction reads exceed {result.limit} bytes",
         )
     return Applied(index, result)
 
 
 def not_understood() -> Refusal:
-    """Return the refusal of a write whose result makes no sense to this node."""
+    """Return the refusal for a write whose result this node cannot decode."""
     return unknown(
         "this node does not understand the leader's answer; does it run another "
         "version? The request may have been carried out"

@@ -1,9 +1,9 @@
 """
 What has happened to a cluster, as one of its nodes saw it.
 
-A :class:`Timeline` remembers the latest moments, so that a page that is opened after an
-election can still show it. The server itself says when its role, its term or its leader
-has changed, and twice a second, as nobody tells when a member falls silent.
+A :class:`Timeline` keeps recent events, so that a page opened after an election can
+still show it. The server notifies the timeline when its role, term or leader changes,
+and also twice a second, because no event signals that a member has gone silent.
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
     from hraftd.server.status import MemberStatus, Status
 
-#: How many moments are remembered.
+#: How many events are kept.
 KEPT = 1000
 
-#: A member that has not answered for so long counts as lost. A leader hears from each
-#: member ten times a second.
+#: A member that has been silent for this many seconds counts as lost. A leader hears
+#: from each member ten times a second.
 SILENT_SECONDS = 1.0
 
 
 @frozen
 class RoleChange:
-    """A node has another role, or the same one in another term."""
+    """A node has a new role, or the same role in a new term."""
 
-    #: As :meth:`Timeline.now`.
+    #: The time, as returned by :meth:`Timeline.now`.
     at: float
     node: str
     role: str
     term: int
-    #: ``unknown`` if the node did not answer, ``None`` before it was first heard of.
+    #: The previous role: ``unknown`` if the node was lost, ``None`` if it is new.
     before: str | None
     kind: str = field(default="role", init=False)
 
 
 @frozen
 class Reached:
-    """A node answers again, or no more."""
+    """A node has started or stopped responding."""
 
     at: float
     node: str
     #: ``up`` or ``lost``.
     state: str
-    #: ``None`` if it was not known before whether the node answers.
+    #: The previous state; ``None`` if it was unknown.
     before: str | None
     kind: str = field(default="process", init=False)
 
@@ -62,7 +62,7 @@ Moment: TypeAlias = RoleChange | Reached
 
 @frozen
 class _Seen:
-    """What was known of a member at the last look."""
+    """What was known about a member at the last poll."""
 
     #: ``None`` until this node has tried for a while to reach it.
     state: str | None = None
@@ -72,20 +72,20 @@ class _Seen:
 
 class Timeline:
     """
-    The latest moments, in their order.
+    Recent cluster events, in chronological order.
 
-    :ivar moments: at most :data:`KEPT` of them.
-    :ivar silences: seconds since other members have answered the leader, where the
-        leader has told this node.
-    :ivar listeners: called with each new moment. It may be a little older than the one
-        before: that a node is silent shows only after a while.
+    :ivar moments: the events, at most :data:`KEPT` of them.
+    :ivar silences: seconds since each member last responded to the leader, if the
+        leader has reported that to this node.
+    :ivar listeners: called with each new event. An event may be slightly older than the
+        previous one, because a node's silence is only detected after a delay.
     """
 
     def __init__(self, server: RaftServer, clock: IReactorTime) -> None:
         self._server = server
         self._clock = clock
         self._seen: dict[str, _Seen] = {}
-        #: Links take a moment to open. Until then nobody counts as lost.
+        #: Links take a moment to open, so no member counts as lost before this time.
         self._lost_from = self.now() + 1000 * SILENT_SECONDS
         self.moments: list[Moment] = []
         self.silences: Mapping[str, float] = {}
@@ -93,7 +93,7 @@ class Timeline:
         server.on_change(self.poll)
 
     def now(self) -> float:
-        """Return the time in milliseconds, by a clock that only goes forward."""
+        """Return the time in milliseconds, from a monotonic clock."""
         return round(self._clock.seconds() * 1000, 1)
 
     def state_of(self, node: str) -> str | None:
@@ -101,8 +101,9 @@ class Timeline:
         return self._seen.get(node, _Seen()).state
 
     def poll(self) -> None:
+        """Record any changes in the members' roles and reachability."""
         if not self._server.is_member:
-            # Nobody tells a server that was removed what becomes of the others.
+            # A removed server receives no updates about the other members.
             return
         status = self._server.status()
         now = self.now()
@@ -127,11 +128,11 @@ class Timeline:
     def _add(self, moment: Moment) -> None:
         insort(self.moments, moment, key=attrgetter("at"))
         del self.moments[:-KEPT]
-        for tell in self.listeners:
-            tell(moment)
+        for listener in self.listeners:
+            listener(moment)
 
 
 def _silence(member: MemberStatus, status: Status) -> float:
-    """Return for how many seconds a member has been silent, as far as a node knows."""
+    """Return how many seconds a member has been silent, as far as this node knows."""
     is_leader = status.leader is not None and member.server.id == status.leader.id
     return (status.last_contact if is_leader else member.last_contact) or 0.0

@@ -1,8 +1,8 @@
 """
 Keeps new kinds of commands out of the log until every member can apply them.
 
-A server that meets a command it does not know has to stop, since skipping it would make
-its data differ. So each command has the oldest wire version whose servers understand it
+A server that encounters an unknown command must stop, because skipping it would make
+its data diverge. So each command has a minimum wire version
 (:func:`hraftd.kv.codec.version_of`), and there are two rules:
 
 1. The leader accepts a command only if every member has been seen to speak its version.
@@ -39,7 +39,7 @@ class VersionGate:
 
     _server: RaftServer
     _store: KeyValueStore
-    #: Returns the wire version of the latest link to a member; ``None`` without one.
+    #: Returns the wire version of the latest link to a member, or ``None`` if none.
     _version_of_peer: Callable[[str], int | None]
     #: The newest version among the commands that this server has accepted as leader.
     #: They are sent to peers before they are applied.
@@ -48,7 +48,7 @@ class VersionGate:
     @property
     def required(self) -> int:
         """The oldest wire version that a peer may speak."""
-        # Earlier servers would judge conditions by other indexes.
+        # Older servers would evaluate conditions against different indexes.
         for_indexes = (
             INDEX_OFFSET_VERSION if self._store.index_offset else FIRST_VERSION
         )
@@ -71,8 +71,8 @@ class VersionGate:
         """
         Check that an encoded command may be used now, and return its wire version.
 
-        :raises Overloaded: if not; that is the error after which nothing has happened,
-            and the client may try again.
+        :raises Overloaded: if it may not. That error means that nothing was written and
+            the client may retry.
         """
         version = version_of(command)
         if version > FIRST_VERSION and not self.allows(version):
@@ -80,7 +80,7 @@ class VersionGate:
         return version
 
     def why_not(self, version: int) -> str:
-        """Return the error for a client that needs a version which is not allowed."""
+        """Return the error message for a wire version that is not allowed yet."""
         members = ", ".join(self.too_old_for(version))
         return (
             f"this needs wire version {version} on every member; upgrade or start "

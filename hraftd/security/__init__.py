@@ -1,16 +1,17 @@
 """
-TLS on both ports of a node, and users with permissions, from one directory.
+TLS on both of a node's ports, and users with permissions, configured by one directory.
 
 Read the modules in this order:
 
-- :mod:`hraftd.security.directory`: the files, and what they must be like.
+- :mod:`hraftd.security.directory`: the files, and the requirements on them.
 - :mod:`hraftd.security.users`: who may do what, and passwords.
-- :mod:`hraftd.security.certificates`: the cluster's authority, and what it signs.
+- :mod:`hraftd.security.certificates`: the cluster's certificate authority and the
+  certificates that it issues.
 - :mod:`hraftd.security.tls`: TLS between a connection and its protocol.
-- :mod:`hraftd.security.credentials`: all of that for one node, which takes changes
-  of the files while it runs.
+- :mod:`hraftd.security.credentials`: all of the above for one node, reloaded when the
+  files change.
 - :mod:`hraftd.security.access`: what a client needs to talk to a secure cluster.
-- :mod:`hraftd.security.fairness`: what keeps a crowd of clients from harming a node.
+- :mod:`hraftd.security.fairness`: protects a node from a flood of clients.
 
-Nothing here knows Raft or HTTP.
+Nothing here depends on Raft or HTTP.
 """

@@ -29,30 +29,32 @@ if TYPE_CHECKING:
 
 @frozen
 class Access:
-    """How a client knows the nodes, and how they know it."""
+    """How a client verifies nodes and authenticates itself to them."""
 
-    #: What it trusts, and the name that it asks for; ``None`` for the one in the URL.
-    #: When it refuses a certificate, it tries the next pair: a node with an
-    #: ``http.pem`` has two.
+    #: Pairs of a TLS context and the server name to request, or ``None`` for the host
+    #: in the URL. If the client rejects a certificate, it tries the next pair, because
+    #: a node with an ``http.pem`` has two certificates.
     ways: tuple[tuple[ssl.SSLContext, str | None], ...] = field(repr=False)
-    #: The value of the header ``Authorization``; ``None`` for no user.
+    #: The value of the ``Authorization`` header; ``None`` for anonymous access.
     authorization: bytes | None = field(default=None, repr=False)
 
 
-#: Returns the access that a client has now.
+#: Returns a client's current :class:`Access`.
 Latest: TypeAlias = "Callable[[], Access]"
 
 
 @implementer(IStreamClientEndpoint)
 @frozen
 class SecureEndpoint:
+    """A client endpoint that adds TLS, using the client's current access."""
+
     latest: Latest
-    #: Connects to the node without it.
+    #: The underlying endpoint, which connects without TLS.
     below: IStreamClientEndpoint
-    #: The name or address that the client asks.
+    #: The host name or address that the client connects to.
     host: str
     clock: IReactorTime
-    #: Seconds for a handshake.
+    #: The handshake timeout, in seconds.
     timeout: float
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
@@ -72,22 +74,22 @@ class SecureEndpoint:
         return await last.connect(above)
 
 
-def _following(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
+def _reloading(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
     """
-    Return what has the access that some files give, as they are now.
+    Return a function that gives the current access, reloaded when files change.
 
-    So programs that run for years follow a change of the authority.
+    This lets long-running programs pick up a new certificate authority.
     """
 
     def file_stamps() -> list[tuple[int, ...] | None]:
-        return [_version(path) for path in files]
+        return [_file_stamp(path) for path in files]
 
     seen, access = file_stamps(), read()
 
     def latest() -> Access:
         nonlocal seen, access
         if (now := file_stamps()) != seen:
-            # Somebody may still be copying, or the program may no longer read them.
+            # The files may still be being copied, or may no longer be readable.
             with suppress(SecurityError):
                 access, seen = read(), now
         return access
@@ -95,8 +97,8 @@ def _following(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
     return latest
 
 
-def _version(path: Path) -> tuple[int, ...] | None:
-    """Return what is different after a change of a file; ``None`` without it."""
+def _file_stamp(path: Path) -> tuple[int, ...] | None:
+    """Return a value that changes when the file does; ``None`` if it is missing."""
     try:
         status = path.stat()
     except OSError:
@@ -106,18 +108,18 @@ def _version(path: Path) -> tuple[int, ...] | None:
 
 def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     """
-    Return the access of a program.
+    Return the access for an ordinary client.
 
-    :param ca: the file ``ca.pem`` of the cluster; without it, the system's authorities
-        are trusted.
+    :param ca: the cluster's ``ca.pem`` file. By default, the system's certificate
+        authorities are trusted.
     :param user: ``NAME:PASSWORD``.
-    :raises SecurityError: if the file or the user is wrong.
+    :raises SecurityError: if the file or the user is invalid.
     """
     authorization = None if user is None else basic_authorization(user)
     if ca is None:
         of_system = Access(((for_clients(None), None),), authorization)
         return lambda: of_system
-    # The program may go to another directory.
+    # The program may change its working directory later.
     path = Path(expanduser(ca)).absolute()
 
     def read() -> Access:
@@ -129,13 +131,17 @@ def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
             raise SecurityError(f"{ca} holds no certificate in PEM") from None
         return Access(((context, None), (context, NODE_NAME)), authorization)
 
-    return _following([path], read)
+    return _reloading([path], read)
 
 
 def of_administrator(directory: str | Path) -> Latest:
-    """Return the access of whoever has a copy of the directory."""
+    """
+    Return the administrator's access, from a copy of the secure directory.
+
+    :raises SecurityError: if a required file is missing or invalid.
+    """
     path = Path(expanduser(directory)).absolute()
-    return _following(
+    return _reloading(
         [path / name for name in ("ca.pem", "admin.password", "http.pem")],
         lambda: of_contents(read_directory(path)),
     )
@@ -152,6 +158,6 @@ def of_contents(contents: Contents) -> Access:
     ways: tuple[tuple[ssl.SSLContext, str | None], ...]
     ways = ((for_clients(ca_pem), NODE_NAME),)
     if contents.get("http.pem") is not None:
-        # Nodes before 0.3.0 show it to everybody.
+        # Nodes older than 0.3.0 present that certificate to every client.
         ways = (*ways, (for_clients(ca_pem, and_public=True), None))
     return Access(ways, basic_authorization(f"{ADMIN}:{passwords[0]}"))

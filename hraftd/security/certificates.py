@@ -1,11 +1,12 @@
 """
-The certificates of a cluster: its authority, and what that signs for the nodes.
+A cluster's certificate authority, and the certificates that it issues to nodes.
 
-Each node makes its own certificate when it starts, for its own addresses, and a new one
-after half of its validity. So certificates neither expire nor have the wrong names. The
-keys are on the curve P-256: a connection with an RSA key costs a node twice as much.
+Each node issues its own certificate for its own addresses when it starts, and renews it
+halfway through its validity. So certificates neither expire nor have the wrong names.
+The keys use the P-256 curve, because RSA handshakes cost a node more.
 
-This is the only place that looks at the calendar, since certificates are valid by it.
+This is the only module that reads the calendar date, which certificate validity depends
+on.
 """
 
 from __future__ import annotations
@@ -39,16 +40,16 @@ if TYPE_CHECKING:
         CertificateIssuerPrivateKeyTypes,
     )
 
-#: Validity of an authority and of a node's certificate.
+#: The validity periods of an authority and of a node's certificate.
 _AUTHORITY_DAYS = 365 * 50
 _NODE_DAYS = 800
 
-#: An authority is valid from so long before it is made, and the certificates of nodes
-#: from the same moment on. So clocks may be late, and a certificate stays good if the
-#: clock of its node was ahead when it was made.
+#: An authority is backdated by this much, and node certificates are valid from the same
+#: moment. This tolerates slow clocks, and keeps a certificate valid if its node's clock
+#: was ahead when it was issued.
 _BEFORE = timedelta(days=365)
 
-#: A node is a server for some nodes, and a client of others.
+#: A node acts as a server to some nodes and as a client to others.
 _USES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 #: A host name in ASCII. One that ends in a number is a mistyped IP address.
@@ -58,14 +59,14 @@ _DNS = re.compile(r"(\*\.)?([\w-]+\.)*(?!\d+$)[\w-]+")
 @frozen
 class Certificate:
     """
-    A certificate with its key, in PEM, and when it ends.
+    A certificate and its key in PEM, with its expiry time.
 
-    It ends no later than the certificates of its authorities.
+    It expires no later than the certificates of its authorities.
     """
 
     pem: bytes
     ends: datetime
-    #: When the node makes another one; ``None`` if that would end no later.
+    #: When the node renews it; ``None`` if a new certificate would not last longer.
     renewal: datetime | None = None
 
     @property
@@ -79,6 +80,7 @@ class Certificate:
 
     @property
     def is_old(self) -> bool:
+        """Whether the certificate is due for renewal."""
         return self.renewal is not None and self.renewal <= datetime.now(UTC)
 
 
@@ -86,7 +88,7 @@ def _pem_of(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
-def _begun(subject: x509.Name, begins: datetime) -> x509.CertificateBuilder:
+def _builder(subject: x509.Name, begins: datetime) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -98,13 +100,13 @@ def _begun(subject: x509.Name, begins: datetime) -> x509.CertificateBuilder:
 def new_authority() -> tuple[bytes, bytes]:
     """Return the certificate and the key of a new authority, both in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
-    # A name of its own, so that two clusters' authorities are not taken for one.
+    # A unique name, so that the authorities of two clusters cannot be confused.
     name = x509.Name(
         [x509.NameAttribute(NameOID.COMMON_NAME, f"hraftd {secrets.token_hex(4)}")]
     )
     now = datetime.now(UTC)
     certificate = (
-        _begun(name, now - _BEFORE)
+        _builder(name, now - _BEFORE)
         .issuer_name(name)
         .public_key(key.public_key())
         .not_valid_after(now + timedelta(days=_AUTHORITY_DAYS))
@@ -136,7 +138,7 @@ def _usage(*, of_authority: bool) -> x509.KeyUsage:
 def _authority(
     ca_pem: bytes, key: CertificateIssuerPrivateKeyTypes
 ) -> x509.Certificate:
-    """Return the certificate that belongs to a key, of all that ``ca.pem`` holds."""
+    """Return the certificate in ``ca.pem`` that belongs to a key."""
     for certificate in _load(ca_pem, "ca.pem"):
         if certificate.public_key() == key.public_key():
             return certificate
@@ -147,11 +149,11 @@ def _load(pem: bytes, name: str) -> list[x509.Certificate]:
     try:
         certificates = x509.load_pem_x509_certificates(pem)
         for each in certificates:
-            # The library reads these parts only when it is asked for them.
+            # The library parses these parts lazily, so force any errors now.
             _ = each.subject, each.extensions, each.public_key()
     except (
         ValueError,
-        # For a text of an unknown kind, before version 43.
+        # Raised for an unknown string type by cryptography before version 43.
         KeyError,
         UnsupportedAlgorithm,
         x509.InvalidVersion,
@@ -168,7 +170,7 @@ def _load_key(pem: bytes, name: str) -> CertificateIssuerPrivateKeyTypes:
         key = load_pem_private_key(pem, None)
     except TypeError:
         raise SecurityError(
-            f"the key in {name} has a passphrase; a node has nobody to ask for it"
+            f"the key in {name} has a passphrase, which a node cannot prompt for"
         ) from None
     except (ValueError, UnsupportedAlgorithm):
         raise SecurityError(f"{name} holds no private key in PEM") from None
@@ -182,7 +184,8 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
     Return a new certificate for a node.
 
     :param names: host names and IP addresses by which clients know the node.
-    :raises SecurityError: if authority and key are damaged, or do not fit.
+    :raises SecurityError: if the authority or its key is damaged, they do not match, or
+        the authority has expired.
     """
     authority_key = _load_key(ca_key, "ca.key")
     authority = _authority(ca_pem, authority_key)
@@ -196,7 +199,7 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
             "secure"
         )
     certificate = (
-        _begun(subject, min(now, authority.not_valid_before_utc))
+        _builder(subject, min(now, authority.not_valid_before_utc))
         .issuer_name(authority.subject)
         .public_key(key.public_key())
         .not_valid_after(min(ends, last))
@@ -226,7 +229,7 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
 
 
 def is_certificate_name(name: str) -> bool:
-    """Return whether a name is an IP address or a host name, perhaps after ``*.``."""
+    """Return whether a name is an IP address or a host name, with optional ``*.``."""
     try:
         general = _general_name(name)
     except SecurityError:
@@ -240,7 +243,7 @@ def _general_name(name: str) -> x509.GeneralName:
     except ValueError:
         pass
     try:
-        # Clients compare names without the dot that may end them.
+        # Clients ignore a trailing dot when they compare names.
         return x509.DNSName(name.rstrip(".").encode("idna").decode("ascii"))
     except ValueError:
         raise SecurityError(f"{name!r} is not a host name") from None
@@ -248,22 +251,22 @@ def _general_name(name: str) -> x509.GeneralName:
 
 def read_certificate(pem: bytes, name: str) -> Certificate:
     """
-    Return a certificate that was not made by hraftd.
+    Load a certificate that was not issued by hraftd.
 
-    :param pem: the certificate, those of authorities in between, and the key.
+    :param pem: the certificate, any intermediate certificates, and the key.
     :param name: the name of the file, for errors.
-    :raises SecurityError: if it is damaged, or its key does not fit.
+    :raises SecurityError: if it is damaged, or its key does not match.
     """
-    certificate, *between = _load(pem, name)
+    certificate, *intermediates = _load(pem, name)
     key = _load_key(pem, name)
     if key.public_key() != certificate.public_key():
         raise SecurityError(f"the key in {name} does not belong to its certificate")
-    ends = min(each.not_valid_after_utc for each in (certificate, *between))
+    ends = min(each.not_valid_after_utc for each in (certificate, *intermediates))
     return Certificate(pem, ends)
 
 
 def _extension(certificate: x509.Certificate, kind: type[Any]) -> Any:
-    """Return an extension of a certificate; ``None`` without it."""
+    """Return an extension of a certificate, or ``None`` if it is absent."""
     try:
         return certificate.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:
@@ -272,24 +275,24 @@ def _extension(certificate: x509.Certificate, kind: type[Any]) -> Any:
 
 def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
     """
-    Return a certificate from one's own authority, if it makes a node.
+    Load a certificate from an external authority, and check that it suits a node.
 
-    Without this check, a node whose certificate is not for clients could be reached by
-    others, but would reach nobody itself.
+    Without this check, a node whose certificate is not valid for clients could accept
+    connections from its peers but never connect to them.
 
-    :return: the certificate, which ends no later than that of its authority.
-    :raises SecurityError: if it does not.
+    :return: the certificate, with an expiry no later than its authority's.
+    :raises SecurityError: if it is damaged, expired or unsuitable for a node.
     """
     found = read_certificate(pem, "node.pem")
     if found.has_expired:
         raise SecurityError(f"node.pem expired on {found.ends:%Y-%m-%d}")
-    first, *between = _load(pem, "node.pem")
+    first, *intermediates = _load(pem, "node.pem")
     names = _extension(first, x509.SubjectAlternativeName)
     dns = names.get_values_for_type(x509.DNSName) if names else []
     if NODE_NAME not in dns:
         raise SecurityError(
             f"the certificate in node.pem needs the DNS name {NODE_NAME} among its "
-            "subject alternative names; it says that its owner is a node"
+            "subject alternative names; that name identifies its owner as a node"
         )
     uses = _extension(first, x509.ExtendedKeyUsage)
     if uses and not set(uses).issuperset(_USES):
@@ -298,11 +301,13 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
             "clients (extended key usage serverAuth and clientAuth)"
         )
     authorities = _load(ca_pem, "ca.pem")
-    for certificate in (first, *between):
+    for certificate in (first, *intermediates):
         for authority in authorities:
             try:
                 certificate.verify_directly_issued_by(authority)
             except (InvalidSignature, TypeError, ValueError):
                 continue
             return evolve(found, ends=min(found.ends, authority.not_valid_after_utc))
-    raise SecurityError("the certificate in node.pem is not by the authority in ca.pem")
+    raise SecurityError(
+        "the certificate in node.pem was not issued by the authority in ca.pem"
+    )

@@ -2,8 +2,9 @@
 The credentials of one node: its certificates, and the users that it knows.
 
 :class:`NodeSecurity` reads them from the directory when the node starts, and again
-every few seconds. It takes what has changed without a restart. Of what is wrong then,
-it keeps what it had, and :attr:`NodeSecurity.outdated` says why.
+every few seconds, so changes take effect without a restart. If a changed file is
+invalid, the node keeps using the previous version, and :attr:`NodeSecurity.outdated`
+says why.
 """
 
 from __future__ import annotations
@@ -36,8 +37,8 @@ if TYPE_CHECKING:
     from hraftd.security.certificates import Certificate
     from hraftd.security.directory import Contents
 
-#: Seconds between two looks at the directory. What has changed is taken when it has
-#: stayed the same for that time, so that no file is read while it is being copied.
+#: Seconds between polls of the directory. A change takes effect only once it has been
+#: stable for this long, so that a file is never used while it is being copied.
 POLL_SECONDS = 5.0
 
 #: In seconds.
@@ -46,6 +47,8 @@ _DAY = 86_400
 
 @frozen
 class Credentials:
+    """The users, client access and certificates loaded from the directory."""
+
     users: Users
     #: For requests to the HTTP ports of other nodes.
     access: Access
@@ -53,21 +56,27 @@ class Credentials:
 
     @classmethod
     def of(cls, contents: Contents, names: Sequence[str]) -> Credentials:
-        """Make them; ``names`` are the hosts in the node's own addresses."""
+        """
+        Build credentials; ``names`` are the hosts in the node's own addresses.
+
+        :raises SecurityError: if a required file is missing or invalid.
+        """
         made: Any = {part: make(contents, names) for part, (_, make) in _PARTS.items()}
         return cls(**made)
 
 
 @frozen
 class Certificates:
+    """A node's certificates, and the TLS contexts built from them."""
+
     #: For the HTTP port, for the Raft port, and for connections to other Raft ports.
     http: ssl.SSLContext
     peers_in: ssl.SSLContext
     peers_out: ssl.SSLContext
     of_node: Certificate
-    #: ``None`` if the HTTP port has none of its own.
+    #: ``None`` if the HTTP port has no certificate of its own.
     of_http: Certificate | None
-    #: Why ``http.pem`` or lines of ``names`` are not used; empty if all are.
+    #: Why ``http.pem`` or some lines of ``names`` are ignored; otherwise empty.
     trouble: str = ""
 
     @property
@@ -78,20 +87,21 @@ class Certificates:
 
     @property
     def is_old(self) -> bool:
-        """Whether the node should make these anew, though no file has changed."""
+        """Whether these should be rebuilt even though no file has changed."""
         return self.of_node.is_old or bool(self.of_http and self.of_http.has_expired)
 
 
 def _users(contents: Contents, _: Sequence[str]) -> Users:
     text = contents.text("users")
     if contents.get("users") is not None and not text.strip():
-        raise SecurityError("users is empty; a file without users has a comment")
+        raise SecurityError(
+            "the users file is empty; if that is intended, add a comment line"
+        )
     return Users.parse(text, contents.lines("admin.password"))
 
 
 def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
-    # The library for certificates takes a while to import, and only secure nodes need
-    # it.
+    # Imported here because the library is slow to import and only secure nodes need it.
     from hraftd.security.certificates import (
         certificate_of_node,
         is_certificate_name,
@@ -101,25 +111,25 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
 
     ca_pem = contents["ca.pem"]
     node_pem = contents.get("node.pem")
-    troubles = []
+    problems = []
     if node_pem is not None:
         of_node = certificate_of_node(node_pem, ca_pem)
     else:
         lines = contents.lines("names", errors="replace")
         valid = filter(is_certificate_name, lines)
         of_node = new_certificate(ca_pem, contents["ca.key"], [*names, *valid])
-        if junk := [line for line in lines if not is_certificate_name(line)]:
-            others = f" and {len(junk) - 1} more" if len(junk) > 1 else ""
-            troubles.append(
-                f"ignoring the line {junk[0][:80]!r}{others} of the file 'names'; "
+        if invalid := [line for line in lines if not is_certificate_name(line)]:
+            others = f" and {len(invalid) - 1} more" if len(invalid) > 1 else ""
+            problems.append(
+                f"ignoring the line {invalid[0][:80]!r}{others} of the file 'names'; "
                 "write one host name or IP address on each line, without a port"
             )
     http_pem = contents.get("http.pem")
     of_http = None if http_pem is None else read_certificate(http_pem, "http.pem")
     if of_http is not None and of_http.has_expired:
-        troubles.append(
-            f"http.pem expired on {of_http.ends:%Y-%m-%d}; the HTTP port shows the "
-            "certificate of the node in its place"
+        problems.append(
+            f"http.pem expired on {of_http.ends:%Y-%m-%d}; the HTTP port uses the "
+            "node's certificate instead"
         )
         of_http = None
     http = contexts.for_http(of_node.pem)
@@ -131,12 +141,12 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
         contexts.for_peers_out(of_node.pem, ca_pem),
         of_node,
         of_http,
-        "; ".join(troubles),
+        "; ".join(problems),
     )
 
 
-#: The parts of :class:`Credentials`, each with its files and what makes it of them.
-#: They are independent: when a certificate has expired, new users count all the same.
+#: The parts of :class:`Credentials`, each with its files and the function that builds
+#: it. They are independent: new users take effect even if a certificate has expired.
 _PARTS: dict[str, tuple[tuple[str, ...], Callable[..., Any]]] = {
     "users": (("users", "admin.password"), _users),
     "access": (
@@ -154,13 +164,13 @@ def _is_short(password: str) -> bool:
     return len(password) < SHORTEST_PASSWORD
 
 
-def _without_new_short(contents: Contents, used: Contents) -> tuple[Contents, str]:
-    """Return files without a new ``admin.password`` that can be guessed, and why."""
+def _reject_short_password(contents: Contents, used: Contents) -> tuple[Contents, str]:
+    """Undo a change to a guessable admin password, and return the reason too."""
     name = "admin.password"
     try:
         new = {*contents.lines(name)} - {*used.lines(name)}
     except SecurityError:
-        # Whoever needs the file says why it cannot be read.
+        # The code that needs the file will report why it cannot be read.
         return contents, ""
     if not any(map(_is_short, new)):
         return contents, ""
@@ -174,9 +184,9 @@ class NodeSecurity(Service):
     """
     The credentials of a node, always up to date.
 
-    :ivar current: the latest that were right.
+    :ivar current: the most recent valid credentials.
     :ivar insecure_too: whether clients and peers without TLS may do everything.
-    :ivar outdated: why files of the directory are not in use; empty if all are.
+    :ivar outdated: why some files in the directory are not in use; otherwise empty.
     """
 
     _log = Logger()
@@ -192,49 +202,49 @@ class NodeSecurity(Service):
         """
         Read the directory. This blocks.
 
-        :param hosts: those of the node's own addresses.
-        :param insecure_too: whether the node also serves clients and peers that speak
-            without TLS, and lets them do everything, as a node without security does.
-        :raises SecurityError: if something there is wrong or missing.
+        :param hosts: the hosts in the node's own addresses.
+        :param insecure_too: whether the node also accepts clients and peers without TLS
+            and gives them full access, as a node without security does.
+        :raises SecurityError: if a required file is missing or invalid.
         """
         self.insecure_too = insecure_too
         self._directory = directory
         self._reactor = reactor
         self._names = [*hosts, "localhost", "127.0.0.1", "::1"]
         if re.fullmatch(r"[\w-]{1,63}(\.[\w-]{1,63})*", machine_name()):
-            # People can give a machine names that no host can have.
+            # A machine's name is not always a valid host name.
             self._names.append(machine_name())
         self._seen = read_directory(directory)
-        #: The files of which each part of :attr:`current` was made.
+        #: The files from which each part of :attr:`current` was built.
         self._used = {
             part: self._seen.only(files) for part, (files, _) in _PARTS.items()
         }
         self.current = Credentials.of(self._seen, self._names)
         self.outdated = self.current.certificates.trouble
         self._listeners: list[Callable[[], object]] = []
-        self._looking = Periodic(reactor, POLL_SECONDS, self._poll)
+        self._poller = Periodic(reactor, POLL_SECONDS, self._poll)
 
     def access(self) -> Access:
-        """Return how the node asks the HTTP ports of others now."""
+        """Return the current access for requests to other nodes' HTTP ports."""
         return self.current.access
 
     @property
     def weaknesses(self) -> Iterator[str]:
-        """What an administrator should mend, each in a sentence."""
+        """Messages about security problems that an administrator should fix."""
         if self.outdated:
-            yield f"the node cannot use all of {self._directory}: {self.outdated}"
+            yield f"some files in {self._directory} are not in use: {self.outdated}"
         if self.short_password:
             yield self.short_password
         days = self.current.certificates.seconds_left / _DAY
         if days < 30:
             yield (
                 f"a certificate in {self._directory} expires in {max(days, 0):.0f} "
-                "days; put a new one in its place"
+                "days; replace it"
             )
 
     @property
     def short_password(self) -> str:
-        """Why anybody can become the administrator; empty if nobody can."""
+        """A warning if the admin password is guessable; otherwise empty."""
         if not any(map(_is_short, self._used["users"].lines("admin.password"))):
             return ""
         return (
@@ -243,56 +253,56 @@ class NodeSecurity(Service):
         )
 
     def on_change(self, tell: Callable[[], object]) -> None:
-        """Have a function called whenever :attr:`current` is new."""
+        """Register a function to call whenever :attr:`current` changes."""
         self._listeners.append(tell)
 
     def startService(self) -> None:
         Service.startService(self)
-        self._looking.startService()
+        self._poller.startService()
 
     def stopService(self) -> None:
         Service.stopService(self)
-        self._looking.stopService()
+        self._poller.stopService()
 
     def _poll(self) -> Deferred[None]:
-        # In a thread, as a disk may hang, and making a certificate takes a while.
-        looked: Deferred[tuple[Credentials, str]] = deferToThreadPool(
+        # Use a thread, because a disk may hang and issuing a certificate takes a while.
+        loaded: Deferred[tuple[Credentials, str]] = deferToThreadPool(
             self._reactor, self._reactor.getThreadPool(), self._read
         )
-        # Also after an error of a listener: otherwise this would be the last look.
-        return looked.addCallback(self._take).addErrback(self._failed)
+        # Catch errors from listeners too, or polling would stop.
+        return loaded.addCallback(self._apply).addErrback(self._failed)
 
     def _read(self) -> tuple[Credentials, str]:
-        """Return the credentials to use, and why some of the files are not in them."""
+        """Return the credentials to use, and why any files were left out."""
         try:
             contents = read_directory(self._directory)
         except SecurityError as error:
             return self.current, str(error)
         seen, self._seen = self._seen, contents
         if contents != seen:
-            # Somebody may still be copying.
+            # The files may still be being copied.
             return self.current, self.outdated
-        contents, refused = _without_new_short(contents, self._used["users"])
+        contents, refused = _reject_short_password(contents, self._used["users"])
         found, errors = self.current, [refused]
         for part, (files, make) in _PARTS.items():
-            wanted = contents.only(files)
+            relevant = contents.only(files)
             is_old = part == "certificates" and self.current.certificates.is_old
-            if wanted == self._used[part] and not is_old:
+            if relevant == self._used[part] and not is_old:
                 continue
             try:
                 found = evolve(found, **{part: make(contents, self._names)})
             except SecurityError as error:
                 errors.append(str(error))
             else:
-                self._used[part] = wanted
+                self._used[part] = relevant
         errors.append(found.certificates.trouble)
         return found, "; ".join(dict.fromkeys(filter(None, errors)))
 
-    def _take(self, found: tuple[Credentials, str]) -> None:
+    def _apply(self, found: tuple[Credentials, str]) -> None:
         credentials, outdated = found
         if outdated and outdated != self.outdated:
             self._log.warn(
-                "the node cannot use all of {directory}: {reason}",
+                "some files in {directory} are not in use: {reason}",
                 directory=str(self._directory),
                 reason=outdated,
             )
@@ -300,13 +310,13 @@ class NodeSecurity(Service):
         if credentials is not self.current:
             self.current = credentials
             self._log.info(
-                "the node uses new certificates or users from {directory}",
+                "loaded new certificates or users from {directory}",
                 directory=str(self._directory),
             )
-            for tell in self._listeners:
-                tell()
+            for listener in self._listeners:
+                listener()
 
     def _failed(self, failure: Failure) -> None:
         self._log.failure(
-            "cannot look at the directory of the secure cluster", failure=failure
+            "cannot check the secure directory for changes", failure=failure
         )

@@ -1,14 +1,14 @@
 """
-The directory that makes a cluster secure.
+The directory that holds a secure cluster's keys, certificates and users.
 
 ==================  ====================================================================
-``ca.pem``          for clients, which recognise nodes by it
-``ca.key``          secret: each node makes its own certificate with it
+``ca.pem``          public: clients verify nodes with it
+``ca.key``          secret: each node issues its own certificate with it
 ``admin.password``  secret: it gives full access; one or two lines
 ``users``           who else may do what, see :mod:`hraftd.security.users`
-``names``           more names for the nodes' certificates, one a line (optional)
+``names``           more names for the nodes' certificates, one per line (optional)
 ``node.pem``        instead of ``ca.key``: certificate and key from another authority
-``http.pem``        another certificate for the HTTP port alone (optional)
+``http.pem``        a separate certificate for the HTTP port (optional)
 ==================  ====================================================================
 
 Every node has a copy.
@@ -49,47 +49,49 @@ _FILES = ("ca.pem", "users", "names", *_SECRET)
 @frozen
 class Contents:
     """
-    What the files of a directory hold.
+    The contents of the files in the directory.
 
-    A file that cannot be used raises :exc:`SecurityError` only when somebody needs it.
+    An unusable file raises :exc:`SecurityError` only when it is accessed.
     """
 
     files: dict[str, bytes] = field(repr=False)
-    #: Why the others cannot be used.
+    #: Why each unusable file cannot be used.
     errors: dict[str, str] = field(factory=dict)
 
     def only(self, names: Iterable[str]) -> Contents:
+        """Return the contents restricted to the named files."""
         return Contents(
             {name: self.files[name] for name in names if name in self.files},
             {name: self.errors[name] for name in names if name in self.errors},
         )
 
     def get(self, name: str) -> bytes | None:
-        """Return the bytes of a file; ``None`` if it is not there."""
+        """Return the bytes of a file, or ``None`` if it does not exist."""
         if name in self.errors:
             raise SecurityError(self.errors[name])
         return self.files.get(name)
 
     def __getitem__(self, name: str) -> bytes:
-        """Return the bytes of a file; :exc:`SecurityError` if it is not there."""
+        """Return the bytes of a file; raise :exc:`SecurityError` if it is missing."""
         content = self.get(name)
         if content is None:
             raise SecurityError(
-                f"{name} is missing; hraftd secure makes a directory with all that is "
+                f"{name} is missing; hraftd secure creates a directory with everything "
                 "needed"
             )
         return content
 
     def lines(self, name: str, errors: str = "strict") -> list[str]:
-        """Return a file's lines without comments and spaces around; none without it."""
+        """Return a file's stripped lines, skipping comments and blank lines."""
         lines = [line.strip() for line in self.text(name, errors).splitlines()]
         return [line for line in lines if line and not line.startswith("#")]
 
     def text(self, name: str, errors: str = "strict") -> str:
         """
-        Return a file, empty without it; :exc:`SecurityError` if it is not UTF-8.
+        Return the text of a file, or an empty string if it does not exist.
 
         :param errors: as for :meth:`bytes.decode`.
+        :raises SecurityError: if the file is unusable or is not UTF-8.
         """
         try:
             return (self.get(name) or b"").decode("utf-8-sig", errors)
@@ -99,12 +101,12 @@ class Contents:
 
 def read_directory(directory: Path) -> Contents:
     """
-    Read all files of a directory.
+    Read all the files in the directory.
 
-    A file that cannot be read, or that others can read or change though they must not,
-    is an error only for whoever needs it.
+    A file that is unreadable, or whose permissions are too open, causes an error only
+    when it is accessed.
 
-    :raises SecurityError: if others can change the directory, or nothing is there.
+    :raises SecurityError: if the directory is world-writable or has no usable files.
     """
     files, errors = {}, {}
     for name in _FILES:
@@ -118,7 +120,7 @@ def read_directory(directory: Path) -> Contents:
         except SecurityError as error:
             errors[name] = str(error)
     if files:
-        # Whoever can change the directory can replace what is in it.
+        # Anyone who can write to the directory can replace its files.
         _check_mode(directory)
     elif errors:
         raise SecurityError(next(iter(errors.values())))
@@ -141,8 +143,12 @@ def _check_mode(path: Path) -> None:
 
 
 def make_directory(directory: Path) -> tuple[str, ...]:
-    """Make the directory for a new secure cluster, and return the files in it."""
-    # The library for certificates takes a while to import, and clients need none.
+    """
+    Create the directory for a new secure cluster, and return its file names.
+
+    :raises SecurityError: if the directory is not empty or cannot be written.
+    """
+    # Imported here because the library is slow to import and clients do not need it.
     from hraftd.security.certificates import new_authority
 
     ca_pem, ca_key = new_authority()
@@ -156,7 +162,7 @@ def make_directory(directory: Path) -> tuple[str, ...]:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if any(directory.iterdir()):
             raise SecurityError(
-                f"{directory} is not empty; take a new directory, or add a user with: "
+                f"{directory} is not empty; use a new directory, or add a user with: "
                 f"hraftd user {directory} NAME RIGHT..."
             )
         for name, content in files.items():
@@ -170,13 +176,13 @@ def make_directory(directory: Path) -> tuple[str, ...]:
 
 def add_user(directory: Path, name: str, rights: Sequence[str]) -> str | None:
     """
-    Add a user to the file ``users``, or another password for one.
+    Add a user to the ``users`` file, or add a password for an existing user.
 
-    Each password has rights of its own.
+    Each password has its own rights.
 
     :param rights: such as ``read:config/``.
-    :return: the new password; ``None`` for ``anyone``, who has none.
-    :raises SecurityError: if the name or a right is wrong, or the file.
+    :return: the new password; ``None`` for ``anyone``, which has no password.
+    :raises SecurityError: if the name, a right or the file is invalid.
     """
     password = None if name == ANYONE else new_password()
     line = user_line(name, password, rights)
@@ -188,7 +194,7 @@ def add_user(directory: Path, name: str, rights: Sequence[str]) -> str | None:
 
 
 def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
-    """Give all passwords of a user these rights; errors as for :func:`add_user`."""
+    """Set the rights of all of a user's passwords; raises like :func:`add_user`."""
     lines, numbers = _lines_of(directory, name)
     for number in numbers:
         lines[number] = with_rights(lines[number], rights)
@@ -197,9 +203,9 @@ def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
 
 def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
     """
-    Remove a user with all passwords; errors as for :func:`add_user`.
+    Remove a user and all their passwords; raises like :func:`add_user`.
 
-    :param but_newest: whether the password that was added last stays.
+    :param but_newest: whether to keep the most recently added password.
     :return: how many passwords were removed.
     """
     lines, numbers = _lines_of(directory, name)
@@ -213,7 +219,7 @@ def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
 
 
 def listed_users(directory: Path) -> list[Listed]:
-    """Return the lines of the file ``users`` that name a user."""
+    """Return the entries of the ``users`` file."""
     return [Listed.of(line) for line in _lines(directory) if name_in(line)]
 
 
@@ -224,7 +230,7 @@ def _lines(directory: Path) -> list[str]:
 
 
 def _lines_of(directory: Path, name: str) -> tuple[list[str], list[int]]:
-    """Return all lines of the file ``users``, and which of them are of that user."""
+    """Return the lines of the ``users`` file, and the indexes of a user's lines."""
     check_name(name)
     lines = _lines(directory)
     numbers = [number for number, line in enumerate(lines) if name_in(line) == name]
@@ -236,7 +242,7 @@ def _lines_of(directory: Path, name: str) -> tuple[list[str], list[int]]:
 
 
 def _replace(directory: Path, lines: Sequence[str]) -> None:
-    """Write the file ``users`` so that whoever reads it sees all of it, or the old."""
+    """Replace the ``users`` file atomically."""
     path = directory / "users"
     text = "".join(f"{line}\n" for line in lines)
     Users.parse(text, ())
@@ -244,7 +250,7 @@ def _replace(directory: Path, lines: Sequence[str]) -> None:
         with replacing(path) as file:
             file.write(text.encode("utf-8"))
             with suppress(FileNotFoundError):
-                # The node may run as another user than whoever types this.
+                # Keep the owner and mode: the node may run as a different user.
                 before = path.stat()
                 os.chmod(file.name, stat.S_IMODE(before.st_mode))
                 if hasattr(os, "chown"):

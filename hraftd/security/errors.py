@@ -1,5 +1,5 @@
-"""The error of this package."""
+"""The exception raised by this package."""
 
 
 class SecurityError(ValueError):
-    """Something in the directory is wrong; the text says what, and what to do."""
+    """The secure directory has a problem; the message says what, and how to fix it."""

@@ -1,17 +1,16 @@
 """
-What keeps a crowd of clients from harming a node.
+Protects a node from a flood of clients.
 
-*Slow work takes turns with all other work*, however much there is
-(:class:`TimeSlicer`). A handshake of TLS, or a request that twisted.web reads, takes a
-node ten times as long as a read of a key, or longer. Anybody can ask for them, and a
-thousand clients do so at the same moment when they connect anew after a failure. A
-leader that served one after the other would miss its heartbeats, and with them its
-leadership.
+*Slow work takes turns with all other work*, however much of it there is
+(:class:`TimeSlicer`). A TLS handshake, or a request parsed by twisted.web, costs far
+more than reading a key. Anyone can trigger them, and a thousand clients do so at once
+when they reconnect after a failure. A leader that served them back to back would miss
+its heartbeats and lose its leadership.
 
-*The descriptor of a closed connection is free at once* (:func:`close_at_once`). Twisted
-closes an aborted one in the next step of the reactor. But one step may accept a hundred
-clients, and a port that only makes room for them would take all descriptors of the
-process before that.
+*A closed connection frees its descriptor immediately* (:func:`close_at_once`). Twisted
+closes an aborted connection in the next reactor iteration. But one iteration may accept
+a hundred clients, so a port that merely aborted connections to make room could use up
+all of the process's descriptors first.
 """
 
 from __future__ import annotations
@@ -29,46 +28,51 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime, ITransport
 
-#: Seconds after which a turn is over, and no other slow work is begun.
-_SECONDS = 0.002
+#: The length of a turn in seconds, after which no more slow work is started.
+_TURN_SECONDS = 0.002
 
 
 class TimeSlicer:
-    """The slow work of one kind that connections have."""
+    """Shares time between one kind of slow connection work and everything else."""
 
     _log = Logger()
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        #: The time at which the last turn of slow work has begun, and its last end.
+        #: When the latest turn of slow work began, and when work last finished.
         self._begun = self._ended = 0.0
-        #: Whether this object has called what works now.
+        #: Whether the work now running was called by this object.
         self._is_calling = False
         self._waiting: deque[tuple[Callable[[], object], Any]] = deque()
 
     def has_time(self) -> bool:
-        """Return whether to work now, and call :meth:`done`, or to :meth:`add` it."""
+        """
+        Return whether slow work may run now.
+
+        If so, call :meth:`done` afterwards. If not, queue the work with :meth:`add`.
+        """
         if self._is_calling:
             return True
         if self._waiting:
             return False
         now = self._clock.seconds()
         if now - self._ended >= self._ended - self._begun:
-            # Others have had as much time.
+            # Other work has had an equal share of time, so start a new turn.
             self._begun = self._ended = now
-        return now < self._begun + _SECONDS
+        return now < self._begun + _TURN_SECONDS
 
     def done(self) -> None:
+        """Record that a piece of slow work has finished."""
         self._ended = self._clock.seconds()
 
     def add(
         self, work: Callable[[], object], transport: ITransport, *, first: bool = False
     ) -> None:
         """
-        Have a function called in a later step, when it is its turn.
+        Queue a function to be called in a later turn.
 
-        :param transport: of the connection that has this work; aborted if that fails.
-        :param first: whether it goes before others that wait.
+        :param transport: the transport of the connection, aborted if the work raises.
+        :param first: whether to put the work at the front of the queue.
         """
         if not (self._waiting or self._is_calling):
             self._clock.callLater(0, self._take_turn)
@@ -89,7 +93,7 @@ class TimeSlicer:
                 self._log.failure("reading from a connection failed")
                 transport.abortConnection()
             self.done()
-            if self._ended >= self._begun + _SECONDS:
+            if self._ended >= self._begun + _TURN_SECONDS:
                 break
         self._is_calling = False
         if self._waiting:
@@ -98,13 +102,13 @@ class TimeSlicer:
 
 def close_at_once(transport: Any) -> None:
     """
-    Abort a connection, and tell its protocol before returning.
+    Abort a connection, and notify its protocol before returning.
 
-    Call it only for a connection that is not being read. What is no TCP connection is
-    only aborted.
+    Call this only for a connection that is not currently being read. A transport that
+    is not a TCP connection is only aborted.
     """
     transport.abortConnection()
-    # A transport that encrypts has the connection below it.
+    # A TLS transport wraps the real connection.
     connection = getattr(transport, "transport", transport)
     if isinstance(connection, Connection):
         connection.connectionLost(Failure(ConnectionAborted()))

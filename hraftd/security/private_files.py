@@ -1,4 +1,4 @@
-"""Files for one user alone, which are complete or not there, whatever happens."""
+"""Atomic writing of files that only their owner can read."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 @contextmanager
 def replacing(path: Path) -> Iterator[BinaryIO]:
     """
-    Write a file that has its name only when it is complete and on the disk.
+    Write a file that gets its final name only once it is complete and synced.
 
-    If the block fails, the file from before is still there. The new one can be read by
-    this user alone.
+    If the block raises, the previous file is left in place. Only the current user can
+    read the new file.
     """
     part = path.with_name(path.name + ".part")
     try:
@@ -31,14 +31,14 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
             _sync(file.fileno())
         part.replace(path)
     finally:
-        # After a success it has another name.
+        # On success the temporary file has already been renamed.
         with suppress(OSError):
             part.unlink(missing_ok=True)
 
 
 def _sync(descriptor: int) -> None:
     if sys.platform == "darwin":
-        # A plain sync does not flush the disk's own cache there.
+        # On macOS, a plain fsync does not flush the drive's own cache.
         from fcntl import F_FULLFSYNC, fcntl
 
         with suppress(OSError):

@@ -1,14 +1,14 @@
 """
 TLS between a connection and its protocol.
 
-A :class:`TlsLayer` is the protocol of a transport, and the transport of another
-protocol. It encrypts with Python's own ``ssl``. With Twisted's TLS, which rests on
-pyOpenSSL, a node answers half as many local reads (18,000 a second instead of 35,000 on
-two cores). Nor does that work where a process may have no memory that is both writable
-and executable, as under the systemd unit in ``conf/``.
+A :class:`TlsLayer` acts as the protocol of the transport below it, and as the transport
+of the protocol above it. It encrypts with Python's own ``ssl`` module. Twisted's TLS,
+which is built on pyOpenSSL, makes local reads much slower. It also fails where a
+process may not have memory that is both writable and executable, as under the systemd
+unit in ``conf/``.
 
-The protocol above is connected as soon as the client is, before the handshake. So its
-own timeouts and limits hold for clients that never finish one.
+The protocol above is connected as soon as the client connects, before the handshake.
+Its own timeouts and limits therefore apply to clients that never finish the handshake.
 """
 
 from __future__ import annotations
@@ -50,49 +50,51 @@ if TYPE_CHECKING:
 #: The first byte of a TLS connection. HTTP begins with a letter, and AMP with a zero.
 _HANDSHAKE = 0x16
 
-#: The first byte of a server that speaks TLS, but refuses the client at once.
+#: The first byte from a server that speaks TLS but rejects the client immediately.
 _ALERT = 0x15
 
-#: Bytes of the largest TLS record.
+#: The size of the largest TLS record, in bytes.
 _RECORD_BYTES = 16 * 1024
 
 _QUICK_ACK: int | None = getattr(socket, "TCP_QUICKACK", None)
 
-#: OpenSSL's numbers for certificates that are not yet valid, or no longer.
+#: OpenSSL's error codes for certificates that are not yet valid or have expired.
 _WRONG_TIME = (9, 10)
 
-#: What OpenSSL says of some mistakes that people make, in other words.
+#: Plain-language versions of OpenSSL's errors for common mistakes.
 _REASONS = {
     "TLSV1_ALERT_UNKNOWN_CA": "the other side does not trust the authority of our "
     "certificate",
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "the other side wants a certificate",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "the other side requires a certificate",
     "SSLV3_ALERT_BAD_CERTIFICATE": "the other side refuses our certificate",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "our certificate has expired",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has shown no certificate",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate",
     "UNSUPPORTED_PROTOCOL": "it speaks only versions of TLS before 1.2",
 }
 
 
 class NotEncrypted(ssl.SSLError):
+    """The server does not speak TLS."""
+
     def __init__(self) -> None:
         super().__init__(0, "the server does not speak TLS")
 
 
 class HungUp(NotEncrypted):
     """
-    The server has closed the connection without a word.
+    The server closed the connection without sending anything.
 
-    One that does not speak TLS may do so, and also a proxy whose servers are down.
+    A server without TLS may do this, and so may a proxy whose backends are down.
     """
 
 
 def reason_of(error: ssl.SSLError) -> str:
-    """Return why TLS has failed, as the end of a sentence."""
+    """Return why TLS failed, as a phrase to append to an error message."""
     if verify_message := getattr(error, "verify_message", ""):
         is_time = getattr(error, "verify_code", 0) in _WRONG_TIME
-        by_clock = ", by the clock here" if is_time else ""
+        by_clock = ", according to the local clock" if is_time else ""
         return f"certificate verify failed: {verify_message}{by_clock}"
-    # An error of our own has none.
+    # Errors raised by this module have no ``reason``.
     reason = getattr(error, "reason", None) or ""
     return _REASONS.get(reason) or reason.replace("_", " ").lower() or str(error)
 
@@ -102,8 +104,8 @@ class TlsLayer(protocol.Protocol):
     """
     One connection with TLS.
 
-    What it leaves to the transport below has a method here. With ``__getattr__`` Python
-    would take longer to find every attribute, and a node to answer each read.
+    Each call that is delegated to the transport below has an explicit method. Using
+    ``__getattr__`` would slow down every attribute lookup, and so every read.
     """
 
     transport: Any
@@ -123,15 +125,17 @@ class TlsLayer(protocol.Protocol):
         """
         Put TLS below a protocol.
 
-        :param server_name: the name that the server's certificate must have; ``None``
-            at the server itself.
+        :param server_name: on a client, the name that the server's certificate must
+            have; ``None`` on a server.
         :param owner: the DNS name that a client's certificate must have.
-        :param accepts_plain: whether a client may also speak without TLS. This layer
-            then removes itself.
-        :param answer_to_plain: what the server answers to one that must not.
-        :param failed: called with the client's host and a reason if a client does not
-            get through the handshake.
-        :param time_slicer: says when to go on with the handshake; ``None`` for at once.
+        :param accepts_plain: whether clients may also connect without TLS. For such a
+            client, this layer removes itself.
+        :param answer_to_plain: the response to a client without TLS, if those are not
+            accepted.
+        :param failed: called with the client's host and a reason if its handshake
+            fails.
+        :param time_slicer: schedules the steps of the handshake; ``None`` to run them
+            immediately.
         """
         self.connected = 0
         #: Whether the protocol has closed the connection.
@@ -140,10 +144,10 @@ class TlsLayer(protocol.Protocol):
         self._is_ready = False
         #: Whether the first byte has arrived.
         self._has_begun = False
-        #: Whether :meth:`loseConnection` waits for a producer.
+        #: Whether a producer is registered, which :meth:`loseConnection` waits for.
         self._is_producing = False
-        #: Whether the end of the connection was announced, after which nothing is sent.
-        self._is_over = False
+        #: Whether TLS has been shut down, after which nothing more is sent.
+        self._is_shut_down = False
         self.above = above
         self._server_name = server_name
         self._owner = owner
@@ -152,26 +156,26 @@ class TlsLayer(protocol.Protocol):
         self._failed = failed
         self._time_slicer = time_slicer
         self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
-        #: ``None`` after the end of the connection.
+        #: ``None`` once the connection has closed.
         self._tls: Any = context.wrap_bio(
             self._received,
             self._to_send,
             server_side=server_name is None,
             server_hostname=server_name,
         )
-        #: What :attr:`_tls` calls to read and to write. The way through it would cost
-        #: the answer to a read 1,000 of its 40,000 instructions.
+        #: The low-level object that :attr:`_tls` delegates reads and writes to. Calling
+        #: it directly saves overhead on every request.
         self._records: Any = getattr(self._tls, "_sslobj", self._tls)
-        #: What the protocol has written before the end of the handshake.
-        self._early: list[bytes] = []
-        #: At a client, fires with the protocol after the handshake.
+        #: Data that the protocol wrote before the handshake finished.
+        self._early_writes: list[bytes] = []
+        #: On a client, fires with the protocol after the handshake.
         self.ready: Deferred[Any] = Deferred()
         self._error: Exception | None = None
 
-    # What the transport calls.
+    # Called by the transport.
 
     def makeConnection(self, transport: Any) -> None:
-        """Begin the handshake at a client; wait for it at a server."""
+        """Start the handshake on a client, or wait for it on a server."""
         self.transport = transport
         self.connected = 1
         if ISystemHandle.providedBy(transport):
@@ -179,43 +183,44 @@ class TlsLayer(protocol.Protocol):
         if self._server_name is None:
             self.above.makeConnection(self)
         else:
-            self._shake_hands()
+            self._do_handshake()
 
     def dataReceived(self, data: bytes) -> None:
-        """Decrypt, and pass on what is complete."""
+        """Decrypt incoming data, and pass complete records to the protocol."""
         self._received.write(data)
         if self._is_ready:
-            self._read_on()
+            self._read_records()
             return
         has_begun = self._has_begun
         if not (has_begun or self._begin(data)):
             return
         if self._time_slicer is None:
-            self._go_on()
+            self._continue_handshake()
         elif self._time_slicer.has_time():
-            self._go_on()
+            self._continue_handshake()
             self._time_slicer.done()
         else:
-            # What arrives meanwhile stays with the system, as it has no limit here.
+            # Leave further data in the kernel, because our own buffer is unbounded.
             self.transport.pauseProducing()
-            # For one that has begun, little is left to do.
+            # A handshake in progress goes first, because it has little left to do.
             self._time_slicer.add(self._take_turn, self.transport, first=has_begun)
 
-    def _read_on(self) -> None:
+    def _read_records(self) -> None:
         """Decrypt all records that are complete, and pass them on."""
         while self.connected and not self.disconnecting:
             try:
                 text = self._records.read(_RECORD_BYTES)
             except ssl.SSLWantReadError:
-                # TLS may have something to answer, such as a new key.
+                # TLS may have a reply to send, such as a key update.
                 self._flush()
                 return
             except ssl.SSLError as error:
                 self._end(error)
                 return
             if not text:
-                # The other side sends nothing more, and may wait for our goodbye.
-                self._say_goodbye()
+                # The peer has finished sending, and may be waiting for our
+                # close_notify.
+                self._send_close_notify()
                 self.loseConnection()
                 return
             self.above.dataReceived(text)
@@ -223,31 +228,31 @@ class TlsLayer(protocol.Protocol):
                 return
 
     def connectionLost(self, reason: Failure = protocol.connectionDone) -> None:
-        """Tell the protocol, or whoever waits for it."""
+        """Notify the protocol, or the caller that is waiting for the handshake."""
         self.connected = 0
         above, self.above = self.above, None
-        # The error knows this layer by its traceback. Cycles would stay in memory until
-        # Python looks for them, which it seldom does.
+        # The error's traceback refers to this layer. Break the cycle, because garbage
+        # collection runs rarely.
         error, self._error = self._error, None
         if error is not None:
             reason = Failure(error)
         if self._server_name is None or self._is_ready:
-            # Without an end in TLS, somebody may have cut the connection. Whoever reads
-            # from it must know by itself whether all has arrived, as HTTP and AMP do.
+            # Without a close_notify, an attacker may have cut the connection. The
+            # protocol must detect truncation itself, as HTTP and AMP do.
             above.connectionLost(reason)
         elif not self.ready.called:
             if not self._has_begun and reason.check(ConnectionDone, ConnectionLost):
                 reason = Failure(HungUp())
             self.ready.errback(reason)
-        # Whoever still knows this layer needs nothing of it that takes much memory.
-        self._is_over = True
+        # Release the large buffers, in case something still refers to this layer.
+        self._is_shut_down = True
         self._tls = self._records = None
         self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
 
     # The handshake.
 
     def _begin(self, data: bytes) -> bool:
-        """Return whether the other side speaks TLS; else do what is to be done then."""
+        """Return whether the peer speaks TLS, and handle the connection if not."""
         self._has_begun = True
         if self._server_name is None:
             if data[0] != _HANDSHAKE:
@@ -261,12 +266,12 @@ class TlsLayer(protocol.Protocol):
     def _take_turn(self) -> None:
         if self.connected and not self.disconnecting:
             self.transport.resumeProducing()
-            self._go_on()
+            self._continue_handshake()
 
-    def _go_on(self) -> None:
-        """Go on with the handshake, and read what has come behind it."""
-        if self._shake_hands():
-            self._read_on()
+    def _continue_handshake(self) -> None:
+        """Continue the handshake, then read any data that followed it."""
+        if self._do_handshake():
+            self._read_records()
 
     def _refuse_plain(self, data: bytes) -> None:
         if self._accepts_plain:
@@ -275,12 +280,12 @@ class TlsLayer(protocol.Protocol):
             above.transport = self.transport
             above.dataReceived(data)
             return
-        self._report("it speaks without TLS")
+        self._report("it connected without TLS")
         self.transport.write(self._answer_to_plain)
         self.transport.loseConnection()
 
-    def _shake_hands(self) -> bool:
-        """Go on with the handshake; return whether it is complete."""
+    def _do_handshake(self) -> bool:
+        """Continue the handshake, and return whether it is complete."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -292,7 +297,7 @@ class TlsLayer(protocol.Protocol):
         if self._owner is not None and self._owner not in self._names():
             self._end(
                 ssl.SSLError(
-                    0, f"its certificate is not for {self._owner}, so it is no peer"
+                    0, f"its certificate is not for {self._owner}, so it is not a peer"
                 )
             )
             return False
@@ -303,17 +308,18 @@ class TlsLayer(protocol.Protocol):
             self.ready.callback(self.above)
         elif not self._received.pending:
             self._acknowledge()
-        early, self._early = self._early, []
+        early, self._early_writes = self._early_writes, []
         for data in early:
             self.write(data)
         return True
 
     def _acknowledge(self) -> None:
         """
-        Have TCP acknowledge the end of the handshake now, on Linux.
+        Make TCP acknowledge the end of the handshake immediately, on Linux.
 
-        The server has nothing to answer to that, so TCP would wait 40 ms for it. Until
-        then, a client that does not turn off Nagle's algorithm holds back its request.
+        The server has no reply to send, so TCP would delay the acknowledgement by 40
+        ms. A client that has not disabled Nagle's algorithm would hold back its request
+        for that long.
         """
         if _QUICK_ACK is not None and ISystemHandle.providedBy(self.transport):
             with suppress(OSError):
@@ -329,12 +335,12 @@ class TlsLayer(protocol.Protocol):
         ]
 
     def _end(self, error: ssl.SSLError) -> None:
-        """Close the connection after an error of TLS, and tell the other side."""
+        """Close the connection after a TLS error, and send the alert to the peer."""
         self._error = error
         if not self._is_ready:
             self._report(reason_of(error))
         self._flush()
-        self.disconnecting = self._is_over = True
+        self.disconnecting = self._is_shut_down = True
         self.transport.loseConnection()
 
     def _report(self, reason: str) -> None:
@@ -345,11 +351,11 @@ class TlsLayer(protocol.Protocol):
         if self._to_send.pending:
             self.transport.write(self._to_send.read())
 
-    # What the protocol calls.
+    # Called by the protocol.
 
     def _encrypt(self, data: bytes) -> None:
-        """Add to what is to be sent, unless the end was announced."""
-        if self._is_over or not data:
+        """Encrypt data into the send buffer, unless TLS has been shut down."""
+        if self._is_shut_down or not data:
             return
         try:
             done = self._records.write(data)
@@ -362,7 +368,7 @@ class TlsLayer(protocol.Protocol):
 
     def write(self, data: bytes) -> None:
         if not self._is_ready:
-            self._early.append(data)
+            self._early_writes.append(data)
             return
         self._encrypt(data)
         self._flush()
@@ -371,9 +377,9 @@ class TlsLayer(protocol.Protocol):
         self.write(b"".join(parts))
 
     def send_at_once(self, data: bytes) -> None:
-        """Encrypt, and send when the others that wait now were served."""
+        """Encrypt data, and send it once the other ready connections are served."""
         if not self._is_ready:
-            self._early.append(data)
+            self._early_writes.append(data)
             return
         self._encrypt(data)
         if len(data) > _RECORD_BYTES:
@@ -382,20 +388,20 @@ class TlsLayer(protocol.Protocol):
             after_others(self._send)
 
     def _send(self) -> None:
-        """Send what is encrypted, unless something has sent that meanwhile."""
+        """Send the encrypted data, unless it has been flushed in the meantime."""
         if records := self._to_send.read():
             send_at_once(self.transport, records)
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Have the producer paused while the transport's buffer is full."""
+        """Register a producer, which is paused while the transport's buffer is full."""
         self._is_producing = True
         self.transport.registerProducer(producer, streaming)
 
     def unregisterProducer(self) -> None:
-        """Forget the producer; close now if the protocol wanted to."""
+        """Unregister the producer, and finish closing if the protocol asked to."""
         self._is_producing = False
         if self.disconnecting:
-            self._say_goodbye()
+            self._send_close_notify()
         self.transport.unregisterProducer()
 
     def loseConnection(self) -> None:
@@ -403,13 +409,13 @@ class TlsLayer(protocol.Protocol):
         if self.connected and not self.disconnecting:
             self.disconnecting = True
             if not self._is_producing:
-                self._say_goodbye()
+                self._send_close_notify()
             self.transport.loseConnection()
 
-    def _say_goodbye(self) -> None:
-        if self._is_ready and not self._is_over:
-            self._is_over = True
-            # The other side has not said goodbye yet, and need not.
+    def _send_close_notify(self) -> None:
+        if self._is_ready and not self._is_shut_down:
+            self._is_shut_down = True
+            # The peer has not sent its close_notify yet, and does not have to.
             with suppress(ssl.SSLError):
                 self._tls.unwrap()
             self._flush()
@@ -419,7 +425,7 @@ class TlsLayer(protocol.Protocol):
         self.transport.abortConnection()
 
     def loseWriteConnection(self) -> None:
-        """Close the connection, as TLS knows no half-closed ones."""
+        """Close the connection, because this layer does not support half-close."""
         self.loseConnection()
 
     def getHandle(self) -> Any:
@@ -442,10 +448,10 @@ class TlsLayer(protocol.Protocol):
 
     def setTcpNoDelay(self, enabled: bool) -> None:
         """
-        Set that option, unless the connection is one within the machine.
+        Set ``TCP_NODELAY``, if the underlying transport is TCP.
 
-        A transport with TLS has this method by its interface, even over another one
-        that is not TCP.
+        The TLS transport interface requires this method even when the underlying
+        transport is not TCP.
         """
         if ITCPTransport.providedBy(self.transport):
             self.transport.setTcpNoDelay(enabled)
@@ -477,14 +483,14 @@ class TlsLayer(protocol.Protocol):
 
 
 class TlsFactory(protocol.Factory):
-    """Puts TLS below all connections of another factory."""
+    """Wraps every connection of another factory in TLS."""
 
     noisy = False
 
     def __init__(
         self, above: Any, context: Callable[[], ssl.SSLContext], **options: Any
     ) -> None:
-        """Take what returns the next connection's context, and options of a layer."""
+        """``context`` is called per connection; ``options`` go to each layer."""
         self._above = above
         self._context = context
         self._options = options
@@ -508,13 +514,13 @@ class TlsFactory(protocol.Factory):
 @implementer(IStreamClientEndpoint)
 @frozen
 class TlsClientEndpoint:
-    """Connects through another endpoint, and speaks TLS there."""
+    """Connects through another endpoint and adds TLS."""
 
     endpoint: IStreamClientEndpoint
     context: ssl.SSLContext
     #: The name or IP address that the server's certificate must have.
     server_name: str
-    #: For the timeout of the handshake, in seconds.
+    #: The clock and the timeout, in seconds, for the handshake.
     clock: IReactorTime
     timeout: float
 
@@ -529,13 +535,13 @@ class TlsClientEndpoint:
         return Deferred.fromCoroutine(self._connect(protocolFactory))
 
     async def _connect(self, above: Any) -> Any:
-        # Twisted would log a line for the begin and the end of each connection.
+        # Otherwise Twisted logs the start and the end of each connection.
         above.noisy = False
         factory = TlsFactory(above, lambda: self.context, server_name=self.server_name)
         layer: Any = await self.endpoint.connect(factory)
         try:
             return await layer.ready.addTimeout(self.timeout, self.clock)
         except Exception:
-            # Somebody has cancelled this, or it took too long.
+            # The handshake failed, timed out or was cancelled.
             layer.abortConnection()
             raise

@@ -1,12 +1,12 @@
 """
 Users, their passwords, and what each may do.
 
-What each right allows stands in ``docs/security.rst``.
+``docs/security.rst`` describes what each right allows.
 
-Passwords are made, not chosen: they have 192 random bits. So nobody can guess one, and
-a single SHA-256 is enough to store it. Only the administrator may choose one: see
-:attr:`User.is_guessable`. Looking up the digest takes the same time whoever asks, since
-dictionaries compare only what has the same hash.
+Passwords are generated, not chosen, and have 192 random bits. They cannot be guessed,
+so a single SHA-256 is enough to store them. Only the administrator may choose a
+password; see :attr:`User.is_guessable`. Looking up a digest does not leak timing
+information, because a dictionary only compares keys that have the same hash.
 """
 
 from __future__ import annotations
@@ -29,25 +29,27 @@ if TYPE_CHECKING:
 #: The user whose passwords are in ``admin.password``.
 ADMIN = "admin"
 
-#: In the file of users, requests without a user. It has no password.
+#: The name for anonymous requests in the ``users`` file. It has no password.
 ANYONE = "anyone"
 
-#: Characters of a password that nobody can guess.
+#: The minimum length at which a password is not considered guessable.
 SHORTEST_PASSWORD = 16
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
-#: The longest header that is looked at: a name, a colon and a password, in Base64.
+#: The longest header that is parsed: a name, a colon and a password, in Base64.
 _MAX_HEADER = 512
 
 
 @frozen
 class User:
+    """A user, and the rights that one of their passwords grants."""
+
     name: str
-    #: Beginnings of the keys that it may read, including all that it may change.
+    #: The key prefixes that the user may read, including all writable ones.
     read: tuple[str, ...] = ()
-    #: Beginnings of the keys that it may change.
+    #: The key prefixes that the user may write.
     write: tuple[str, ...] = ()
     is_admin: bool = False
     #: Whether the password is so short that the number of guesses has to be limited.
@@ -55,14 +57,15 @@ class User:
 
     @property
     def is_known(self) -> bool:
+        """Whether this is an authenticated user rather than ``anyone``."""
         return self.name != ANYONE
 
     def may_read(self, key: str) -> bool:
-        """Return whether this user may read a key; or all keys with that prefix."""
+        """Return whether this user may read a key, or all keys with that prefix."""
         return key.startswith(self.read)
 
     def may_write(self, key: str) -> bool:
-        """Return whether this user may change a key; or all keys with that prefix."""
+        """Return whether this user may write a key, or all keys with that prefix."""
         return key.startswith(self.write)
 
 
@@ -70,8 +73,8 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """
     Return the prefixes for ``read`` and for ``write``.
 
-    :param words: such as ``read:config/``, with prefixes encoded as in a path.
-    :raises SecurityError: if one of them is no right.
+    :param words: rights such as ``read:config/``, with percent-encoded prefixes.
+    :raises SecurityError: if one of them is not a valid right.
     """
     prefixes: dict[str, list[str]] = {"read": [], "write": []}
     for word in words:
@@ -89,7 +92,7 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
 
 
 def check_name(name: str) -> None:
-    """Raise :exc:`SecurityError` if the file ``users`` has nobody of that name."""
+    """Raise :exc:`SecurityError` if a name is not allowed in the ``users`` file."""
     if name == ADMIN:
         raise SecurityError("the passwords of admin are in the file admin.password")
     if not _NAME.fullmatch(name):
@@ -104,10 +107,10 @@ def new_password() -> str:
 
 def user_line(name: str, password: str | None, rights: Sequence[str]) -> str:
     """
-    Return the line of the file ``users`` for a user; ``anyone`` has no password.
+    Return a user's line for the ``users`` file; ``anyone`` has no password.
 
-    :param rights: with prefixes as they are, such as ``read:config/``.
-    :raises SecurityError: if the name or a right is wrong.
+    :param rights: rights such as ``read:config/``, with unencoded prefixes.
+    :raises SecurityError: if the name or a right is invalid.
     """
     check_name(name)
     digest = "-" if password is None else _digest(password)
@@ -115,26 +118,26 @@ def user_line(name: str, password: str | None, rights: Sequence[str]) -> str:
 
 
 def with_rights(line: str, rights: Sequence[str]) -> str:
-    """Return a line of the file ``users`` with other rights, as :func:`user_line`."""
+    """Return a ``users`` line with its rights replaced; see :func:`user_line`."""
     encoded = [quote(right, safe="/:", errors="surrogateescape") for right in rights]
     parse_rights(encoded)
     return " ".join((*line.split()[:2], *encoded))
 
 
 def name_in(line: str) -> str:
-    """Return the user in a line of the file ``users``; nothing without one."""
+    """Return the user name in a ``users`` line; empty for a comment or blank line."""
     first, *_ = line.split() or [""]
     return "" if first.startswith("#") else first
 
 
 @frozen
 class Listed:
-    """A line of the file ``users``."""
+    """An entry of the ``users`` file."""
 
     name: str
-    #: With prefixes as people write them.
+    #: The rights, with their prefixes decoded.
     rights: tuple[str, ...]
-    #: The first digits of the password's SHA-256, which the log of a node names too.
+    #: The first digits of the password's SHA-256, as shown in a node's log.
     sha256: str
 
     @classmethod
@@ -148,27 +151,37 @@ def _digest(password: str) -> str:
 
 
 def basic_authorization(user: str) -> bytes:
-    """Return the header ``Authorization`` for ``NAME:PASSWORD``."""
+    """
+    Return the ``Authorization`` header for ``NAME:PASSWORD``.
+
+    :raises SecurityError: if there is no colon.
+    """
     if ":" not in user:
-        # The text does not repeat it: it may be a password without its name.
-        raise SecurityError("a user is written NAME:PASSWORD")
+        # Do not echo the value: it may be a password without a name.
+        raise SecurityError("give the user as NAME:PASSWORD")
     return b"Basic " + b64encode(user.encode("utf-8", "surrogateescape"))
 
 
 @frozen
 class Users:
-    #: By the SHA-256 of their passwords, in hex.
+    """All users of a cluster, looked up by password."""
+
+    #: The users, keyed by the hexadecimal SHA-256 of their passwords.
     _by_digest: dict[str, User] = field(repr=False)
     #: What requests without a user may do.
     anyone: User
-    #: The first digits of the SHA-256 of the file ``users``.
+    #: The first digits of the SHA-256 of the ``users`` file.
     version: str
 
     @classmethod
     def parse(cls, text: str, admin_passwords: Iterable[str]) -> Users:
-        """Read the file ``users``; the passwords of ``admin`` are not in it."""
+        """
+        Parse the ``users`` file, and add the passwords of ``admin``.
+
+        :raises SecurityError: if the file is malformed or looks truncated.
+        """
         if text and not text.endswith("\n"):
-            # A shorter prefix is a wider right.
+            # A truncated prefix would grant access to more keys.
             raise SecurityError(
                 "the last line of users has no line break: was the whole file "
                 "copied? If so, add one"
@@ -209,7 +222,7 @@ class Users:
         """
         Return the user of a request.
 
-        :param authorization: the value of its header ``Authorization``.
+        :param authorization: the value of its ``Authorization`` header.
         :return: :attr:`anyone` without that header; ``None`` if the header names no
             user, or has a wrong password.
         """
@@ -223,11 +236,12 @@ class Users:
 
     def describe(self, authorization: bytes) -> str:
         """
-        Return what a log may tell of a header that names no user.
+        Describe a header that matches no user, in a form that is safe to log.
 
-        Of the password it has the first 8 digits of the SHA-256, which an operator can
-        look up in an earlier version of the file ``users``. The name is there only if a
-        user has it, as somebody may have typed a password in its place.
+        The description includes the first 8 digits of the password's SHA-256, which an
+        operator can look up in an earlier version of the ``users`` file. It includes
+        the name only if it belongs to a user, because someone may have typed a password
+        there.
         """
         name, digest = _read(authorization)
         if not digest:

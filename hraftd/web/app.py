@@ -1,4 +1,4 @@
-"""The Klein applications that have the routes of the API, and answer errors in JSON."""
+"""The Klein applications that hold the routes of the API and report errors as JSON."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class App(Klein):
 
 
 def new_app() -> App:
-    """Return a Klein application without routes whose errors are JSON."""
+    """Return a Klein application that has no routes yet and reports errors as JSON."""
     app = App()
 
     @app.handle_errors(NotFound)
@@ -42,10 +42,13 @@ def new_app() -> App:
     def not_allowed(self: object, request: Any, failure: Failure) -> bytes:
         error = failure.value
         assert isinstance(error, MethodNotAllowed)
-        allowed = ", ".join(sorted(error.valid_methods or ()))
+        methods = sorted(error.valid_methods or ())
+        allowed = ", ".join(methods)
         request.setHeader(b"Allow", allowed.encode("ascii"))
         method = request.method.decode("ascii")
-        return refuse(request, 405, f"{method} is not done here, but {allowed}")
+        return refuse(
+            request, 405, f"{method} is not allowed here; use {' or '.join(methods)}"
+        )
 
     @app.handle_errors(Exception)
     def other(self: object, request: Any, failure: Failure) -> bytes:

@@ -1,5 +1,5 @@
 """
-The answers of the routes for keys (:mod:`hraftd.web.routes.keys`).
+The responses of the key routes (:mod:`hraftd.web.routes.keys`).
 
 Each function sets the status and the headers of a reply, and returns the body.
 """
@@ -43,9 +43,9 @@ def value_of(
     is_raw: bool,
 ) -> bytes:
     """
-    Answer with the value in a key's record, if the preconditions hold.
+    Respond with the value in a key's record, if the preconditions hold.
 
-    :param ttl: the seconds that the key has left, if it expires.
+    :param ttl: the key's remaining TTL in seconds, if it has one.
     :param is_raw: whether to send the bare value instead of JSON.
     """
     if ttl is not None:
@@ -65,7 +65,7 @@ def value_of(
         # Otherwise a browser might run a value that looks like HTML or a script.
         reply.setHeader(b"X-Content-Type-Options", b"nosniff")
         return raw_answer(reply, 200, b"text/plain; charset=utf-8", value.encode())
-    # The same as json.dumps, without a dictionary and a new encoder each time.
+    # Equivalent to json.dumps, but avoids building a dictionary and an encoder.
     body = f"{{{encode_basestring(key)}: {encode_basestring(value)}}}\n".encode()
     reply.describe(200, _JSON, len(body))
     return body
@@ -78,9 +78,10 @@ def listed(
     ttl_of: Callable[[str], float | None] | None,
 ) -> bytes:
     """
-    Answer with a page of keys, and the index at which it was read.
+    Respond with a page of keys and the index at which it was read.
 
-    :param ttl_of: returns the seconds that a key has left; ``None`` if no key expires.
+    :param ttl_of: returns a key's remaining TTL in seconds; ``None`` if no key has a
+        TTL.
     """
     keys: list[dict[str, object]] = [
         {"key": key, "value": found.value, "index": found.index}
@@ -94,20 +95,20 @@ def listed(
 
 
 def all_written(reply: Reply, outcome: Applied) -> bytes:
-    """Answer that keys were set."""
+    """Respond to a write that set keys."""
     body = b'{"index": %d}\n' % outcome.index
     reply.describe(200, _JSON, len(body))
     return body
 
 
 def one_written(reply: Reply, outcome: Applied) -> bytes:
-    """Answer that a key was set, and which version it has now."""
+    """Respond to a write that set one key, with its new version as the ETag."""
     tag(reply, outcome.index)
     return all_written(reply, outcome)
 
 
 def deleted(reply: Reply, outcome: Applied) -> bytes:
-    """Answer that a key is gone, and whether it existed."""
+    """Respond to a delete, reporting whether the key existed."""
     existed = outcome.result
     if isinstance(existed, TransactionResult):
         [existed] = existed.results
@@ -117,20 +118,20 @@ def deleted(reply: Reply, outcome: Applied) -> bytes:
 
 
 def prefix_deleted(reply: Reply, outcome: Applied) -> bytes:
-    """Answer that the keys with a prefix are gone, and how many there were."""
+    """Respond to a prefix delete, reporting how many keys were removed."""
     assert isinstance(outcome.result, Removed)
     return answer(reply, 200, {"index": outcome.index, "deleted": outcome.result.keys})
 
 
 def ttl_changed(reply: Reply, outcome: Applied) -> bytes:
-    """Answer that a key has a new TTL, or that there is no such key."""
+    """Respond to a TTL change, with a 404 if the key does not exist."""
     assert isinstance(outcome.result, TransactionResult)
     [exists] = outcome.result.results
     return all_written(reply, outcome) if exists else refuse(reply, 404, _NO_KEY)
 
 
 def not_met(reply: Reply, found: Versioned | None) -> bytes:
-    """Answer that a precondition does not hold, and what the key holds instead."""
+    """Respond to a failed precondition with the key's current value."""
     if found is not None:
         tag(reply, found.index)
     return refuse(

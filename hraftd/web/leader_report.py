@@ -1,8 +1,9 @@
 """
-What only the leader knows of the other members, for the pages of a follower.
+Fetches member details that only the leader knows, for pages open on a follower.
 
-The follower asks the leader's HTTP API, as any client could. So leaders of all versions
-can answer, and if one does not, the page says who knows.
+The follower queries the leader's HTTP API like any other client, so this works with
+leaders of every version. If the leader does not respond, the page shows which node has
+the information.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ if TYPE_CHECKING:
     from hraftd.client.responses import Reply
     from hraftd.raft.configuration import Server
 
-#: The timeout for the answer, in seconds.
-_SECONDS = 2.0
+#: The request timeout, in seconds.
+_TIMEOUT = 2.0
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -34,7 +35,7 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class SlowPart(msgspec.Struct, frozen=True):
-    """A disk or a link that the leader finds slow."""
+    """A disk or link that the leader considers slow."""
 
     part: str
     id: str
@@ -42,7 +43,7 @@ class SlowPart(msgspec.Struct, frozen=True):
 
 
 class _Nodes(msgspec.Struct):
-    """The answer to ``GET /nodes``."""
+    """The response to ``GET /nodes``."""
 
     nodes: list[Member]
     leader: str | None
@@ -52,29 +53,29 @@ class _Nodes(msgspec.Struct):
 
 class LeaderReport:
     """
-    The latest answer of the leader.
+    The most recent response from the leader.
 
-    :ivar members: by their ids; empty if the leader has not answered lately.
-    :ivar tolerates: how many more failures it reports to be tolerated.
-    :ivar slow: the slow disks and links that it reports.
+    :ivar members: the members by id; empty if the leader has not responded recently.
+    :ivar tolerates: how many more failures the cluster can tolerate.
+    :ivar slow: the disks and links that the leader reports as slow.
     """
 
     def __init__(self, connect: Callable[[], Connections]) -> None:
-        """Start without an answer; ``connect`` returns what makes requests."""
+        """Start with an empty report; ``connect`` returns the HTTP client to use."""
         self._connect = connect
         self._connections: Connections | None = None
-        self._asked: Deferred[None] | None = None
+        self._in_flight: Deferred[None] | None = None
         self.members: Mapping[str, Member] = {}
         self.tolerates: int | None = None
         self.slow: tuple[SlowPart, ...] = ()
 
     def refresh(self, leader: Server) -> Deferred[None]:
         """
-        Ask the leader, unless it has still to answer an earlier question.
+        Query the leader, unless an earlier request is still in flight.
 
         :return: fires when there is nothing more to wait for; never fails.
         """
-        if self._asked is not None:
+        if self._in_flight is not None:
             return succeed(None)
         # Imported here, since only nodes with an open page need the client.
         from hraftd.client.request import Request, RequestKind
@@ -82,33 +83,33 @@ class LeaderReport:
         if self._connections is None:
             self._connections = self._connect()
 
-        def told(reply: Reply) -> None:
+        def received(reply: Reply) -> None:
             answer = msgspec.convert(reply.content, _Nodes)
-            # After an election it knows no more than this node does.
-            knows = answer.leader == leader.id
-            self.members = {one.id: one for one in answer.nodes} if knows else {}
-            self.tolerates = answer.failures_tolerated if knows else None
-            self.slow = answer.slow if knows else ()
+            # A node that is no longer the leader knows no more than this one.
+            is_leader = answer.leader == leader.id
+            self.members = {one.id: one for one in answer.nodes} if is_leader else {}
+            self.tolerates = answer.failures_tolerated if is_leader else None
+            self.slow = answer.slow if is_leader else ()
 
         def failed(_: Failure) -> None:
-            # The page says that it is not known. The next second brings a new try, with
-            # new credentials if this node has got some.
+            # The page shows the details as unknown. The next attempt comes in a second,
+            # with new credentials if this node has received any.
             self.members, self.tolerates, self.slow = {}, None, ()
             self._close()
 
         def ended(_: None) -> None:
-            self._asked = None
+            self._in_flight = None
 
         ask = Request(RequestKind.READ, "GET", "/nodes")
-        reply = self._connections.ask(leader.http, ask, _SECONDS)
-        asked = self._asked = reply.addCallback(told).addErrback(failed)
-        return asked.addCallback(ended)
+        reply = self._connections.ask(leader.http, ask, _TIMEOUT)
+        in_flight = self._in_flight = reply.addCallback(received).addErrback(failed)
+        return in_flight.addCallback(ended)
 
     def forget(self) -> None:
-        """Drop the answer, and stop waiting for the next one."""
+        """Discard the report and cancel any request in flight."""
         self.members, self.tolerates, self.slow = {}, None, ()
-        if self._asked is not None:
-            self._asked.cancel()
+        if self._in_flight is not None:
+            self._in_flight.cancel()
         self._close()
 
     def _close(self) -> None:

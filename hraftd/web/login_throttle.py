@@ -1,9 +1,10 @@
 """
 Limits how many passwords a client can guess.
 
-Of each address, a few wrong passwords are answered at once, and then one every few
-seconds. In between, the answer is the same for a right password that is short enough to
-be guessed. All other passwords always count, so that nobody can lock out their users.
+Each address may try a few wrong passwords without delay, and after that one every few
+seconds. While an address is throttled, a correct password that is short enough to be
+guessed gets the same response as a wrong one. Longer passwords are always accepted, so
+an attacker cannot lock their users out.
 """
 
 from __future__ import annotations
@@ -14,33 +15,33 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
-#: How many wrong passwords of one address are answered at once.
+#: How many wrong passwords an address may send before it is throttled.
 FIRST = 10
 
-#: Seconds in which one more may come.
+#: Seconds between attempts once an address is throttled.
 PAUSE_SECONDS = 6.0
 
-#: How many addresses have limits of their own. When there are more, the rest share one.
+#: How many addresses are tracked separately. Any further addresses share one limit.
 MAX_ADDRESSES = 1024
 
 
 class LoginThrottle:
-    """Counts wrong passwords by the addresses that they come from."""
+    """Counts wrong passwords by client address."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        #: By address, the time at which its wrong passwords are forgotten.
+        #: For each address, the time at which its failed attempts are forgotten.
         self._forgotten_at: dict[str, float] = {}
-        #: The time at which no address has to wait any more.
+        #: The time after which no address is throttled.
         self._over_at = 0.0
 
     @property
     def are_many(self) -> bool:
-        """Whether any address has to wait."""
+        """Whether any address is currently throttled."""
         return self._clock.seconds() < self._over_at
 
     def wait(self, address: str) -> int:
-        """Return the seconds until another guess of an address is answered."""
+        """Return how many seconds an address must wait before its next attempt."""
         left = self._forgotten_at.get(self._key(address), 0.0) - self._clock.seconds()
         return max(0, ceil(left - (FIRST - 1) * PAUSE_SECONDS))
 
@@ -53,7 +54,7 @@ class LoginThrottle:
         self._over_at = max(self._over_at, until - (FIRST - 1) * PAUSE_SECONDS)
 
     def _key(self, address: str) -> str:
-        """Return what an address is counted by."""
+        """Return the key under which an address is counted."""
         known = self._forgotten_at
         if address not in known and len(known) >= MAX_ADDRESSES:
             now = self._clock.seconds()

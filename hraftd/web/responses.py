@@ -1,14 +1,14 @@
 """
-Answers over HTTP: in JSON, also when something goes wrong.
+HTTP responses, which are JSON even when something goes wrong.
 
-Every answer is ``application/json`` with a Content-Length, and ends with a newline, so
-that the prompt of a shell stands on a line of its own. Code below a route can raise a
-:exc:`~hraftd.server.refusals.Refusal` anywhere. :func:`failed` answers it, and every
-other error, with ``{"error": "a sentence"}``.
+Every response is ``application/json`` with a Content-Length, and ends with a newline so
+that a shell prompt starts on its own line. Any code that a route calls can raise a
+:exc:`~hraftd.server.refusals.Refusal`. :func:`failed` turns it, and any other error,
+into ``{"error": "a message"}``.
 
-Caches between client and node have to ask this node each time (:data:`REVALIDATE`).
-Otherwise a cache would choose itself how long it keeps an answer (RFC 9111, 4.2.2), and
-a linearizable read would return an old value.
+Caches between the client and the node must revalidate every time (:data:`REVALIDATE`).
+Otherwise a cache would choose its own freshness lifetime (RFC 9111, 4.2.2), and a
+linearizable read could return a stale value.
 """
 
 from __future__ import annotations
@@ -58,70 +58,71 @@ __all__ = [
 
 _log = Logger()
 
-#: Phrases of status codes that twisted.web does not know.
+#: Reason phrases for status codes that twisted.web does not know.
 PHRASES = {
     421: b"Misdirected Request",
     422: b"Unprocessable Content",
     429: b"Too Many Requests",
 }
 
-#: Made once, which is faster than msgspec.json.encode.
+#: Reusing one encoder is faster than calling msgspec.json.encode.
 _encoder = msgspec.json.Encoder()
 
-#: The Cache-Control of answers. A cache may keep them, but has to ask this node before
-#: it uses one. The ETag of a key makes that cheap: the answer is a 304 without a body.
+#: The Cache-Control header of responses. A cache may store them, but must revalidate
+#: before each use. A key's ETag makes that cheap: the response is a 304 without a body.
 REVALIDATE = b"no-cache"
 
 
-#: A key, its record, and what says whether this node's state is fresh enough. An answer
-#: that was made of these is valid while the store has that same record and is fresh.
+#: A key, its record, and a function that returns whether this node's state is fresh
+#: enough. A response built from them stays valid while the store holds that same record
+#: and is fresh.
 Dependency: TypeAlias = "tuple[str, bytes | None, Callable[[], bool]]"
 
 
 class Reply(Protocol):
     """
-    Takes status and headers of an answer.
+    Receives the status and headers of a response.
 
-    It is a request of twisted.web, or what the fast lane has in place of one.
+    This is either a twisted.web request or the fast lane's substitute for it.
     """
 
     @property
     def method(self) -> bytes:
-        """Method of the request."""
+        """The request method."""
 
     @property
     def uri(self) -> bytes:
-        """Target of the request, as the client has written it."""
+        """The request target, exactly as the client sent it."""
 
     @property
     def as_user(self) -> User | None:
-        """Whose permissions the request has; ``None`` if it may do everything."""
+        """The user whose permissions apply; ``None`` if unrestricted."""
 
     def isSecure(self) -> bool:
-        """Return whether the request has come with TLS."""
+        """Return whether the request arrived over TLS."""
 
     def setHeader(self, name: bytes, value: bytes) -> None:
-        """Set a header that the answer does not have yet."""
+        """Set a response header that has not been set yet."""
 
     def describe(self, code: int, kind: bytes | None, length: int) -> None:
         """
-        Set the status, and the headers that every complete answer has.
+        Set the status, and the headers that every complete response has.
 
         :param kind: the Content-Type of the body; ``None`` if there is no body.
-        :param length: of the body, in bytes.
+        :param length: the length of the body, in bytes.
         """
 
 
 class KeysAndRanges(msgspec.Struct, frozen=True):
-    """What a request of etcd's API names, for the audit log."""
+    """The keys and ranges named in an etcd request, for the audit log."""
 
     keys: list[str]
-    #: The first key of each range, and the first one after it; ``None`` for no end.
+    #: The start and exclusive end of each range; the end is ``None`` if unbounded.
     ranges: list[tuple[str, str | None]]
 
 
 class PendingResponse(msgspec.Struct, frozen=True):
-    """What a route returns if its answer has to wait for the gateway."""
+    """What a route returns if its response has to wait for the gateway."""
 
     pending: Pending[Any]
     #: Takes the request and the outcome, and returns the body as a route would.
@@ -138,14 +139,14 @@ def rendered(_: Reply, body: bytes) -> bytes:
 
 def answer(request: Reply, code: int, content: Mapping[str, object]) -> bytes:
     """Set status and headers, and return the body, which the caller has to write."""
-    # On one line, with a space behind each comma and colon, as Python writes it. That
-    # takes a fifth of the time of Python's own module: 2 ms for ten thousand results.
+    # One line, with a space after each comma and colon, as Python's json module writes
+    # it. msgspec is much faster than that module.
     body = msgspec.json.format(_encoder.encode(content), indent=0)
     return json_answer(request, code, body + b"\n")
 
 
 def json_answer(request: Reply, code: int, body: bytes) -> bytes:
-    """Like :func:`answer`, for a body that is JSON already, newline included."""
+    """Like :func:`answer`, for a body that is already JSON and ends in a newline."""
     request.describe(code, b"application/json", len(body))
     return body
 
@@ -157,7 +158,7 @@ def raw_answer(request: Reply, code: int, kind: bytes, body: bytes) -> bytes:
 
 
 def attach(request: Request, name: str) -> None:
-    """Set status and headers for a download with this name, of unknown length."""
+    """Set the status and headers for a file download of unknown length."""
     request.setResponseCode(200)
     request.setHeader(b"Server", b"hraftd")
     request.setHeader(b"Cache-Control", REVALIDATE)
@@ -167,7 +168,7 @@ def attach(request: Request, name: str) -> None:
 
 
 def begin_events(request: Reply) -> None:
-    """Set the headers of a stream of server-sent events."""
+    """Set the headers for a stream of server-sent events."""
     request.setHeader(b"Server", b"hraftd")
     request.setHeader(b"Content-Type", b"text/event-stream")
     unbuffered(request)
@@ -182,7 +183,7 @@ def unbuffered(request: Reply) -> None:
 
 
 def as_stream(request: Reply) -> None:
-    """Set the header that twisted.web gives a stream, for an answer to ``HEAD``."""
+    """Give a ``HEAD`` response the header that twisted.web sets for a stream."""
     request.setHeader(b"Transfer-Encoding", b"chunked")
 
 
@@ -192,24 +193,24 @@ def tag(request: Reply, index: int) -> None:
 
 
 def not_modified(request: Reply) -> bytes:
-    """Answer that the client's copy is valid, as the only answer without a body."""
+    """Respond with a 304, the only response that has no body."""
     request.describe(304, None, 0)
     return b""
 
 
 def send(request: Request, body: bytes) -> None:
-    """Write the body that :func:`answer` has returned, and finish the request."""
+    """Write a body returned by :func:`answer`, and finish the request."""
     request.write(body)
     request.finish()
 
 
 def refuse(request: Reply, code: int, sentence: str, **more: object) -> bytes:
-    """Answer with an error; like :func:`answer`."""
+    """Like :func:`answer`, for an error; ``more`` adds fields to the body."""
     return answer(request, code, {"error": sentence, **more})
 
 
 def refused(request: Reply, refusal: Refusal) -> bytes:
-    """Answer a request that was not carried out, or may not have been."""
+    """Respond to a request that was refused, or whose outcome is unknown."""
     more = refusal.more
     if refusal.leader is not None:
         if refusal.code == 307:
@@ -224,9 +225,9 @@ def refused(request: Reply, refusal: Refusal) -> bytes:
 
 def failed(request: Reply, failure: Failure) -> bytes:
     """
-    Answer a request that has failed.
+    Respond to a request that has failed.
 
-    The details of an error that nobody foresaw are only in the log.
+    The details of an unexpected error go only to the log, not to the client.
     """
     if isinstance(failure.value, Refusal):
         return refused(request, failure.value)
@@ -236,9 +237,9 @@ def failed(request: Reply, failure: Failure) -> bytes:
         method=request.method.decode("ascii", "replace"),
         uri=request.uri.decode("ascii", "replace"),
     )
-    return refuse(request, 500, "internal error; this node's log says more")
+    return refuse(request, 500, "internal error; see this node's log for details")
 
 
 def named(server: Server) -> dict[str, str]:
-    """Return a server's id and addresses for an answer."""
+    """Return a server's id and addresses, for use in a response."""
     return {"id": server.id, "http": server.http, "raft": server.raft}

@@ -77,17 +77,17 @@ def test_each_length_counts() -> None:
     for length in range(len(whole)):
         with pytest.raises(BackupDamaged):
             read(whole[:length])
-    with pytest.raises(BackupDamaged, match="something follows"):
+    with pytest.raises(BackupDamaged, match="extra data after the end"):
         read(whole + b"x")
-    with pytest.raises(BackupDamaged, match="something follows"):
+    with pytest.raises(BackupDamaged, match="extra data after the end"):
         read(whole, b"x")
 
 
 @pytest.mark.parametrize(
     ("data", "sentence"),
     [
-        (b"PK\x03\x04", "no backup of this version"),
-        (b"hraftd backup 2\n", "no backup of this version"),
+        (b"PK\x03\x04", "not a backup"),
+        (b"hraftd backup 2\n", "not a backup"),
         (b"hraftd backup 1\n{}\n", "header of the backup is damaged"),
         (b"hraftd backup 1\n[1, 2\n", "header of the backup is damaged"),
         (b"hraftd backup 1\n" + b"[" * 5000, "header of the backup is damaged"),
@@ -97,7 +97,7 @@ def test_each_length_counts() -> None:
             header_of(b"x").encode() + (MAX_PIECE_BYTES + 1).to_bytes(4, "big"),
             "impossible length",
         ),
-        (header_of(b"x").encode() + frame(b"xy"), "digest is another one"),
+        (header_of(b"x").encode() + frame(b"xy"), "digest does not match"),
     ],
 )
 def test_what_is_no_backup(data: bytes, sentence: str) -> None:

@@ -93,7 +93,7 @@ class ReadinessTests(SynchronousTestCase):
         follower = self.group.join("node1")
         self.group.cut("node0")
         self.group.until(lambda: follower.status().leader is None)
-        assert self.ask(follower) == "this node knows no leader now"
+        assert self.ask(follower) == "this node does not know of a leader"
         assert not self.dead(follower)
         self.group.heal()
         self.group.until(lambda: follower.status().leader is not None)
@@ -136,7 +136,7 @@ class ReadinessTests(SynchronousTestCase):
         self.group.ticks(8)
         assert self.ask(follower) is None
         self.group.until(lambda: follower.is_stalled)
-        assert self.ask(follower) == "the disk of this node hangs"
+        assert self.ask(follower) == "this node's disk is hung"
         self.group.disk("node1").release()
         self.group.ticks(8)
         assert self.ask(follower) is None

@@ -232,7 +232,7 @@ def test_a_new_user_is_known_soon(directory: Path, node: NodeSecurity) -> None:
     header = b"Bearer " + password.encode()
     assert node.current.users.find(header) is None
     (line,) = poll(node)
-    assert "the node uses new" in line
+    assert "loaded new certificates" in line
     assert node.current.users.find(header) is not None
     assert told == [1]
     remove_user(directory, "app")
@@ -254,7 +254,7 @@ def test_a_wrong_change(directory: Path, node: NodeSecurity) -> None:
     assert "line 1 of users" in node.outdated
     (directory / "users").write_text("# nobody\n")
     (line,) = poll(node)
-    assert "the node uses new" in line
+    assert "loaded new certificates" in line
     assert node.outdated == ""
     (directory / "users").write_text("app\n")
     assert len(poll(node)) == 1, "it was right in between"

@@ -202,11 +202,11 @@ class RestoreTests(SynchronousTestCase):
         damaged = bytearray(self.backup)
         damaged[middle] ^= 1
         for body, code, sentence in (
-            (bytes(damaged), 400, "digest is another one"),
-            (self.backup[:middle], 400, "the backup breaks off"),
-            (self.backup + b"x", 400, "something follows"),
-            (b"", 400, "the backup breaks off"),
-            (b'{"foo": "bar"}', 400, "no backup of this version"),
+            (bytes(damaged), 400, "digest does not match"),
+            (self.backup[:middle], 400, "the backup is truncated"),
+            (self.backup + b"x", 400, "extra data after the end"),
+            (b"", 400, "the backup is truncated"),
+            (b'{"foo": "bar"}', 400, "not a backup"),
         ):
             answer = self.cluster.ask("a", "POST", "/restore", body)
             assert answer.code == code, answer

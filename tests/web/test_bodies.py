@@ -35,14 +35,14 @@ LIMITS = Limits()
 REFUSED = {
     "empty": (b"", "empty"),
     "only spaces": (b" \r\n\t", "empty"),
-    "no JSON": (b"foo=bar", "not one JSON object"),
-    "half an object": (b'{"a": "1"', "not one JSON object"),
-    "single quotes": (b"{'a': '1'}", "not one JSON object"),
-    "a comma too many": (b'{"a": "1",}', "not one JSON object"),
+    "no JSON": (b"foo=bar", "not a single JSON object"),
+    "half an object": (b'{"a": "1"', "not a single JSON object"),
+    "single quotes": (b"{'a': '1'}", "not a single JSON object"),
+    "a comma too many": (b'{"a": "1",}', "not a single JSON object"),
     "garbage behind it": (b'{"a": "1"} x', "Extra data"),
     "a second object behind it": (b'{"a": "1"}{"b": "2"}', "Extra data"),
     "a zero byte behind it": (b'{"a": "1"}\x00', "Extra data"),
-    "a control sign in a string": (b'{"a": "\x01"}', "not one JSON object"),
+    "a control sign in a string": (b'{"a": "\x01"}', "not a single JSON object"),
     "an array": (b'["a", "1"]', "not an object"),
     "a string": (b'"a"', "not an object"),
     "a number": (b"1", "not an object"),
@@ -67,7 +67,7 @@ REFUSED = {
     "an encoded surrogate": (b'{"a": "\xed\xa0\x80"}', "not UTF-8"),
     "two byte order marks": (
         b"\xef\xbb\xbf" * 2 + b'{"a": "1"}',
-        "not one JSON object",
+        "not a single JSON object",
     ),
     "only a byte order mark": (b"\xef\xbb\xbf", "empty"),
     "UTF-16": ('{"a": "1"}'.encode("utf-16"), "the body is UTF-16"),
@@ -211,7 +211,7 @@ def test_byte_order_mark(large_bytes: int, monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_quotes_that_a_shell_has_removed() -> None:
     """The error shows what has arrived from cmd.exe, and names the usual cause."""
-    with pytest.raises(Refusal, match=r"with \"'{foo:\"; the shell has left out"):
+    with pytest.raises(Refusal, match=r"with \"'{foo:\"; the shell removed"):
         pairs(b"'{foo:", LIMITS)
 
 
@@ -226,7 +226,7 @@ def test_too_many_pairs() -> None:
     """A body with too many pairs is refused, as reading it would block the reactor."""
     body = json.dumps({str(number): "" for number in range(4)}).encode()
     assert len(pairs(body, Limits(max_pairs=4))) == 4
-    with pytest.raises(Refusal, match="3 keys at most, not 4") as refused:
+    with pytest.raises(Refusal, match="at most 3 keys, not 4") as refused:
         pairs(body, Limits(max_pairs=3))
     assert refused.value.code == 413
 

@@ -69,24 +69,22 @@ REQUESTS = [
         ("POST", "/join", json.dumps(JOIN).encode()),
         AddServer(OTHER),
         "after 10 seconds node2 is not a voter yet; it may be catching up, or waiting "
-        "for the vote of a silent member, ask again",
+        "for the vote of a silent member; try again",
     ),
     (
         ("DELETE", "/nodes/node2", None),
         RemoveServer("node2"),
-        "after 10 seconds node2 is not removed yet; that may still happen, so ask "
-        "again",
+        "after 10 seconds node2 has not been removed yet, but may still be; try again",
     ),
     (
         ("POST", "/leader", b'{"id": "node1"}'),
         TransferLeadership("node1"),
-        "after 10 seconds nobody has taken over yet; that may still happen, so ask "
-        "again",
+        "after 10 seconds no node has taken over yet, but one still may; try again",
     ),
 ]
 
 _NO_LEADER = "there is no leader at the moment; try again"
-_NOT_REACHED = "this node can reach no leader at the moment; try again"
+_NOT_REACHED = "this node cannot reach a leader at the moment; try again"
 
 #: What a server refuses with, and the status and the sentence for the client.
 REFUSED = [
@@ -186,8 +184,8 @@ def test_no_member(sent: tuple[str, str, bytes | None], _: object, __: str) -> N
         check(
             answer,
             503,
-            "this node is not a member of the cluster, or no longer one; ask another "
-            "one",
+            "this node is not a member of the cluster, or no longer one; try another "
+            "node",
         )
     assert not server.asked
     assert not server.proposed
@@ -254,12 +252,12 @@ def test_no_redirect_to_nowhere(http: str) -> None:
         (
             {"reused": 7},
             422,
-            "the idempotency key belongs to another request, done at index 7",
+            "the idempotency key belongs to another request, applied at index 7",
         ),
         (
             {"too_large": 1000},
             413,
-            "the values that the transaction gets hold more than 1000 bytes",
+            "the values that the transaction reads exceed 1000 bytes",
         ),
         *(
             (
@@ -309,8 +307,8 @@ def test_reads(level: str, error: Exception | None, sentence: str) -> None:
         (
             None,
             (
-                "the snapshot is not ready after 9 seconds, and still being "
-                "taken; ask again"
+                "the snapshot is not ready after 9 seconds and is still being "
+                "taken; try again"
             ),
         ),
     ],
@@ -335,6 +333,6 @@ def test_unforeseen(method: str, path: str) -> None:
         answer = ask(server, (method, path, body))
     finally:
         globalLogPublisher.removeObserver(logged.append)
-    check(answer, 500, "internal error; this node's log says more")
+    check(answer, 500, "internal error; see this node's log for details")
     [failure] = [event["log_failure"] for event in logged if "log_failure" in event]
     assert str(failure.value) == "secret"

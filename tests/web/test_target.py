@@ -76,7 +76,7 @@ def test_key_in_path(path: bytes, key: str) -> None:
 
 @pytest.mark.parametrize("segment", ["%FF", "%C3", "%ED%A0%80", "%C3%A9" * 512 + "x"])
 def test_no_key_in_path(segment: str) -> None:
-    with pytest.raises(Refusal, match=r"not UTF-8|at most 1024 bytes") as refused:
+    with pytest.raises(Refusal, match=r"not UTF-8|longer than 1024 bytes") as refused:
         key_in_path(segment, Limits())
     assert refused.value.code == 400
 
@@ -186,12 +186,12 @@ def test_no_duration(duration: str) -> None:
             ReadLevel.NONE,
             "none, local, weak, lease, linearizable, strong, auto",
         ),
-        ("level", ReadLevel.NONE, "'' is none of the levels"),
-        ("level=Weak", ReadLevel.NONE, "'Weak' is none of the levels"),
+        ("level", ReadLevel.NONE, "'' is not a read level"),
+        ("level=Weak", ReadLevel.NONE, "'Weak' is not a read level"),
         ("level=none&level=weak", ReadLevel.NONE, "twice"),
-        ("level=weak&freshness=1s", ReadLevel.NONE, "with the level local, not weak"),
-        ("level=auto&freshness=1s", ReadLevel.NONE, "with the level local, not auto"),
-        ("freshness=1s", ReadLevel.STRONG, "with the level local, not strong"),
+        ("level=weak&freshness=1s", ReadLevel.NONE, "requires level=local, not weak"),
+        ("level=auto&freshness=1s", ReadLevel.NONE, "requires level=local, not auto"),
+        ("freshness=1s", ReadLevel.STRONG, "requires level=local, not strong"),
         ("redirect", ReadLevel.NONE, "'redirect' is not known here"),
     ],
 )

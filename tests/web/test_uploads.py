@@ -127,7 +127,7 @@ def test_a_part_of_a_file() -> None:
         node, b"PUT /key/notes", b"Content-Range: bytes 6-10/11", body=b"world"
     )
     assert answer.code == 400
-    assert "without -C" in answer.json["error"]
+    assert "omit -C" in answer.json["error"]
     assert send(node, b"GET /key/notes").json == {"notes": "hello world"}
 
 

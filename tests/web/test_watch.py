@@ -625,7 +625,7 @@ class ClusterTests(SynchronousTestCase):
         assert self.watch("c").code == 503
         assert self.cluster.ask("c", "GET", "/key/a?freshness=1s").code == 503
         refused = self.cluster.ask("c", "GET", "/key/a?level=linearizable")
-        assert refused.json["error"] == "the disk of this node hangs; ask another one"
+        assert refused.json["error"] == "this node's disk is hung; try another node"
         self.group.disk("c").release()
         self.group.ticks(40)
         assert self.watch("c").code == 200

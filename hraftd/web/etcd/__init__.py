@@ -1,8 +1,9 @@
 """
 etcd's JSON API over HTTP, on every node.
 
-:mod:`.api` has the paths and checks limits and rights, :mod:`.wire` reads and writes
-the JSON, and :mod:`.watching` sends changes. What requests do is in :mod:`hraftd.etcd`.
+:mod:`.api` defines the paths and checks limits and permissions, :mod:`.wire` reads and
+writes the JSON, and :mod:`.watching` streams changes. The semantics of the requests are
+in :mod:`hraftd.etcd`.
 
-A node imports this package for the first such request.
+A node imports this package when it receives its first etcd request.
 """

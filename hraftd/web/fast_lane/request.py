@@ -1,4 +1,4 @@
-"""A request of the fast lane, from its route to the bytes of its answer."""
+"""The fast lane's request object, which also builds the bytes of the response."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ if TYPE_CHECKING:
     from hraftd.web.http_metrics import RouteStats
     from hraftd.web.responses import Dependency, PendingResponse
 
-#: Seconds between two looks at the time of day. ``Date`` counts whole seconds.
+#: Seconds between checks of the wall clock. ``Date`` has a resolution of one second.
 DATE_SECONDS = 0.1
 
 _STATUS = {
     code: b"%d %b" % (code, text) for code, text in (RESPONSES | PHRASES).items()
 }
 
-#: An answer as twisted.web would write it.
+#: A response, formatted as twisted.web would format it.
 _ANSWER = b"HTTP/1.1 %b\r\nServer: hraftd\r\nDate: %b\r\n%b\r\n%b"
 _WITHOUT_BODY = b"Cache-Control: %b\r\n" % REVALIDATE
 _WITH_BODY = _WITHOUT_BODY + b"Content-Type: %b\r\nContent-Length: %d\r\n"
 
 
 class Route(msgspec.Struct, frozen=True):
-    """One method of one of Klein's rules."""
+    """One HTTP method of one Klein rule."""
 
     method: bytes
-    #: The path up to its parameter, and its first part.
+    #: The path up to its parameter, and the path's first segment.
     path: bytes
     first_part: bytes
     has_parameter: bool
@@ -51,14 +51,14 @@ class Route(msgspec.Struct, frozen=True):
 
 @define(eq=False)
 class Context:
-    """What all requests of one lane need in order to finish."""
+    """State shared by all requests of one lane."""
 
-    #: Returns the time by the reactor's clock.
+    #: Returns the current time on the reactor's clock.
     seconds: Callable[[], float]
-    #: Called with each request that has ended, and its status.
+    #: Called with each finished request and its status.
     record: Callable[[Any, int | None], object] | None
     on_new_date: Callable[[], object]
-    #: The value of the header ``Date``, and when it has to be checked again.
+    #: The value of the ``Date`` header, and when it must next be checked.
     date: bytes = b""
     date_until: float = -1.0
 
@@ -71,7 +71,7 @@ class Context:
 
 
 class LightRequest(msgspec.Struct, eq=False):
-    """As much of :class:`hraftd.web.request.Request` as the routes for keys use."""
+    """The subset of :class:`hraftd.web.request.Request` that the key routes use."""
 
     context: Context
     channel: Channel
@@ -86,17 +86,17 @@ class LightRequest(msgspec.Struct, eq=False):
     requestHeaders: Headers
     as_user: User | None
     is_insecure: bool = False
-    #: For the audit log: the pairs or the transaction, and the answer's first bytes.
+    #: For the audit log: the pairs or transaction, and the start of the response.
     target: object = None
     answer_begins: bytes = b""
     outcome: tuple[int, bool] | None = None
     only_reads: bool = False
-    #: Set by a route whose answer may be cached.
+    #: Set by a route whose response may be cached.
     depends_on: Dependency | None = None
-    #: The status and the headers of the answer.
+    #: The status and headers of the response.
     code: int = 200
     _head: bytes = b""
-    #: What the answer waits for.
+    #: The pending result that the response is waiting for.
     _later: PendingResponse | None = None
 
     @property
@@ -113,7 +113,7 @@ class LightRequest(msgspec.Struct, eq=False):
 
     @property
     def address(self) -> str:
-        # A request that names another address is left to twisted.web.
+        # Requests with X-Forwarded-For are left to twisted.web.
         return self.channel.address
 
     def isSecure(self) -> bool:
@@ -133,7 +133,7 @@ class LightRequest(msgspec.Struct, eq=False):
         self._head += _WITHOUT_BODY if kind is None else _WITH_BODY % (kind, length)
 
     def finish(self, body: bytes) -> bytes:
-        """Count the request, and return all bytes of its answer."""
+        """Count the request, and return the complete response as bytes."""
         context = self.context
         now = context.seconds()
         if now >= context.date_until:
@@ -144,10 +144,10 @@ class LightRequest(msgspec.Struct, eq=False):
             context.record(self, self.code)
         return _ANSWER % (_STATUS[self.code], context.date, self._head, body)
 
-    # A request that is not answered at once. Its connection reads no other meanwhile.
+    # Deferred responses. The connection serves no other request in the meantime.
 
     def wait(self, later: PendingResponse) -> bytes | None:
-        """Return the body if it is known already; otherwise send the answer later."""
+        """Return the body if it is ready; otherwise send the response later."""
         self._later = later
         pending = later.pending
         if pending.is_done:
@@ -169,7 +169,7 @@ class LightRequest(msgspec.Struct, eq=False):
             return failed(self, Failure())
 
     def give_up(self) -> None:
-        """Count the request as one whose client is gone, and cancel it."""
+        """Count the request as abandoned by its client, and cancel it."""
         self.route.tally.record(None, 0.0)
         if self.context.record is not None:
             self.context.record(self, None)

@@ -1,12 +1,12 @@
 """
 The OpenAPI 3.1 document of the whole HTTP API.
 
-It is written by hand, as it promises less than the code does: only what clients may
-rely on. One test compares its paths with the routes in :mod:`hraftd.web.routes`.
-Another sends the requests that it describes to a running node, and checks the
-responses.
+It is written by hand because it deliberately promises less than the code does: only
+what clients may rely on. One test compares its paths with the routes in
+:mod:`hraftd.web.routes`. Another sends the requests that it describes to a running
+node, and checks the responses.
 
-``docs/http-api.rst`` is the reference for people, and says more.
+``docs/http-api.rst`` is the more detailed reference for human readers.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _STRING: Json = {"type": "string"}
 
 # Responses.
 
-_WAIT: Json = {"Retry-After": {"required": True, "schema": {"type": "integer"}}}
+_RETRY_AFTER: Json = {"Retry-After": {"required": True, "schema": {"type": "integer"}}}
 _ETAG: Json = {
     "ETag": {
         "description": "The version of the key, in quotes.",
@@ -37,40 +37,45 @@ _TTL_LEFT: Json = {
     }
 }
 
-#: What each error means, and the schema of its body, by the status.
+#: The description and body schema of each error, keyed by status.
 _ERRORS = {
     "307": ("With ``redirect``: the address of the leader.", "NotLeader"),
     "400": ("The request is invalid.", "Error"),
-    "401": ("On a secure cluster: there is no such user and password.", "Error"),
-    "403": ("This user, or the page that has sent it, may not do that.", "Error"),
+    "401": ("The credentials are missing or wrong (secure clusters only).", "Error"),
+    "403": ("The user or the originating page is not allowed to do this.", "Error"),
     "404": ("There is no such key or member.", "Error"),
-    "409": ("The request contradicts the current state.", "Error"),
-    "410": ("The index is too old here, or of another cluster.", "Compacted"),
-    "412": ("A precondition does not hold; what the key holds.", "PreconditionFailed"),
+    "409": ("The request conflicts with the current state.", "Error"),
+    "410": ("The index is too old, or belongs to another cluster.", "Compacted"),
+    "412": (
+        "A precondition failed. The body has the current value.",
+        "PreconditionFailed",
+    ),
     "413": ("The body, or something in it, is too large.", "Error"),
-    "415": ("The body is compressed, or a form with a file.", "Error"),
-    "421": ("This node does not lead; nothing was done.", "NotLeader"),
+    "415": ("The body is compressed, or is a multipart form.", "Error"),
+    "421": ("This node is not the leader. Nothing was changed.", "NotLeader"),
     "422": ("The idempotency key belongs to another request.", "Error"),
-    "429": ("Too many wrong passwords have come from this address.", "Error"),
-    "500": ("An error in hraftd; the log of the node says more.", "Error"),
-    "503": ("Try again later; nothing was done.", "Error"),
-    "504": ("The outcome is unknown: it may have been done, or not.", "Doubtful"),
+    "429": ("Too many wrong passwords from this address.", "Error"),
+    "500": ("An internal error; see the node's log.", "Error"),
+    "503": ("Try again later. Nothing was changed.", "Error"),
+    "504": ("The request may or may not have taken effect.", "Doubtful"),
 }
 
 _ERROR_HEADERS: Json = {
     "307": {"Location": {"required": True, "schema": _STRING}},
     "401": {"WWW-Authenticate": {"required": True, "schema": _STRING}},
     "412": _ETAG,
-    "429": _WAIT,
-    "503": _WAIT,
+    "429": _RETRY_AFTER,
+    "503": _RETRY_AFTER,
 }
 
 #: The errors of a request that only the leader can serve.
-_CHANGE = "307 421 503 504"
-#: The same for one with a body.
-_POST = f"413 415 {_CHANGE}"
-#: The errors of a write of keys, which may also have an idempotency key.
-_WRITE = f"422 {_POST}"
+_LEADER_ERRORS = (307, 421, 503, 504)
+#: The errors of such a request if it has a body.
+_BODY_ERRORS = (413, 415, *_LEADER_ERRORS)
+#: The errors of a write to keys, which may also have an idempotency key.
+_WRITE_ERRORS = (422, *_BODY_ERRORS)
+#: The errors that any route can return.
+_COMMON_ERRORS = (400, 401, 403, 429, 500)
 
 
 def _in_json(schema: str) -> Json:
@@ -82,24 +87,34 @@ def _response(description: str, schema: str, headers: Json | None = None) -> Jso
     return {**described, "headers": headers} if headers else described
 
 
+def _success(schema: str, headers: Json | None = None) -> Json:
+    return _response("Success.", schema, headers)
+
+
+def _json_body(schema: str, *, required: bool = True) -> Json:
+    return {"required": required, **_in_json(schema)}
+
+
 def _raw(description: str, *kinds: str) -> Json:
     """Describe a response or a body that is not JSON, by its Content-Types."""
     content = {kind: {"schema": _STRING} for kind in kinds}
     return {"description": description, "content": content}
 
 
-#: Of a request that may name the version which the client has.
-_SAME: Json = {"description": "The client has this version already."}
+#: The response to a conditional request for a version that the client already has.
+_NOT_MODIFIED: Json = {"description": "The client already has this version."}
 
 
 # Parameters.
 
 
-def _parameter(entry: str) -> Json:
-    place, name, description, schema = _PARAMETERS[entry]
-    required = {"required": True} if place == "path" or entry in _REQUIRED else {}
-    described = {"name": name, "in": place, "description": description}
-    return {**described, **required, "schema": schema}
+def _parameter(
+    location: str, name: str, description: str, schema: Json, *, required: bool = False
+) -> Json:
+    described: Json = {"name": name, "in": location, "description": description}
+    if required or location == "path":
+        described["required"] = True
+    return {**described, "schema": schema}
 
 
 def _text(pattern: str) -> Json:
@@ -116,111 +131,171 @@ _INDEX = _text("^[0-9]{1,18}$")
 _FILE = _text(r"^[a-z-]{1,40}\.(css|js|svg)$")
 _TOKEN = _text("^[!-~]{1,128}$")
 
-#: Where each parameter is, its name there, what it says, and its schema.
+#: All parameters, keyed by the name under which operations refer to them.
 _PARAMETERS = {
-    "key": ("path", "key", "Percent-encoded; slashes may stay.", ref("Key")),
-    "id": ("path", "id", "The id of a member.", ref("NodeId")),
-    "file": ("path", "file", "Its name.", _FILE),
-    "forward": ("query", "forward", "A follower asks the leader to do it.", _FLAG),
-    "redirect": ("query", "redirect", "A follower answers with a 307.", _FLAG),
-    "level": ("query", "level", "How fresh the answer has to be.", _LEVEL),
-    "freshness": (
-        *("query", "freshness"),
-        "With the level local: refuse if this node's data may be older than this.",
+    "key": _parameter(
+        "path", "key", "The key, percent-encoded. Slashes need no encoding.", ref("Key")
+    ),
+    "id": _parameter("path", "id", "The id of a member.", ref("NodeId")),
+    "file": _parameter("path", "file", "The name of the file.", _FILE),
+    "forward": _parameter(
+        "query", "forward", "On a follower, forward the request to the leader.", _FLAG
+    ),
+    "redirect": _parameter(
+        "query", "redirect", "On a follower, redirect to the leader with a 307.", _FLAG
+    ),
+    "level": _parameter("query", "level", "How fresh the result must be.", _LEVEL),
+    "freshness": _parameter(
+        "query",
+        "freshness",
+        "With level=local, fail if this node's data may be older than this.",
         _DURATION,
     ),
-    "ttl": (
-        *("query", "ttl"),
-        "Seconds, or a time such as 30m, after which the keys expire.",
+    "ttl": _parameter(
+        "query",
+        "ttl",
+        "Time until the keys expire: seconds, or a duration such as 30m.",
         _TTL,
     ),
-    "new_ttl": (
-        *("query", "ttl"),
-        "Seconds, or a time such as 30m, from now on; none removes the TTL.",
+    "new_ttl": _parameter(
+        "query",
+        "ttl",
+        "The new TTL from now: seconds, a duration such as 30m, or none to remove it.",
         {"anyOf": [_TTL, {"const": "none"}]},
+        required=True,
     ),
-    "keep_ttl": ("query", "keep_ttl", "Leave the TTL of the key as it is.", _FLAG),
-    "raw": ("query", "raw", "Send the bare value as text/plain.", _FLAG),
-    "deleted_prefix": (
+    "keep_ttl": _parameter(
+        "query", "keep_ttl", "Leave the key's TTL unchanged.", _FLAG
+    ),
+    "raw": _parameter("query", "raw", "Return the bare value as text/plain.", _FLAG),
+    "deleted_prefix": _parameter(
         "query",
         "prefix",
-        "Delete keys that begin with this.",
+        "Delete the keys that start with this prefix.",
         ref("Key"),
+        required=True,
     ),
-    "prefix": ("query", "prefix", "Only keys that begin with this.", _STRING),
-    "after_key": ("query", "after", "Only keys that follow this one.", _STRING),
-    "limit": ("query", "limit", "The most keys; 100 by default.", _LIMIT),
-    "after": ("query", "after", "Only changes after this index.", _INDEX),
-    "last_event_id": ("header", "Last-Event-ID", "The same, and stronger.", _INDEX),
-    "cluster": ("header", "Hraftd-Cluster", "That of the index.", _STRING),
-    "force": ("query", "force", "Also if the cluster stops without its vote.", _FLAG),
-    "if_match": ("header", "If-Match", "Only if the key has such a version.", _TAGS),
-    "if_none_match": ("header", "If-None-Match", "Only if it has no such one.", _TAGS),
-    "token": (
-        *("header", "Idempotency-Key"),
-        "A retry with the same key gets the first answer, and has no effect.",
+    "prefix": _parameter(
+        "query", "prefix", "Include only keys that start with this prefix.", _STRING
+    ),
+    "after_key": _parameter(
+        "query", "after", "Include only keys that sort after this key.", _STRING
+    ),
+    "limit": _parameter(
+        "query", "limit", "The maximum number of keys; 100 by default.", _LIMIT
+    ),
+    "after": _parameter(
+        "query", "after", "Include only changes after this index.", _INDEX
+    ),
+    "last_event_id": _parameter(
+        "header",
+        "Last-Event-ID",
+        "Resume after this index. Overrides ``after``.",
+        _INDEX,
+    ),
+    "cluster": _parameter(
+        "header",
+        "Hraftd-Cluster",
+        "The id of the cluster that issued the index.",
+        _STRING,
+    ),
+    "force": _parameter(
+        "query",
+        "force",
+        "Remove the member even if the cluster stops without its vote.",
+        _FLAG,
+    ),
+    "if_match": _parameter(
+        "header",
+        "If-Match",
+        "Proceed only if the key has one of these versions.",
+        _TAGS,
+    ),
+    "if_none_match": _parameter(
+        "header",
+        "If-None-Match",
+        "Proceed only if the key has none of these versions.",
+        _TAGS,
+    ),
+    "token": _parameter(
+        "header",
+        "Idempotency-Key",
+        "A retry with the same key has no effect and returns the original response.",
         _TOKEN,
     ),
 }
-_REQUIRED = ("new_ttl", "deleted_prefix")
 
 
 # Routes.
 
 
-def _does(
-    method: str,
-    does: str,
-    done: str | Json,
-    errors: str = "",
-    takes: str = "",
-    body: str | Json = "",
-    unchanged: Json | None = None,
+def _operation(
+    *,
+    operation_id: str,
+    summary: str,
+    response: Json,
+    errors: tuple[int, ...] = (),
+    parameters: tuple[str, ...] = (),
+    body: Json | None = None,
+    not_modified: Json | None = None,
 ) -> Json:
     """
     Describe one method of a path.
 
-    :param does: the name of the operation, and what it does.
-    :param done: the response with status 200, or the schema of its JSON.
-    :param errors: their status codes, without those that any route has.
-    :param takes: the parameters, by their names in :data:`_PARAMETERS`.
-    :param body: a body, or the schema of one in JSON that is required.
-    :param unchanged: the response with status 304.
+    :param response: the response with status 200.
+    :param errors: the error statuses, in addition to :data:`_COMMON_ERRORS`.
+    :param parameters: keys of :data:`_PARAMETERS`.
+    :param body: the request body, if there is one.
+    :param not_modified: the response with status 304, if there is one.
     """
-    responses = {"200": _response("Done.", done) if isinstance(done, str) else done}
-    if unchanged is not None:
-        responses["304"] = unchanged
-    for code in sorted({*errors.split(), "400", "401", "403", "429", "500"}):
-        responses[code] = ref(code, "responses")
-    name, _, summary = does.partition(": ")
-    described: Json = {"operationId": name, "summary": summary, "responses": responses}
-    if takes:
-        described["parameters"] = [ref(one, "parameters") for one in takes.split()]
-    if isinstance(body, str) and body:
-        body = {"required": True, **_in_json(body)}
-    if body:
-        described["requestBody"] = body
-    return {method: described}
+    responses = {"200": response}
+    if not_modified is not None:
+        responses["304"] = not_modified
+    for code in sorted({*errors, *_COMMON_ERRORS}):
+        responses[str(code)] = ref(str(code), "responses")
+    operation: Json = {
+        "operationId": operation_id,
+        "summary": summary,
+        "responses": responses,
+    }
+    if parameters:
+        operation["parameters"] = [ref(name, "parameters") for name in parameters]
+    if body is not None:
+        operation["requestBody"] = body
+    return operation
 
 
-#: The paths of etcd's JSON API, which :mod:`hraftd.web.etcd.api` answers. Only etcd
-#: says what their objects may hold.
-_OF_ETCD = (
-    *("kv/range", "kv/put", "kv/deleterange", "kv/txn", "watch"),
-    *("lease/grant", "lease/keepalive", "lease/revoke", "lease/timetolive"),
-    *("lease/leases", "kv/lease/grant", "kv/lease/keepalive", "kv/lease/revoke"),
-    *("kv/lease/timetolive", "kv/lease/leases", "cluster/member/list"),
-    *("maintenance/status", "auth/authenticate"),
+#: The paths of etcd's JSON API, which :mod:`hraftd.web.etcd.api` serves. Their schemas
+#: are defined by etcd and are not repeated here.
+_ETCD_PATHS = (
+    "kv/range",
+    "kv/put",
+    "kv/deleterange",
+    "kv/txn",
+    "watch",
+    "lease/grant",
+    "lease/keepalive",
+    "lease/revoke",
+    "lease/timetolive",
+    "lease/leases",
+    "kv/lease/grant",
+    "kv/lease/keepalive",
+    "kv/lease/revoke",
+    "kv/lease/timetolive",
+    "kv/lease/leases",
+    "cluster/member/list",
+    "maintenance/status",
+    "auth/authenticate",
 )
 
 
-def _of_etcd(name: str) -> Json:
+def _etcd_operation(name: str) -> Json:
     return {
         "operationId": f"etcd_{name.replace('/', '_')}",
-        "summary": f"What etcd does at {name}",
-        "requestBody": {"required": True, **_in_json("Etcd")},
+        "summary": f"The etcd operation {name}",
+        "requestBody": _json_body("Etcd"),
         "responses": {
-            "200": _response("Done.", "Etcd"),
+            "200": _success("Etcd"),
             "default": _response("An error.", "Error"),
         },
     }
@@ -228,191 +303,264 @@ def _of_etcd(name: str) -> Json:
 
 _PATHS: Json = {
     "/key": {
-        **_does(
-            "get",
-            "listKeys: List keys in the order of their bytes",
-            "Page",
-            errors="503",
-            takes="prefix after_key limit level freshness",
+        "get": _operation(
+            operation_id="listKeys",
+            summary="List keys in byte order",
+            response=_success("Page"),
+            errors=(503,),
+            parameters=("prefix", "after_key", "limit", "level", "freshness"),
         ),
-        **_does(
-            "post",
-            "setKeys: Set several keys, all or none",
-            "Written",
-            errors=_WRITE,
-            takes="ttl token forward redirect",
-            body="Pairs",
+        "post": _operation(
+            operation_id="setKeys",
+            summary="Set several keys atomically",
+            response=_success("Written"),
+            errors=_WRITE_ERRORS,
+            parameters=("ttl", "token", "forward", "redirect"),
+            body=_json_body("Pairs"),
         ),
-        **_does(
-            "delete",
-            "deletePrefix: Delete all keys with a prefix, atomically",
-            "DeletedKeys",
-            errors=_WRITE,
-            takes="deleted_prefix token forward redirect",
+        "delete": _operation(
+            operation_id="deletePrefix",
+            summary="Delete all keys with a prefix, atomically",
+            response=_success("DeletedKeys"),
+            errors=_WRITE_ERRORS,
+            parameters=("deleted_prefix", "token", "forward", "redirect"),
         ),
     },
     "/key/{key}": {
         "parameters": [ref("key", "parameters")],
-        **_does(
-            "get",
-            "getKey: Read the value of a key",
-            {
-                "description": "The value: in JSON, or with ``raw`` as it is.",
+        "get": _operation(
+            operation_id="getKey",
+            summary="Read the value of a key",
+            response={
+                "description": "The value as JSON, or as plain text with ``raw``.",
                 "headers": _ETAG | _TTL_LEFT,
                 "content": {
                     "application/json": {"schema": ref("Value")},
                     "text/plain": {"schema": _STRING},
                 },
             },
-            errors="404 412 503",
-            takes="raw level freshness if_match if_none_match",
-            unchanged={**_SAME, "headers": _ETAG},
+            errors=(404, 412, 503),
+            parameters=("raw", "level", "freshness", "if_match", "if_none_match"),
+            not_modified={**_NOT_MODIFIED, "headers": _ETAG},
         ),
-        **_does(
-            "put",
-            "setKey: Set one key to the body as it is",
-            _response("Done.", "Written", _ETAG),
-            errors=f"409 412 {_WRITE}",
-            takes="ttl keep_ttl token if_match if_none_match forward redirect",
+        "put": _operation(
+            operation_id="setKey",
+            summary="Set a key to the raw request body",
+            response=_success("Written", _ETAG),
+            errors=(409, 412, *_WRITE_ERRORS),
+            parameters=(
+                "ttl",
+                "keep_ttl",
+                "token",
+                "if_match",
+                "if_none_match",
+                "forward",
+                "redirect",
+            ),
             body=_raw("Any UTF-8 text; Content-Type is ignored.", "text/plain"),
         ),
-        **_does(
-            "patch",
-            "expireKey: Change the TTL of a key, but not its value or version",
-            "Written",
-            errors=f"404 412 {_WRITE}",
-            takes="new_ttl token if_match if_none_match forward redirect",
+        "patch": _operation(
+            operation_id="expireKey",
+            summary="Change the TTL of a key, but not its value or version",
+            response=_success("Written"),
+            errors=(404, 412, *_WRITE_ERRORS),
+            parameters=(
+                "new_ttl",
+                "token",
+                "if_match",
+                "if_none_match",
+                "forward",
+                "redirect",
+            ),
         ),
-        **_does(
-            "delete",
-            "deleteKey: Remove a key",
-            "Deleted",
-            errors=f"412 {_WRITE}",
-            takes="token if_match if_none_match forward redirect",
+        "delete": _operation(
+            operation_id="deleteKey",
+            summary="Remove a key",
+            response=_success("Deleted"),
+            errors=(412, *_WRITE_ERRORS),
+            parameters=("token", "if_match", "if_none_match", "forward", "redirect"),
         ),
     },
-    "/txn": _does(
-        "post",
-        "transact: Run operations if conditions hold, and others if not",
-        "Ran",
-        errors=_WRITE,
-        takes="token forward redirect",
-        body="Transaction",
-    ),
-    "/watch": _does(
-        "get",
-        "watch: Receive changes of keys as events",
-        {
-            "headers": {"Hraftd-Cluster": {"schema": _STRING}},
-            **_raw(
-                "Server-sent events: ``set``, ``delete`` and ``expire``, with JSON in "
-                "their data. The response ends only with the connection, or after the "
-                "event ``compacted``.",
-                "text/event-stream",
-            ),
-        },
-        errors="410 503",
-        takes="prefix after last_event_id cluster",
-    ),
-    "/status": _does("get", "status: The state of this node and its cluster", "Status"),
-    "/nodes": _does(
-        "get", "nodes: The members of the cluster, as this node sees them", "Nodes"
-    ),
+    "/txn": {
+        "post": _operation(
+            operation_id="transact",
+            summary="Run one of two lists of operations, depending on conditions",
+            response=_success("Ran"),
+            errors=_WRITE_ERRORS,
+            parameters=("token", "forward", "redirect"),
+            body=_json_body("Transaction"),
+        ),
+    },
+    "/watch": {
+        "get": _operation(
+            operation_id="watch",
+            summary="Stream key changes as events",
+            response={
+                "headers": {"Hraftd-Cluster": {"schema": _STRING}},
+                **_raw(
+                    "Server-sent events: ``set``, ``delete`` and ``expire``, with "
+                    "JSON data. The response ends only with the connection, or "
+                    "after the ``compacted`` event.",
+                    "text/event-stream",
+                ),
+            },
+            errors=(410, 503),
+            parameters=("prefix", "after", "last_event_id", "cluster"),
+        ),
+    },
+    "/status": {
+        "get": _operation(
+            operation_id="status",
+            summary="The state of this node and its cluster",
+            response=_success("Status"),
+        ),
+    },
+    "/nodes": {
+        "get": _operation(
+            operation_id="nodes",
+            summary="The members of the cluster, as this node sees them",
+            response=_success("Nodes"),
+        ),
+    },
     "/nodes/{id}": {
         "parameters": [ref("id", "parameters")],
-        **_does(
-            "delete",
-            "removeNode: Remove a member",
-            "Changed",
-            errors=f"404 409 {_CHANGE}",
-            takes="forward redirect force",
+        "delete": _operation(
+            operation_id="removeNode",
+            summary="Remove a member",
+            response=_success("Changed"),
+            errors=(404, 409, *_LEADER_ERRORS),
+            parameters=("forward", "redirect", "force"),
         ),
     },
-    "/join": _does(
-        "post",
-        "join: Add a member, or change its address or vote",
-        "Changed",
-        errors=f"409 {_POST}",
-        takes="forward redirect",
-        body="Join",
-    ),
+    "/join": {
+        "post": _operation(
+            operation_id="join",
+            summary="Add a member, or change its address or vote",
+            response=_success("Changed"),
+            errors=(409, *_BODY_ERRORS),
+            parameters=("forward", "redirect"),
+            body=_json_body("Join"),
+        ),
+    },
     "/leader": {
-        **_does("get", "leader: The leader that this node knows", "Led", "503"),
-        **_does(
-            "post",
-            "transferLeadership: Transfer leadership to another member",
-            "Led",
-            errors=f"404 409 {_POST}",
-            takes="forward redirect",
-            body={"required": False, **_in_json("Successor")},
+        "get": _operation(
+            operation_id="leader",
+            summary="The leader, as known to this node",
+            response=_success("Led"),
+            errors=(503,),
+        ),
+        "post": _operation(
+            operation_id="transferLeadership",
+            summary="Transfer leadership to another member",
+            response=_success("Led"),
+            errors=(404, 409, *_BODY_ERRORS),
+            parameters=("forward", "redirect"),
+            body=_json_body("Successor", required=False),
         ),
     },
-    "/snapshot": _does(
-        "post",
-        "takeSnapshot: Have this node take a snapshot and shorten its log",
-        "Snapshot",
-        errors="413 415 503",
-        body={"required": False, **_in_json("Nothing")},
-    ),
-    "/backup": _does(
-        "get",
-        "backup: All data of the cluster at one moment",
-        _raw("A backup for ``POST /restore``.", "application/octet-stream"),
-        errors="503",
-        takes="level freshness",
-    ),
-    "/restore": _does(
-        "post",
-        "restore: Replace all data of the cluster by a backup",
-        "Restored",
-        errors=f"409 {_POST}",
-        takes="forward redirect",
-        body={"required": True, **_raw("A backup.", "application/octet-stream")},
-    ),
-    "/healthz": _does(
-        "get",
-        "healthz: Whether the process works, or should be restarted",
-        "Alive",
-        errors="503",
-    ),
-    "/readyz": _does(
-        "get", "readyz: Whether this node is ready for requests", "Ready", errors="503"
-    ),
-    "/metrics": _does(
-        "get",
-        "metrics: Metrics for Prometheus",
-        _raw("As Accept asks.", "text/plain", "application/openmetrics-text"),
-    ),
-    "/openapi.json": _does("get", "openapi: This document", "Description"),
-    "/": _does(
-        "get",
-        "page: The page that shows the cluster, for browsers",
-        _raw("The page.", "text/html"),
-        errors="404",
-        unchanged=_SAME,
-    ),
-    "/events": _does(
-        "get",
-        "events: Receive what happens to the cluster, for the page",
-        _raw(
-            "Server-sent events with JSON in their data: first what has happened so "
-            "far, then each change at once, and the state once a second.",
-            "text/event-stream",
+    "/snapshot": {
+        "post": _operation(
+            operation_id="takeSnapshot",
+            summary="Take a snapshot on this node and compact its log",
+            response=_success("Snapshot"),
+            errors=(413, 415, 503),
+            body=_json_body("Nothing", required=False),
         ),
-        errors="503",
-    ),
+    },
+    "/backup": {
+        "get": _operation(
+            operation_id="backup",
+            summary="Download a consistent copy of the cluster's data",
+            response=_raw(
+                "A backup for ``POST /restore``.", "application/octet-stream"
+            ),
+            errors=(503,),
+            parameters=("level", "freshness"),
+        ),
+    },
+    "/restore": {
+        "post": _operation(
+            operation_id="restore",
+            summary="Replace all of the cluster's data with a backup",
+            response=_success("Restored"),
+            errors=(409, *_BODY_ERRORS),
+            parameters=("forward", "redirect"),
+            body={"required": True, **_raw("A backup.", "application/octet-stream")},
+        ),
+    },
+    "/healthz": {
+        "get": _operation(
+            operation_id="healthz",
+            summary="Whether the process works, or should be restarted",
+            response=_success("Alive"),
+            errors=(503,),
+        ),
+    },
+    "/readyz": {
+        "get": _operation(
+            operation_id="readyz",
+            summary="Whether this node is ready for requests",
+            response=_success("Ready"),
+            errors=(503,),
+        ),
+    },
+    "/metrics": {
+        "get": _operation(
+            operation_id="metrics",
+            summary="Metrics for Prometheus",
+            response=_raw(
+                "The metrics, in the format selected by Accept.",
+                "text/plain",
+                "application/openmetrics-text",
+            ),
+        ),
+    },
+    "/openapi.json": {
+        "get": _operation(
+            operation_id="openapi",
+            summary="This document",
+            response=_success("Description"),
+        ),
+    },
+    "/": {
+        "get": _operation(
+            operation_id="page",
+            summary="The page that shows the cluster, for browsers",
+            response=_raw("The page.", "text/html"),
+            errors=(404,),
+            not_modified=_NOT_MODIFIED,
+        ),
+    },
+    "/events": {
+        "get": _operation(
+            operation_id="events",
+            summary="Stream cluster events to the page",
+            response=_raw(
+                "Server-sent events with JSON data: first past events, then each "
+                "change as it happens, and the state once a second.",
+                "text/event-stream",
+            ),
+            errors=(503,),
+        ),
+    },
     "/page/{file}": {
         "parameters": [ref("file", "parameters")],
-        **_does(
-            "get",
-            "pageFile: A file of the page",
-            _raw("The file.", "text/css", "text/javascript", "image/svg+xml"),
-            errors="404",
-            unchanged=_SAME,
+        "get": _operation(
+            operation_id="pageFile",
+            summary="A file of the page",
+            response=_raw("The file.", "text/css", "text/javascript", "image/svg+xml"),
+            errors=(404,),
+            not_modified=_NOT_MODIFIED,
         ),
     },
-    "/version": _does("get", "etcdVersion: The version of etcd's API", "Etcd"),
-    **{f"/v3/{name}": {"post": _of_etcd(name)} for name in _OF_ETCD},
+    "/version": {
+        "get": _operation(
+            operation_id="etcdVersion",
+            summary="The version of etcd's API",
+            response=_success("Etcd"),
+        ),
+    },
+    **{f"/v3/{name}": {"post": _etcd_operation(name)} for name in _ETCD_PATHS},
 }
 
 DESCRIPTION: Json = {
@@ -421,8 +569,8 @@ DESCRIPTION: Json = {
         "title": "hraftd",
         "version": "1",
         "description": (
-            "A replicated key-value store. Every answer is JSON unless the description "
-            "says something else, and every error has a sentence. HEAD is answered "
+            "A replicated key-value store. Every response is JSON unless stated "
+            "otherwise, and every error includes a message. HEAD is supported "
             "wherever GET is. Unknown parameters are refused."
         ),
         "license": {"name": "MIT", "identifier": "MIT"},
@@ -437,7 +585,7 @@ DESCRIPTION: Json = {
             code: _response(*error, _ERROR_HEADERS.get(code))
             for code, error in _ERRORS.items()
         },
-        "parameters": {entry: _parameter(entry) for entry in _PARAMETERS},
+        "parameters": _PARAMETERS,
         "securitySchemes": {
             "user": {"type": "http", "scheme": "basic"},
             "password": {"type": "http", "scheme": "bearer"},

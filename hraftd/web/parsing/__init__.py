@@ -1,7 +1,8 @@
 """
-Reads what clients send: path and query, headers, bodies.
+Parses requests: the path and query, the headers and the body.
 
-:mod:`~hraftd.web.parsing.target` is path and query. Everything unknown or unclear is
-refused with a :exc:`~hraftd.web.responses.Refusal`, so that a client never gets
-something else than it has asked for.
+:mod:`~hraftd.web.parsing.target` handles the path and query. Anything unknown or
+ambiguous is rejected with a :exc:`~hraftd.web.responses.Refusal`, so a client never
+gets something other than what it asked for. Any function in this package may raise that
+exception.
 """

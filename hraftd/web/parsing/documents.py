@@ -1,12 +1,12 @@
 """
-Reads one JSON object from a body, however long that is.
+Parses one JSON object from a body of any size.
 
-*No body may take long*, since all other requests wait meanwhile. Python's own module
-for JSON reads small bodies that look wrong, as it can say best why. It needs seconds
-for some large ones, so only :mod:`msgspec` reads those. That stops at the first value
-that does not have the declared type, and the number of strings in a body is checked
-before (:class:`Shape`). No step takes more than 30 ms for 8 MB, and other requests are
-served in between.
+*Parsing must never block for long*, because all other requests wait meanwhile. Python's
+:mod:`json` parses small bodies that look invalid, since it gives the best error
+messages. It is too slow for some large bodies, so only :mod:`msgspec` parses those.
+msgspec stops at the first value of the wrong type, and the number of strings in the
+body is checked beforehand (:class:`Shape`). The work is split into short steps, with
+other requests served in between.
 """
 
 from __future__ import annotations
@@ -24,11 +24,10 @@ from hraftd.web.responses import Refusal
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-#: Larger bodies are read by msgspec. Python's module needs up to 10 ms for this many
-#: bytes.
+#: Larger bodies are parsed only by msgspec, because the json module is too slow.
 LARGE_BYTES = 1 << 15
 
-#: How many bytes are searched for quotes at a time: 10 ms, if all of them are escaped.
+#: How many bytes are scanned for quotes in one step.
 _COUNTED_AT_ONCE = 1 << 20
 
 Members: TypeAlias = dict[str, Any]
@@ -37,12 +36,12 @@ Members: TypeAlias = dict[str, Any]
 class Shape(msgspec.Struct, frozen=True):
     """What a large body may contain."""
 
-    #: Decodes it. The type must not allow empty objects or lists within lists: the
-    #: number of strings limits everything else.
+    #: Decodes the body. The type must not allow empty objects or nested lists, so that
+    #: limiting the number of strings also limits everything else.
     decoder: msgspec.json.Decoder[Members]
-    #: Returns how many strings, names and values, the decoded body contains.
+    #: Returns the number of strings, both names and values, in the decoded body.
     count_strings: Callable[[Members], int]
-    #: The sentence for a body of another type.
+    #: The error message for a body of the wrong type.
     expected: str
 
 
@@ -50,14 +49,15 @@ def document(
     body: bytes, shape: Shape, most_strings: int, too_many: str
 ) -> Generator[None, None, Members]:
     """
-    Return the members of a JSON object, of any type; yield between steps if it is long.
+    Return the members of a JSON object, yielding between steps if it is large.
 
-    An integer that is too large for an index becomes a float, since Python needs long
-    to convert thousands of digits. ``NaN`` and ``Infinity`` become ``None``.
+    An integer that is too large for an index becomes a float, because Python is slow to
+    convert thousands of digits. ``NaN`` and ``Infinity`` become ``None``.
 
     :param shape: the type that is required of a large body.
-    :param most_strings: how many strings, names and values, a large body may have.
-    :param too_many: the sentence if it has more.
+    :param most_strings: how many names and string values a large body may contain.
+    :param too_many: the error message if it contains more.
+    :raises Refusal: if the body is not a valid JSON object, or is too large.
     """
     if len(body) > LARGE_BYTES:
         return (yield from _large_document(body, shape, most_strings, too_many))
@@ -66,20 +66,20 @@ def document(
 
 def plain_document(body: bytes, shape: Shape) -> Members | None:
     """
-    Return the members of a small body of the expected shape, several times as fast.
+    Quickly return the members of a small body that has the expected shape.
 
-    :return: ``None`` if it may be wrong; :func:`small_document` can tell.
+    :return: ``None`` if the body may be invalid; :func:`small_document` decides.
     """
     try:
         members = shape.decoder.decode(body)
     except ValueError:
         return None
-    # With more quotes than that, a name may come twice.
+    # Extra quotes may mean that a name appears twice.
     return members if body.count(b'"') == 2 * shape.count_strings(members) else None
 
 
 def small_document(body: bytes) -> Members:
-    """Return what :func:`document` does for a small body, whatever types are in it."""
+    """Like :func:`document`, for a small body with members of any type."""
     # Notepad and PowerShell write a byte order mark.
     body = body.removeprefix(BOM_UTF8)
     text = text_of(body)
@@ -96,7 +96,7 @@ def small_document(body: bytes) -> Members:
             f"{error.msg.removesuffix(' at')} at line {error.lineno}, "
             f"column {error.colno}"
         )
-        raise _no_json(body, reason) from None
+        raise _invalid_json(body, reason) from None
     if not isinstance(members, dict):
         raise Refusal(400, "the body is JSON, but not an object")
     return members
@@ -108,12 +108,12 @@ def _large_document(
     yield
     body = body.removeprefix(BOM_UTF8)
     try:
-        # Most wrong bodies are wrong at the beginning, which is soon read.
+        # Most invalid bodies go wrong near the start, which is quick to check.
         shape.decoder.decode(body[:LARGE_BYTES])
     except msgspec.ValidationError:
         raise Refusal(400, shape.expected) from None
     except msgspec.DecodeError:
-        # It breaks off there, or is no JSON; in either case the rest is to be read.
+        # The slice is truncated or is not JSON. Either way, the rest must be parsed.
         pass
     strings = (yield from count_quotes(body)) // 2
     if strings > most_strings:
@@ -125,7 +125,7 @@ def _large_document(
         raise Refusal(400, shape.expected) from None
     except msgspec.DecodeError as error:
         text_of(body)
-        raise _no_json(body, str(error)) from None
+        raise _invalid_json(body, str(error)) from None
     yield
     if shape.count_strings(members) != strings:
         raise Refusal(400, "the body names a member of an object twice")
@@ -133,7 +133,7 @@ def _large_document(
 
 
 def count_quotes(body: bytes) -> Generator[None, None, int]:
-    """Return how many quotes begin or end a string; any number if this is no JSON."""
+    """Count the quotes that delimit strings; meaningless for invalid JSON."""
     quotes = start = 0
     while True:
         part = body[start : start + _COUNTED_AT_ONCE]
@@ -144,7 +144,7 @@ def count_quotes(body: bytes) -> Generator[None, None, int]:
         quotes += part.count(b'"')
         if b"\\" in part:
             if b'\\\\"' in part:
-                # An escaped backslash does not escape the quote behind it.
+                # An escaped backslash does not escape the quote after it.
                 part = part.replace(b"\\\\", b"")
             quotes -= part.count(b'\\"')
         if start >= len(body):
@@ -163,16 +163,15 @@ def text_of(body: bytes, what: str = "the body") -> str:
         raise Refusal(400, reason) from None
 
 
-def _no_json(body: bytes, reason: str) -> Refusal:
+def _invalid_json(body: bytes, reason: str) -> Refusal:
     begins = quote_briefly(body[:40].decode("utf-8", "replace"))
     sentence = (
-        f"the body is not one JSON object and nothing else: {reason}; it begins with "
-        f"{begins}"
+        f"the body is not a single JSON object: {reason}; it begins with {begins}"
     )
     if body.lstrip(b"'").startswith(b"{") and b'"' not in body:
-        # Of '{"a": "b"}', PowerShell passes on {a: b}, and cmd.exe '{a:.
+        # Given '{"a": "b"}', PowerShell passes {a: b} and cmd.exe passes '{a:.
         sentence += (
-            "; the shell has left out the double quotes, as cmd.exe and PowerShell do: "
+            "; the shell removed the double quotes, as cmd.exe and PowerShell do: "
             "put the JSON into a file, and send it with -d @FILE"
         )
     return Refusal(400, sentence)
@@ -182,12 +181,12 @@ def _number(digits: str) -> float:
     return int(digits) if len(digits) <= _INDEX_DIGITS else float(digits)
 
 
-def _no_number(_: str) -> None:
+def _constant_as_none(_: str) -> None:
     pass
 
 
 def _object(members: list[tuple[str, object]]) -> dict[str, object]:
-    """Return the members of an object."""
+    """Return the members of an object, rejecting duplicate names."""
     found = dict(members)
     if len(found) < len(members):
         names: set[str] = set()
@@ -203,5 +202,5 @@ def _object(members: list[tuple[str, object]]) -> dict[str, object]:
 _INDEX_DIGITS = 19
 
 _DECODER = json.JSONDecoder(
-    object_pairs_hook=_object, parse_int=_number, parse_constant=_no_number
+    object_pairs_hook=_object, parse_int=_number, parse_constant=_constant_as_none
 )

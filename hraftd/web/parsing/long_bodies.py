@@ -1,13 +1,13 @@
 """
-Reads long bodies in steps, so that other requests are served meanwhile.
+Parses large bodies in steps, so that other requests are served in between.
 
-While one client sends bodies of 100,000 keys all the time, others get a third more
-writes done than if each body was read in one step.
+Parsing each body in a single step would let one client that keeps sending very large
+bodies slow down everyone else's writes.
 
-The functions that read a body are generators, which yield only if it is long. Long ones
-are read one after another, in the order in which they have arrived. Until its turn a
-body stays as it is, which takes less memory than the strings in it; and there is a
-limit for all that wait.
+The parsing functions are generators that yield only if the body is large. Large bodies
+are parsed one at a time, in order of arrival. A waiting body is kept as raw bytes,
+which take less memory than the parsed strings, and the total size of waiting bodies is
+limited.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ if TYPE_CHECKING:
 
 _Read = TypeVar("_Read")
 
-#: Bytes of long bodies that may be waiting or being read.
+#: The maximum total size of large bodies that are waiting or being parsed.
 MAX_WAITING_BYTES = 128 << 20
 
-#: Seconds between two steps: the reactor does everything else that is due, and goes on
-#: at once. It is not 0, so that the clock of a test can stop there.
+#: Seconds between two steps. The reactor runs whatever else is due and then continues
+#: immediately. It is not 0, so that a test clock can stop between steps.
 PAUSE_SECONDS = 1e-6
 
 
 def at_once(steps: Generator[None, None, _Read]) -> _Read:
-    """Read a body in one step, however long that takes."""
+    """Parse a body in one step, however long that takes."""
     while True:
         try:
             next(steps)
@@ -44,7 +44,7 @@ def at_once(steps: Generator[None, None, _Read]) -> _Read:
 
 
 class LongBodies:
-    """The bodies that are being read at one node."""
+    """The large bodies that one node is parsing."""
 
     def __init__(self) -> None:
         self._lock = DeferredLock()
@@ -57,12 +57,13 @@ class LongBodies:
         call_later: Callable[[float, Callable[[], object]], IDelayedCall],
     ) -> Deferred[_Read]:
         """
-        Read a body.
+        Parse a body in steps.
 
-        :param steps: read it, and return what is in it.
-        :param call_later: that of the clock.
-        :return: fires with that, at once if the body is short. Cancel it to stop.
-        :raises Overloaded: if too many bytes wait to be read.
+        :param steps: the generator that parses the body and returns its contents.
+        :param call_later: the reactor's ``callLater``.
+        :return: fires with the contents, immediately if the body is small. Cancel it to
+            stop parsing.
+        :raises Overloaded: if too many bytes are already waiting to be parsed.
         """
         try:
             next(steps)
@@ -72,7 +73,7 @@ class LongBodies:
             raise Overloaded()
         self._bytes += len(body)
 
-        async def go_on() -> _Read:
+        async def run_steps() -> _Read:
             while True:
                 await _pause(call_later)
                 try:
@@ -85,7 +86,7 @@ class LongBodies:
             self._bytes -= len(body)
             return result
 
-        reading = self._lock.run(lambda: Deferred.fromCoroutine(go_on()))
+        reading = self._lock.run(lambda: Deferred.fromCoroutine(run_steps()))
         return reading.addBoth(ended)
 
 

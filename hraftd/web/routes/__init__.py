@@ -1,7 +1,7 @@
 """
 The routes of the HTTP API: a class for each group, and a method for each route.
 
-A method reads the request with :mod:`hraftd.web.parsing`, has it served by
-:mod:`hraftd.gateway`, and returns a response of :mod:`hraftd.web.responses`. Begin with
-:mod:`~hraftd.web.routes.keys`.
+Each method parses the request with :mod:`hraftd.web.parsing`, calls
+:mod:`hraftd.gateway`, and builds the response with :mod:`hraftd.web.responses`. Start
+with :mod:`~hraftd.web.routes.keys`.
 """

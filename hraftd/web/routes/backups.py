@@ -1,10 +1,10 @@
 """
 The routes ``GET /backup`` and ``POST /restore``, which stream all data of the cluster.
 
-A backup is never in memory as a whole. The node reads it from its disk as fast as the
-client reads the response. In the other direction, it reads the request as fast as the
-cluster accepts the data. So an :class:`Upload` takes the body while it arrives, unlike
-that of any other route. :mod:`hraftd.gateway.backups` creates and restores backups.
+A backup is never held in memory in full. The node reads it from disk as fast as the
+client reads the response. During a restore, it reads the request as fast as the cluster
+accepts the data. So, unlike on any other route, the body is consumed while it arrives,
+by an :class:`Upload`. :mod:`hraftd.gateway.backups` creates and restores backups.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: Seconds for which a client may stop reading a backup before the connection ends. The
-#: node cannot delete the snapshot of an unfinished backup.
+#: How many seconds a client may stop reading a backup before it is disconnected. The
+#: node cannot delete a snapshot while a backup is still reading it.
 STALLED_SECONDS = 60.0
 
-#: The beginning of a backup that has lost the ends of its lines.
+#: Matches the start of a backup whose line breaks have been stripped.
 _ONE_LINE = re.compile(rb"hraftd backup \d+\{")
 
-#: With more pieces waiting for the cluster, the node stops reading the connection.
+#: The node stops reading the connection while more pieces than this are queued.
 MAX_WAITING = 2
 
 
@@ -62,9 +62,9 @@ class BackupAPI:
 
     @app.route("/backup", methods=["GET"])
     async def backup(self, request: Request) -> bytes:
-        """Answer with all data of this node, once its state is fresh enough."""
-        asked = consistency(query(request, FRESH), self._read_level)
-        begun = await self._backups.begin_backup(asked)
+        """Stream all of this node's data, once its state is fresh enough."""
+        requested = consistency(query(request, FRESH), self._read_level)
+        begun = await self._backups.begin_backup(requested)
         try:
             attach(request, f"hraftd-{begun.header.index}.backup")
             if request.method != b"HEAD":
@@ -72,8 +72,9 @@ class BackupAPI:
             else:
                 as_stream(request)
         except (SnapshotImpossible, StorageError) as error:
-            # The status 200 is sent already, but the client notices the missing end.
-            _log.warn("a backup has broken off: {error}", error=error)
+            # The 200 status has already been sent, but the client will notice that the
+            # response is truncated.
+            _log.warn("a backup was interrupted: {error}", error=error)
             request.channel.transport.abortConnection()
         finally:
             begun.close()
@@ -81,7 +82,7 @@ class BackupAPI:
 
     @app.route("/restore", methods=["POST"])
     def restore(self, request: Request) -> Deferred[bytes]:
-        """Answer with the outcome of a restore, whose body has arrived as a whole."""
+        """Respond with the outcome of a restore whose body has fully arrived."""
         upload: Upload | None = request.upload
         if upload is None:
             # HttpSite.upload() did not recognise the path, as in "http://x/restore".
@@ -90,7 +91,7 @@ class BackupAPI:
         return upload.ended()
 
     def upload(self, request: Request) -> Upload:
-        """Return what takes the body of a restore while it arrives."""
+        """Return the object that consumes the body of a restore as it arrives."""
         return Upload(request, self._backups)
 
 
@@ -103,11 +104,11 @@ class _Download:
         self._channel = request.channel
         self._clock = clock
         self._is_paused = False
-        self._room: Deferred[None] | None = None
+        self._drained: Deferred[None] | None = None
         self._stalled: IDelayedCall | None = None
 
     async def send(self, backup: Backup) -> None:
-        """Send all of it; the route cancels this when the client is gone."""
+        """Send the whole backup. This is cancelled if the client disconnects."""
         self._request.registerProducer(self, True)
         if self._channel.is_full:
             # The buffer was full before this producer was registered.
@@ -117,8 +118,8 @@ class _Download:
             while data := await backup.read():
                 self._request.write(data)
                 if self._is_paused:
-                    self._room = Deferred()
-                    await self._room
+                    self._drained = Deferred()
+                    await self._drained
         finally:
             self._cancel_timeout()
             if self._request.channel is not None:
@@ -133,12 +134,12 @@ class _Download:
     def resumeProducing(self) -> None:
         self._is_paused = False
         self._cancel_timeout()
-        room, self._room = self._room, None
-        if room is not None:
-            room.callback(None)
+        drained, self._drained = self._drained, None
+        if drained is not None:
+            drained.callback(None)
 
     def stopProducing(self) -> None:
-        """Do nothing: the route is cancelled when its client is gone."""
+        """Do nothing: the route is cancelled when its client disconnects."""
 
     def _cancel_timeout(self) -> None:
         if self._stalled is not None and self._stalled.active():
@@ -164,6 +165,7 @@ class Upload:
         self._answer.addCallbacks(self._answered, self._failed)
 
     def received(self, data: bytes) -> None:
+        """Process the next chunk of the body, pausing the client if necessary."""
         if len(self._beginning) < FORM_BYTES:
             self._beginning += data[:FORM_BYTES]
         if self._damage is None and not self._answer.called:
@@ -177,16 +179,16 @@ class Upload:
 
     def ended(self) -> Deferred[bytes]:
         """
-        Take note that the body is complete.
+        Record that the body is complete.
 
-        :return: fires with the answer; cancel it to give the restore up.
+        :return: fires with the response body; cancel it to abandon the restore.
         """
         self._has_ended = True
         self._wake()
         return self._answer
 
     def give_up(self) -> None:
-        """Stop the restore: the client is gone."""
+        """Abandon the restore because the client has disconnected."""
         self._answer.addErrback(lambda failure: failure.trap(CancelledError))
         self._answer.cancel()
 
@@ -222,7 +224,7 @@ class Upload:
         return answer(self._request, 200, content)
 
     def _damaged(self, error: BackupDamaged) -> Refusal:
-        """Return that this is no backup, and what curl has made of it."""
+        """Return the refusal for an invalid backup, with a hint if curl mangled it."""
         try:
             check_no_form(self._request, self._beginning)
         except Refusal as refusal:

@@ -32,14 +32,14 @@ class OperationsAPI:
 
     @app.route("/healthz", methods=["GET"])
     def healthz(self, request: Request) -> bytes:
-        """Answer whether the process works; if not, a supervisor should restart it."""
+        """Report whether the process works; if not, it should be restarted."""
         query(request)
         self._readiness.check_alive()
         return answer(request, 200, {"alive": True})
 
     @app.route("/readyz", methods=["GET"])
     def readyz(self, request: Request) -> Deferred[bytes]:
-        """Answer whether a load balancer should send requests to this node."""
+        """Report whether a load balancer should send requests to this node."""
         query(request)
         return self._readiness.until_ready().addCallback(
             lambda _: answer(request, 200, {"ready": True})
@@ -47,7 +47,7 @@ class OperationsAPI:
 
     @app.route("/metrics", methods=["GET"])
     def metrics(self, request: Request) -> bytes:
-        """Answer with all metrics, in the format that Prometheus asks for."""
+        """Respond with all metrics, in the format that Prometheus asks for."""
         query(request)
         accept = request.getHeader(b"accept") or b""
         kind, body = self._metrics.exposition(accept.decode("ascii", "replace"))

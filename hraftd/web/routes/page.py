@@ -1,8 +1,8 @@
 """
 The page that shows the cluster in a browser, as this node sees it.
 
-Its files are in ``hraftd/web/page``. They load nothing from elsewhere, and contain no
-script within the HTML, so that :data:`POLICY` can forbid both.
+Its files are in ``hraftd/web/page``. They load nothing from other sites and use no
+inline scripts, so :data:`POLICY` can forbid both.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from hraftd.web.request import Request
     from hraftd.web.responses import Reply
 
-#: What the browser may load and do: scripts, styles and answers of this node, and
-#: nothing else. Text that clients have stored can never become markup.
+#: The Content Security Policy. The browser may load scripts, styles and data only from
+#: this node, and text that clients have stored can never become markup.
 POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     b"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
@@ -47,7 +47,7 @@ class _File:
 
 @cache
 def _read_files() -> dict[str, _File]:
-    """Return the files of the page by their names."""
+    """Return the files of the page, keyed by name."""
     files = {}
     for path in DIRECTORY.iterdir():
         if path.suffix in KINDS:
@@ -69,7 +69,7 @@ class PageAPI:
 
     @app.route("/", methods=["GET"])
     def page(self, request: Request) -> bytes:
-        """Answer a browser with the page; for programs there is nothing here."""
+        """Serve the page to a browser; other clients get a 404."""
         if b"text/html" not in (request.getHeader(b"accept") or b""):
             raise NotFound
         query(request)
@@ -77,7 +77,7 @@ class PageAPI:
 
     @app.route("/page/<segment>", methods=["GET"])
     def file(self, request: Request, segment: str) -> bytes:
-        """Answer with a file that the page loads."""
+        """Serve a file that the page loads."""
         query(request)
         if segment not in self._files:
             raise NotFound
@@ -85,7 +85,7 @@ class PageAPI:
 
     @app.route("/events", methods=["GET"])
     def events(self, request: Request) -> Deferred[bytes] | bytes:
-        """Answer with what has happened to the cluster, and with what happens next."""
+        """Stream past cluster events, followed by new ones as they happen."""
         query(request)
         self._events.watchers.check_room()
         begin_events(request)
@@ -94,7 +94,7 @@ class PageAPI:
         return self._events.open(request).over
 
     def _answer(self, request: Reply, known: bytes | None, name: str) -> bytes:
-        """Answer with a file, unless the browser has this version."""
+        """Respond with a file, or with a 304 if the browser has this version."""
         file = self._files[name]
         request.setHeader(b"ETag", file.tag)
         if known == file.tag:

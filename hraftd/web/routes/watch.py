@@ -1,10 +1,10 @@
 """
 The route ``GET /watch``, which sends changes of keys as they happen.
 
-This module reads the request, and refuses it or starts the response.
+This module parses the request, and either rejects it or starts the response.
 :mod:`hraftd.web.watchers` sends the changes.
 
-Any node serves watchers from its own history, so they cost the leader nothing.
+Every node serves watchers from its own history, so they add no load to the leader.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
     from hraftd.web.request import Request
     from hraftd.web.watchers import Watchers
 
-#: An index has 64 bits, but no log gets near to so many entries.
+#: An index has 64 bits, but no log will come close to this many entries.
 _MAX_INDEX = 10**18
 
-#: Names the cluster in each answer. A client that resumes sends it back: another
-#: cluster may have the same index.
+#: Identifies the cluster in each response. A client sends it back when it resumes,
+#: because the same index may exist in another cluster.
 _CLUSTER = b"Hraftd-Cluster"
 
-#: The index may come from another cluster, or nobody has ever given it.
-_ANOTHER = "this cluster does not know that index; list the keys again"
+#: The error for an index that belongs to another cluster or was never issued.
+_UNKNOWN_INDEX = "this cluster does not know that index; list the keys again"
 
 
 class WatchAPI:
@@ -49,7 +49,7 @@ class WatchAPI:
         """
         Watch the keys that this server changes.
 
-        :param watchers: all clients that watch here.
+        :param watchers: all watchers on this node.
         """
         self._limits = client_requests.limits
         self._until_fresh = client_requests.until_fresh
@@ -58,12 +58,12 @@ class WatchAPI:
 
     @app.route("/watch", methods=["GET"])
     def watch(self, request: Request) -> Deferred[bytes] | bytes:
-        """Answer with an event for each change, until one side ends that."""
+        """Stream an event for each change, until either side disconnects."""
         parameters = query(request, ("after", "prefix"))
         prefix = parameters.get("prefix", "")
         if size_of(prefix, "the prefix") > self._limits.max_key_bytes:
             most = self._limits.max_key_bytes
-            raise Refusal(400, f"a prefix holds at most {most} bytes, as a key does")
+            raise Refusal(400, f"the prefix is longer than {most} bytes")
         after = _last_event_id(request)
         if "after" in parameters:
             from_query = _index("after", parameters["after"])
@@ -72,14 +72,14 @@ class WatchAPI:
             raise no_member(self._server)
         self.watchers.check_room()
         if request.getHeader(_CLUSTER) not in (None, self._cluster):
-            raise self._gone(_ANOTHER)
+            raise self._gone(_UNKNOWN_INDEX)
         if after is None:
-            # Otherwise changes of long ago, which it is still to apply, would be news.
+            # Otherwise old changes that this node has yet to apply would look new.
             check_caught_up(self._server)
             self.watchers.check_not_cut_off()
             after = self.watchers.applied
         elif after > self.watchers.applied:
-            # This node is behind, or the index is of another cluster.
+            # This node is behind, or the index belongs to another cluster.
             fresh = self._until_fresh(Consistency(ReadLevel.LINEARIZABLE))
             return fresh.addCallback(lambda _: self._begin(request, prefix, after))
         return self._begin(request, prefix, after)
@@ -90,7 +90,7 @@ class WatchAPI:
         if after < self.watchers.complete_after():
             raise self._gone(MISSED)
         if after > self.watchers.applied:
-            raise self._gone(_ANOTHER)
+            raise self._gone(_UNKNOWN_INDEX)
         begin_events(request)
         request.responseHeaders.setRawHeaders(_CLUSTER, [self._cluster])
         if request.method == b"HEAD":
@@ -106,7 +106,7 @@ class WatchAPI:
 
 
 def _last_event_id(request: Request) -> int | None:
-    """Return the index after which a client continues that was connected before."""
+    """Return the index after which a reconnecting client resumes, if any."""
     found = request.requestHeaders.getRawHeaders(b"Last-Event-ID", [])
     if not found:
         return None
@@ -116,7 +116,7 @@ def _last_event_id(request: Request) -> int | None:
 
 
 def _index(name: str, number: str) -> int:
-    """Read an index."""
+    """Parse an index; ``name`` identifies its source in the error."""
     try:
         index = parse_whole(number)
     except ValueError:

@@ -181,12 +181,12 @@ class KeyTests(WithNode):
         limits = self.node.requests.limits
         put = {"request_put": kv("a")}
         for method, fields, problem in (
-            ("kv/put", kv("a" * limits.max_key_bytes), "a key holds at most"),
+            ("kv/put", kv("a" * limits.max_key_bytes), "the key is longer than"),
             ("kv/put", kv("a", "a" * (limits.max_value_bytes + 1)), "too large"),
             ("kv/txn", {"success": [put] * (limits.max_operations + 1)}, "too many"),
-            ("kv/txn", {"success": [{}]}, "is one request"),
+            ("kv/txn", {"success": [{}]}, "exactly one request"),
             ("kv/range", {"key": A, "colour": 1}, "colour"),
-            ("kv/range", {"key": A, "sort_order": "UP"}, "none of NONE"),
+            ("kv/range", {"key": A, "sort_order": "UP"}, "not one of NONE"),
             ("kv/range", {"key": "?"}, "base64"),
             ("kv/range", {"key": A, "limit": "many"}, "int"),
             ("kv/range", {"key": A, "limit": 2**63}, "int"),
