@@ -48,7 +48,7 @@ _ERRORS = {
     "410": ("The index is too old, or belongs to another cluster.", "Compacted"),
     "412": (
         "A precondition failed. The body has the current value.",
-        "PreconditionFailed",
+        "NotMet",
     ),
     "413": ("The body, or something in it, is too large.", "Error"),
     "415": ("The body is compressed, or is a multipart form.", "Error"),
