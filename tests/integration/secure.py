@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 ATTENTIVE = (
     sys.executable,
     "-c",
-    "import sys; from hraftd.node import protection; protection._DAY = 0.2; "
+    "import sys; from hraftd.node import secure_setup; secure_setup._DAY = 0.2; "
     "from hraftd.security import credentials; credentials.POLL_SECONDS = 0.2; "
     "from hraftd.__main__ import main; del sys.argv[0]; main()",
 )

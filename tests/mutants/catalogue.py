@@ -474,8 +474,8 @@ MUTANTS = (
     Mutant(
         "a request without an answer is sent again",
         "hraftd.gateway.forwarding",
-        "            lambda: here().addErrback(elsewhere),\n",
-        "            lambda: here().addErrback(elsewhere),\n            NoResponse,\n",
+        "            lambda: here().addErrback(forward),\n",
+        "            lambda: here().addErrback(forward),\n            NoResponse,\n",
         "fluree 1839",
     ),
     Mutant(
