@@ -1,4 +1,4 @@
-"""Commands as processes, of this checkout."""
+"""Run this checkout's commands as real processes."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def run(*arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
 
 
 def free_base() -> int:
-    """Return a port from which on a cluster finds all that it needs."""
+    """Return a base port such that all of a cluster's ports are free."""
     while True:
-        # Below those of single nodes (tests/ports.py), which other processes
-        # may be starting at this moment. The Raft ports are a thousand higher.
-        # All stay below the manual's ports, which terminal.py replaces in any output.
+        # Stay below the ports of single nodes (tests/ports.py), which other processes
+        # may be starting right now. The Raft ports are 1000 higher. All of them stay
+        # below the ports in the manual, which terminal.py replaces in any output.
         ports = own_share(range(2_000, 9_900, 10))
         plan = Plan(3, random.SystemRandom().choice(ports))
         if all(
@@ -49,7 +49,7 @@ def free_base() -> int:
 
 
 class Process(Program):
-    """A command that goes on, as in a terminal of its own."""
+    """A long-running command, as if started in its own terminal."""
 
     def __init__(self, *arguments: str) -> None:
         self._folder = TemporaryDirectory()
@@ -62,7 +62,7 @@ class Process(Program):
 
     @property
     def text(self) -> str:
-        """What it has written so far."""
+        """The command's output so far."""
         return self.log.removesuffix("\n")
 
     @property
@@ -76,7 +76,7 @@ class Process(Program):
         assert text in self.text, self.text
 
     def ctrl_c(self) -> None:
-        """Do what a terminal does then: it tells all of the group."""
+        """Send Ctrl-C to the whole process group, as a terminal does."""
         if sys.platform == "win32":
             ctrl_c(self.pid)
         else:

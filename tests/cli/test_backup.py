@@ -1,4 +1,4 @@
-"""backup and restore: files that are whole or not there, questions, bars."""
+"""``backup`` and ``restore``: atomic files, confirmation prompts and progress bars."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class _Buffer(io.BytesIO):
-    """Bytes that can be looked at before they are read, as those of a real input."""
+    """A buffer that supports ``peek``, as the real standard input does."""
 
     def peek(self, size: int = 0) -> bytes:
         return self.getbuffer()[self.tell() :].tobytes()
@@ -36,8 +36,7 @@ class _Bytes(io.TextIOWrapper):
         return self._is_terminal
 
 
-def test_there_and_back(tmp_path: Path) -> None:
-    """What was there at the time of the backup is there again, and nothing else."""
+def test_restore_brings_back_exactly_the_keys_in_the_backup(tmp_path: Path) -> None:
     shell = Shell()
     for number in range(20):
         shell.run(f"set k/{number} {number}")
@@ -54,8 +53,7 @@ def test_there_and_back(tmp_path: Path) -> None:
     assert shell.run("get later").status == 3
 
 
-def test_a_backup_replaces_no_device(tmp_path: Path) -> None:
-    """What is there and is no file is left alone, with ``--force`` as well."""
+def test_backup_overwrites_only_regular_files_even_with_force(tmp_path: Path) -> None:
     places = [tmp_path]
     if sys.platform != "win32":
         places.append(tmp_path / "pipe")
@@ -68,8 +66,9 @@ def test_a_backup_replaces_no_device(tmp_path: Path) -> None:
         assert not place.is_file()
 
 
-def test_through_pipes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """``-`` is the standard output and the standard input."""
+def test_dash_backs_up_to_stdout_and_restores_from_stdin(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shell = Shell()
     shell.run("set a b")
     monkeypatch.setattr(sys, "stdout", out := _Bytes())
@@ -84,8 +83,7 @@ def test_through_pipes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert shell.run("get a").out == "b\n"
 
 
-def test_a_node_that_is_cut_off(tmp_path: Path) -> None:
-    """It gives no backup that could miss something, unless one asks for that."""
+def test_partitioned_node_serves_a_stale_backup_only_on_request(tmp_path: Path) -> None:
     shell = Shell()
     shell.run("set a b")
     shell.group.cut("node2")
@@ -97,8 +95,10 @@ def test_a_node_that_is_cut_off(tmp_path: Path) -> None:
     assert file.exists()
 
 
-def test_where_a_backup_cannot_go(tmp_path: Path) -> None:
-    """It is said before anybody is asked, and what is there stays as it is."""
+def test_unusable_backup_destination_is_reported_before_any_request(
+    tmp_path: Path,
+) -> None:
+    """An existing file is left unchanged."""
     shell = Shell(output=Terminal)
     file = tmp_path / "there"
     file.write_text("precious")
@@ -114,14 +114,15 @@ def test_where_a_backup_cannot_go(tmp_path: Path) -> None:
     assert b"precious" not in file.read_bytes()
 
 
-def test_a_backup_that_breaks_off(tmp_path: Path) -> None:
-    """There is never half a one: the old file stays, and no other is left."""
+def test_interrupted_backup_keeps_the_old_file_and_leaves_no_partial_one(
+    tmp_path: Path,
+) -> None:
     shell = Shell()
     shell.run(f"set a {'x' * 1000}")
     file = tmp_path / "old"
     file.write_text("yesterday's")
     running = shell.begin(f"backup {file} --force")
-    # It has begun to write.
+    # The command has started to write the file.
     shell.until(lambda: (tmp_path / "old.part").exists())
     running.deed.cancel()
     shell.until(lambda: running.deed.called)
@@ -133,10 +134,9 @@ def test_a_backup_that_breaks_off(tmp_path: Path) -> None:
     assert file.read_text() == "yesterday's"
 
 
-def test_a_restore_is_asked_for(
+def test_restore_requires_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is replaced before somebody has said yes."""
     shell = Shell()
     shell.run("set a b")
     file = tmp_path / "all.backup"
@@ -155,8 +155,9 @@ def test_a_restore_is_asked_for(
     assert shell.run("get a").out == "b\n"
 
 
-def test_what_is_no_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is refused, whatever it is, and all keys are still there."""
+def test_restoring_an_invalid_backup_fails_and_keeps_all_keys(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shell = Shell()
     shell.run("set a b")
     file = tmp_path / "letter"
@@ -187,13 +188,12 @@ def test_what_is_no_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     ],
     ids=["empty", "gzip", "crlf", "bom", "utf16", "json"],
 )
-def test_a_backup_that_was_changed(
+def test_mangled_backup_is_diagnosed_before_the_confirmation_prompt(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     change: Callable[[bytes], bytes],
     said: str,
 ) -> None:
-    """What other programs do to a backup is recognised before the user is asked."""
     shell = Shell()
     file = tmp_path / "all.backup"
     shell.run(f"backup {file}")
@@ -209,8 +209,9 @@ def test_a_backup_that_was_changed(
     assert said in piped.err
 
 
-def test_bars(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """How far it is stands on the standard error, and only where somebody looks."""
+def test_progress_bars_go_to_stderr_and_only_on_a_terminal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("TERM", "xterm")
     shell = Shell(output=Terminal)
     shell.run("set a b")
@@ -224,15 +225,15 @@ def test_bars(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no such modes")
-def test_who_can_read_a_backup(tmp_path: Path) -> None:
-    """Only its owner, as it has all data; also after an earlier attempt was killed."""
+def test_backup_is_readable_only_by_its_owner(tmp_path: Path) -> None:
+    """A backup contains all data. This holds even after a killed earlier attempt."""
     (tmp_path / "all.part").touch(0o644)
     assert Shell().run(f"backup {tmp_path / 'all'}").status == 0
     assert (tmp_path / "all").stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="there such a file is just missing")
-def test_backup_to_a_path_that_cannot_be_checked(tmp_path: Path) -> None:
+def test_backup_to_an_overlong_path_fails_cleanly(tmp_path: Path) -> None:
     ran = Shell().run(f"backup '{tmp_path / ('x' * 300)}'")
     assert ran.status == 1
     assert "cannot be written" in ran.err

@@ -1,4 +1,4 @@
-"""Programs whose output is closed while they write, or before."""
+"""Programs whose output is closed before or while they write to it."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ _UNBUFFERED = ("PYTHONUNBUFFERED",)
         ["hraftd.simulator", "--help"],
     ],
 )
-def test_nobody_reads(arguments: list[str]) -> None:
-    """The program ends without a word, also if its output fits into its buffer."""
+def test_program_exits_quietly_when_its_output_is_closed(arguments: list[str]) -> None:
+    """The program is quiet even if all its output fits into the buffer."""
     program = subprocess.Popen(
         [sys.executable, "-m", *arguments],
         cwd=ROOT,
-        # Without a buffer, argparse is told first, and keeps it to itself.
+        # With unbuffered output, argparse would get the error and swallow it.
         env={name: os.environ[name] for name in os.environ if name not in _UNBUFFERED},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -42,14 +42,13 @@ def test_nobody_reads(arguments: list[str]) -> None:
     assert (program.returncode, said) == (BROKEN_PIPE, b"")
 
 
-def test_other_errors_go_on() -> None:
-    """Only a closed output is passed over in silence."""
+def test_errors_other_than_a_closed_pipe_propagate() -> None:
     for error in (OSError(errno.ENOSPC, "full"), ValueError("x")):
         with pytest.raises(type(error)), ending_quietly():
             raise error
     with pytest.raises(SystemExit, match="7"), ending_quietly():
         raise SystemExit(7)
-    # Ctrl-C while a command is imported.
+    # Ctrl-C while a command is being imported.
     with pytest.raises(SystemExit, match="130"), ending_quietly():
         raise KeyboardInterrupt
     with ending_quietly():

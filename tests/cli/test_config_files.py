@@ -117,7 +117,9 @@ def test_import_writes_only_what_differs(shell: Shell) -> None:
     }
 
 
-def test_import_finds_its_keys_among_others(shell: Shell) -> None:
+def test_import_compares_correctly_when_other_keys_are_interleaved(
+    shell: Shell,
+) -> None:
     load(shell, {f"{letter}{digit}": 1 for letter in "abc" for digit in range(7)})
     done = load(shell, {"a0": 1, "a6": 1, "b": 1, "b3": 1, "c6": 1, "d": 1})
     assert done.out.endswith("2 added, 0 changed, 0 deleted, 4 unchanged\n")
@@ -170,7 +172,7 @@ def test_export_is_utf8_in_any_locale(shell: Shell) -> None:
         ({"section": {}}, "--prune --prefix app/", FAILED),
     ],
 )
-def test_prune_refuses_to_wipe(
+def test_prune_refuses_an_empty_prefix_or_an_empty_document(
     shell: Shell, document: object, options: str, status: int
 ) -> None:
     shell.run("set app/key 1")
@@ -233,7 +235,7 @@ def test_only_changes_count_towards_the_limit(
     assert len(stored(shell)) == 6
 
 
-def test_too_many_bytes_change_nothing(shell: Shell) -> None:
+def test_import_over_the_size_limit_changes_nothing(shell: Shell) -> None:
     refused = load(shell, dict.fromkeys("abcdefghi", "x" * 1_000_000))
     assert "8 MiB" in refused.err
     assert stored(shell) == {}
@@ -249,7 +251,7 @@ def test_oversized_setting_is_named_with_its_line(shell: Shell, is_key: bool) ->
     assert stored(shell) == {}
 
 
-def test_export_is_one_state_despite_a_write_before_every_page(
+def test_export_is_consistent_despite_a_write_before_every_page(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     load(shell, dict.fromkeys("bcdefg", "old"), "--prefix p/")
@@ -267,7 +269,7 @@ def test_export_is_one_state_despite_a_write_before_every_page(
 def test_export_finishes_when_entries_have_no_events(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It does not have to wait for the watch's keep-alive."""
+    """The export must not have to wait for the watch's keep-alive."""
     values = dict.fromkeys("abc", "1")
     load(shell, values)
 

@@ -46,7 +46,7 @@ def error(name: str, content: str | bytes) -> str:
     return stop.value.line
 
 
-def test_json_keeps_spellings() -> None:
+def test_json_values_are_imported_as_written() -> None:
     text = """{"a": {"b": 1.10, "c": -0, "d": 1E3, "none": {}}, "e": null, "f": true,
         "list": [1.10, "ü", null, {"x": [NaN]}], "empty": []}"""
     assert read("a.json", text) == {
@@ -60,7 +60,7 @@ def test_json_keeps_spellings() -> None:
     }
 
 
-def test_toml_keeps_spellings() -> None:
+def test_toml_values_are_imported_as_written() -> None:
     text = """
 version = 1.10  # a comment
 mode = 0o755
@@ -94,7 +94,7 @@ on = false
 
 
 @pytest.mark.usefixtures("either_loader")
-def test_yaml_keeps_spellings() -> None:
+def test_yaml_values_are_imported_as_written() -> None:
     text = """---
 version: 1.10
 mode: 0755
@@ -129,7 +129,7 @@ c: {y: 3, <<: [*a, *b], "<<": *one}
     assert merged == {"c/x": "1", "c/y": "3", "c/z": "2", "c/<<": "1"}
 
 
-def test_env_is_not_expanded() -> None:
+def test_variables_in_env_files_are_not_expanded() -> None:
     text = """# A comment.
 export A=$HOME/${B}
 B = "two\\nlines $A" # a comment
@@ -159,11 +159,13 @@ F= # nothing
         ("app.env", "a='ü\n✓'"),
     ],
 )
-def test_files_as_windows_saves_them(name: str, text: str, encoding: str) -> None:
+def test_windows_encodings_and_line_endings_are_accepted(
+    name: str, text: str, encoding: str
+) -> None:
     assert read(name, text.replace("\n", "\r\n").encode(encoding)) == {"a": "ü\n✓"}
 
 
-def test_format_option_overrides_the_name() -> None:
+def test_format_option_overrides_the_file_extension() -> None:
     assert read("a.json", "a: 1", "yaml") == {"a": "1"}
 
 
@@ -176,7 +178,9 @@ def test_only_json_is_recognized_without_an_extension() -> None:
     assert stop.value.status == USAGE
 
 
-def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_in_standard_input_name_the_line(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1\nA=2")))
     with pytest.raises(
         CommandError, match="standard input, line 2: 'A' is already set"
@@ -184,13 +188,13 @@ def test_standard_input(monkeypatch: pytest.MonkeyPatch) -> None:
         read_settings("-", "env", "")
 
 
-def test_output_of_a_failed_export_is_an_error() -> None:
+def test_empty_json_input_is_an_error() -> None:
     assert error("dump", "") == "dump: the input is empty"
     assert error("a.json", "\n") == "a.json: the input is empty"
     assert read(".env", "") == read("a.yaml", "") == read("a.toml", "") == {}
 
 
-def test_missing_file() -> None:
+def test_missing_file_is_an_error() -> None:
     with pytest.raises(CommandError, match=r"absent\.json: No such file"):
         read_settings("absent.json", None, "")
 
@@ -206,7 +210,9 @@ DUMPED = {
     ("sample", "expected"),
     [("etcdctl", DUMPED), ("etcdctl-empty", {}), ("consul", {"app/": "", **DUMPED})],
 )
-def test_real_dumps(sample: str, expected: dict[str, str]) -> None:
+def test_real_etcdctl_and_consul_dumps_are_imported(
+    sample: str, expected: dict[str, str]
+) -> None:
     assert read("dump", (SAMPLES / f"{sample}.json").read_bytes()) == expected
 
 
@@ -218,7 +224,9 @@ def test_real_dumps(sample: str, expected: dict[str, str]) -> None:
         ("etcdctl-binary", "the value of 'bin/blob' is binary"),
     ],
 )
-def test_real_dumps_that_are_refused(sample: str, reason: str) -> None:
+def test_incomplete_or_binary_etcdctl_dumps_are_refused(
+    sample: str, reason: str
+) -> None:
     message = error("dump", (SAMPLES / f"{sample}.json").read_bytes())
     assert message.startswith("dump, line 1: ")
     assert reason in message
@@ -321,6 +329,6 @@ def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None
     assert "larger than" in error("a.yaml", "?" * 11)
 
 
-def test_long_names_cannot_multiply_without_limit() -> None:
+def test_total_size_of_flattened_key_names_is_limited() -> None:
     members = ", ".join(f'"{number}": 1' for number in range(400))
     assert "exceed 32 MiB" in error("a.json", f'{{"{"x" * 100_000}": {{{members}}}}}')

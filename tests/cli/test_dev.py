@@ -1,4 +1,4 @@
-"""``hraftd dev`` and the commands for people, as processes."""
+"""``hraftd dev`` and the client commands, run as real processes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 needs_signals = pytest.mark.skipif(sys.platform == "win32", reason="needs signals")
 
-#: The last line of what is said when everything is there.
+#: The last line that is printed once the cluster is ready.
 READY = "Ctrl-C stops it."
 
 
@@ -55,7 +55,7 @@ def exchange(method: str, port: int, path: str, body: str | None) -> tuple[int, 
 
 @pytest.fixture
 def start() -> Iterator[Callable[..., Process]]:
-    """Start commands, of which none is left behind."""
+    """Return a function that starts commands, and kill them after the test."""
     processes: list[Process] = []
 
     def start(*words: str, until: str = "") -> Process:
@@ -70,7 +70,7 @@ def start() -> Iterator[Callable[..., Process]]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[tuple[Process, str]]:
-    """Run a cluster that many tests use; give its process, and an address."""
+    """Run a cluster shared by many tests; yield its process and an address."""
     port = free_base()
     dev = Process("dev", "--port", str(port))
     try:
@@ -82,17 +82,16 @@ def cluster() -> Iterator[tuple[Process, str]]:
         dev.end()
 
 
-def test_what_it_prints_can_be_typed(cluster: tuple[Process, str]) -> None:
-    """Each command that is suggested does what one would expect."""
+def test_commands_suggested_at_startup_work(cluster: tuple[Process, str]) -> None:
     dev, _ = cluster
     typed = re.findall(r"^    ((?:curl|.*\bhraftd\S*) (?!--id).+)$", dev.text, re.M)
     assert len(typed) == 5
-    # This one is for the commands after it.
+    # This line only sets up the commands that follow it.
     exported = dict(re.findall(r"^    (?:export|set) (\w+)=(\S+)$", dev.text, re.M))
     assert exported["HRAFTD_ENDPOINTS"].count(",") == 2
     answers = []
     for line in typed:
-        # Some shells look for files that are named like a word with one of these.
+        # Some shells treat a word that contains one of these as a glob pattern.
         assert not set("?*[]") & set(re.sub(r'".*?"', "", line))
         name, *words = shlex.split(line.replace("\\", "\\\\"))
         if name != "curl":
@@ -115,8 +114,9 @@ def test_what_it_prints_can_be_typed(cluster: tuple[Process, str]) -> None:
     assert "leads" in answers[4]
 
 
-def test_commands_as_processes(cluster: tuple[Process, str]) -> None:
-    """Outputs, errors and statuses are those that scripts rely on."""
+def test_commands_give_the_output_and_exit_status_that_scripts_expect(
+    cluster: tuple[Process, str],
+) -> None:
     _, address = cluster
     at = ("--endpoint", address)
     done = run("set", "from/stdin", "-", *at, given="first\nsecond\n")
@@ -135,19 +135,18 @@ def test_commands_as_processes(cluster: tuple[Process, str]) -> None:
 @pytest.mark.parametrize(
     ("streams", "words", "status", "said"),
     [
-        # It must not say of a write that nothing was changed.
+        # The status must not claim that the write changed nothing.
         (">/dev/full", ["set", "on/full", "x"], UNKNOWN, "No space left on device"),
         (">/dev/full", ["backup", "-"], FAILED, "No space left on device"),
-        # What is closed is not taken for an empty input.
+        # A closed input must not be mistaken for an empty one.
         ("0<&-", ["set", "k", "-"], USAGE, "hraftd set: "),
         ("1>&-", ["set", "k", "x"], 0, ""),
         ("2>&-", ["get", "no/such"], NOT_MET, ""),
     ],
 )
-def test_outputs_that_are_full_or_closed(
+def test_full_or_closed_streams_cause_at_most_one_error_line(
     cluster: tuple[Process, str], streams: str, words: list[str], status: int, said: str
 ) -> None:
-    """At most one line says so."""
     line = shlex.join(command(*words, "--endpoint", cluster[1]))
     done = run_line(["/bin/sh", "-c", f"{line} {streams}"])
     assert (done.returncode, done.stdout) == (status, "")
@@ -156,8 +155,10 @@ def test_outputs_that_are_full_or_closed(
 
 
 @needs_signals
-def test_a_reader_that_goes_away(cluster: tuple[Process, str]) -> None:
-    """``hraftd list | head -1`` ends quietly."""
+def test_list_exits_quietly_when_its_reader_closes_the_pipe(
+    cluster: tuple[Process, str],
+) -> None:
+    """An example is ``hraftd list | head -1``."""
     _, address = cluster
     at = ("--endpoint", address)
     # More than fits into any pipe.
@@ -182,7 +183,7 @@ def test_a_reader_that_goes_away(cluster: tuple[Process, str]) -> None:
 def test_ctrl_c_ends_a_watch(
     cluster: tuple[Process, str], start: Callable[..., Process]
 ) -> None:
-    """With status 0 and not a word more than the changes."""
+    """The exit status is 0, and only the changes are printed."""
     _, address = cluster
     watch = start("watch", "seen/", "--after", "1", "--endpoint", address)
     run("set", "seen/1", "x", "--endpoint", address)
@@ -192,8 +193,9 @@ def test_ctrl_c_ends_a_watch(
     assert len(watch.lines) == 1
 
 
-def test_ctrl_c_leaves_a_write_in_doubt(start: Callable[..., Process]) -> None:
-    """Where nobody has answered yet, it is said that the write may have been done."""
+def test_ctrl_c_during_a_write_reports_an_unknown_outcome(
+    start: Callable[..., Process],
+) -> None:
     with closing(socket.socket()) as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -216,17 +218,18 @@ def test_ctrl_c_leaves_a_write_in_doubt(start: Callable[..., Process]) -> None:
         assert write.lines == ["hraftd set: interrupted; the outcome is unknown"]
 
 
-# What becomes of the nodes.
+# The life cycle of the nodes.
 
 
-def test_ctrl_c(start: Callable[..., Process]) -> None:
-    """It stops all nodes in order, one that was killed before or not."""
+def test_ctrl_c_stops_all_nodes_cleanly_even_if_one_was_killed(
+    start: Callable[..., Process],
+) -> None:
     dev = start("dev", "--port", str(free_base()), until=READY)
     pids = pids_of(dev)
     assert list(pids) == ["node0", "node1", "node2"]
     [directory] = re.findall(r"^The data is in (\S+) until it stops", dev.text, re.M)
     assert sorted(path.name for path in Path(directory).iterdir()) == list(pids)
-    # Every line of a node says whose it is.
+    # Every log line names the node that wrote it.
     assert all(re.search(rf"^{name} \| .*HTTP on", dev.text, re.M) for name in pids)
     assert "\x1b" not in dev.text
     kill(pids["node1"])
@@ -241,8 +244,7 @@ def test_ctrl_c(start: Callable[..., Process]) -> None:
 
 @needs_signals
 @pytest.mark.parametrize("module", ["hraftd.cli.process", "hraftd.lab.cluster"])
-def test_ctrl_c_while_it_starts(module: str) -> None:
-    """It ends without a word, whatever it is just importing."""
+def test_ctrl_c_during_imports_exits_quietly(module: str) -> None:
     interrupted = (
         "import os, signal, sys\n"
         "class Importer:\n"
@@ -256,8 +258,9 @@ def test_ctrl_c_while_it_starts(module: str) -> None:
 
 
 @needs_signals
-def test_a_second_ctrl_c(start: Callable[..., Process]) -> None:
-    """A node that does not stop is ended by asking once more."""
+def test_second_ctrl_c_kills_a_node_that_does_not_stop(
+    start: Callable[..., Process],
+) -> None:
     dev = start("dev", "--port", str(free_base()), "--nodes", "2", until=READY)
     pids = pids_of(dev)
     os.kill(pids["node1"], signal.SIGSTOP)
@@ -267,14 +270,13 @@ def test_a_second_ctrl_c(start: Callable[..., Process]) -> None:
     asked = time.monotonic()
     dev.ctrl_c()
     assert dev.ended() == 0
-    # It has not waited for the node as long as it does by itself.
+    # The command did not wait for its usual shutdown timeout.
     assert time.monotonic() - asked < STOPPED / 2
     assert "node1 was killed" in dev.text
     assert not is_running(pids["node1"])
 
 
-def test_json() -> None:
-    """With ``--json`` a script can read one line, and then use the cluster."""
+def test_json_option_prints_one_line_when_the_cluster_is_ready() -> None:
     dev = subprocess.Popen(
         command("dev", "--json", "--nodes", "2", "--port", str(free_base())),
         cwd=ROOT,
@@ -296,8 +298,9 @@ def test_json() -> None:
     assert not Path(ready["data_dir"]).exists()
 
 
-def test_no_orphans(start: Callable[..., Process], tmp_path: Path) -> None:
-    """The nodes stop even if who started them is killed, and says nothing to them."""
+def test_nodes_stop_when_the_parent_process_is_killed(
+    start: Callable[..., Process], tmp_path: Path
+) -> None:
     for kept in ([], ["--data-dir", str(tmp_path / "data")]):
         words = ("--port", str(free_base()), "--nodes", "2", *kept)
         dev = start("dev", *words, until=READY)
@@ -306,13 +309,13 @@ def test_no_orphans(start: Callable[..., Process], tmp_path: Path) -> None:
         [directory] = re.findall(r"^The data is in ([^ ,]+)", dev.text, re.M)
         dev.process.kill()
         until(lambda pids=pids: not any(map(is_running, pids.values())), "all ended")
-        # What was to go with the cluster does, though nobody was there to see to it.
+        # Temporary data is removed even though the parent could not do it.
         assert Path(directory).exists() == bool(kept)
 
 
 @needs_signals
-def test_a_reader_of_the_logs_that_goes_away() -> None:
-    """``hraftd dev | head`` stops the nodes too, once there is something to say."""
+def test_nodes_stop_when_the_log_reader_closes_the_pipe() -> None:
+    """``hraftd dev | head`` stops the nodes as soon as there is a line to print."""
     dev = subprocess.Popen(
         command("dev", "--port", str(free_base()), "--nodes", "2"),
         cwd=ROOT,
@@ -335,8 +338,10 @@ def test_a_reader_of_the_logs_that_goes_away() -> None:
     dev.stderr.close()
 
 
-def test_data_that_is_kept(start: Callable[..., Process], tmp_path: Path) -> None:
-    """What is printed has the whole path, since it may be typed elsewhere."""
+def test_data_directory_is_kept_and_shown_as_an_absolute_path(
+    start: Callable[..., Process], tmp_path: Path
+) -> None:
+    """The printed commands may be run from another directory."""
     port = free_base()
     at = ("--endpoint", f"localhost:{port}")
     directory = tmp_path.resolve() / "kept"
@@ -355,23 +360,22 @@ def test_data_that_is_kept(start: Callable[..., Process], tmp_path: Path) -> Non
         assert f"the data is kept in {directory}" in dev.text
 
 
-def test_a_port_that_is_taken() -> None:
-    """It is said in one line which, and nothing was started."""
+def test_port_in_use_is_reported_and_no_node_is_started() -> None:
     port = free_base()
-    # Not with bind() alone: it refuses a port whose last connections have just ended.
+    # bind() alone is not enough: it refuses a port with recently closed connections.
     with socket.create_server(("127.0.0.1", port + 1002)):
         done = run("dev", "--port", str(port))
     assert (done.returncode, done.stdout) == (FAILED, "")
     assert done.stderr == (
-        f"hraftd dev: port {port + 1002} is taken; stop what listens there, or take "
+        f"hraftd dev: port {port + 1002} is taken; stop what listens there, or use "
         "--free-ports or another --port\n"
     )
 
 
-def test_a_node_that_cannot_start(
+def test_all_nodes_stop_if_one_fails_to_start(
     start: Callable[..., Process], tmp_path: Path
 ) -> None:
-    """If one ends before there is a cluster, all stop, and its last line says why."""
+    """The error quotes the last line that the failed node printed."""
     kept = ("--data-dir", str(tmp_path / "data"))
     port = ("--port", str(free_base()))
     dev = start("dev", *port, *kept, "--nodes", "2", until=READY)
@@ -383,13 +387,14 @@ def test_a_node_that_cannot_start(
     assert dev.ended() == FAILED
     assert re.search(r"^node1 \| .*hraftd: .*hraftd.sqlite3", dev.text, re.M), dev.text
     assert "hraftd dev: node1 has ended; its last lines above say why" in dev.text
-    # The other one may have been told to while it was still starting.
+    # The other node may have been told to stop while it was still starting.
     assert dev.text.count("has ended, ") == 2
 
 
 @pytest.mark.skipif(sys.platform != "win32", reason="only Windows has cmd.exe")
-def test_cmd_exe(cluster: tuple[Process, str], tmp_path: Path) -> None:
-    """Its quotes and paths arrive, and what is written to a file is UTF-8."""
+def test_cmd_exe_passes_quotes_and_paths_and_redirects_as_utf8(
+    cluster: tuple[Process, str], tmp_path: Path
+) -> None:
     path = f"{Path(sys.executable).parent};{os.environ['PATH']}"
     given = {**os.environ, "PATH": path, "HRAFTD_ENDPOINTS": cluster[1]}
     typed = f"list {{ --level linearizable\nbackup {tmp_path}\\a\\ copy\nget nö\n"
@@ -407,8 +412,8 @@ def test_cmd_exe(cluster: tuple[Process, str], tmp_path: Path) -> None:
 
 
 @needs_signals
-def test_a_process_that_has_ended_can_be_paused() -> None:
-    """It may end by itself just before; that is no error."""
+def test_pausing_a_process_that_has_exited_is_not_an_error() -> None:
+    """The process may exit by itself just before it is paused."""
     child = Child("node0", ["--no-such-option"], Events(), lambda report: None)
     until(lambda: not child.is_running, "it has ended")
     child.pause()
@@ -427,15 +432,14 @@ def test_a_process_that_has_ended_can_be_paused() -> None:
         ({"DISPLAY": "localhost:10.0", "SSH_CONNECTION": "a 1 b 2"}, True, False),
     ],
 )
-def test_only_where_somebody_sees_it(
+def test_browser_opens_only_in_a_local_interactive_session(
     environment: dict[str, str], is_terminal: bool, expected: bool
 ) -> None:
-    """Not without a display or a terminal, over ssh or in CI."""
+    """It stays closed without a display or a terminal, over ssh, and in CI."""
     assert can_be_seen(environment, is_terminal=is_terminal) is expected
 
 
-def test_browser_and_secure() -> None:
-    """``--no-browser`` and ``--secure``."""
+def test_no_browser_and_secure_options_are_parsed() -> None:
     plain = chosen_options(read_options("dev", []))
     assert (plain.browser, plain.secure) == (True, False)
     other = chosen_options(read_options("dev", ["--no-browser", "--secure"]))

@@ -21,7 +21,7 @@ def test_every_command_is_described() -> None:
     assert typed <= set(COMMANDS)
 
 
-def test_statuses_are_those_of_the_program() -> None:
+def test_documented_exit_statuses_match_the_program() -> None:
     """Each one is explained, and no other."""
     listed = [int(number) for number in re.findall(r"^(\d+)  +\w", TEXT, re.M)]
     numbers = [value for value in vars(exit_codes).values() if type(value) is int]

@@ -1,4 +1,4 @@
-"""get, set, delete, list and watch: what they do, what they show, how they end."""
+"""get, set, delete, list and watch: their effects, output and exit statuses."""
 
 from __future__ import annotations
 
@@ -28,8 +28,7 @@ def shell() -> Shell:
     return Shell()
 
 
-def test_set_and_get(shell: Shell) -> None:
-    """What is set at one node is read at another one."""
+def test_value_set_on_one_node_can_be_read_on_another(shell: Shell) -> None:
     done = shell.run("set greeting 'hello world' --endpoint localhost:11001")
     assert (done.status, done.err) == (0, "")
     assert done.out.startswith("done, index ")
@@ -37,15 +36,13 @@ def test_set_and_get(shell: Shell) -> None:
     assert read == Ran(0, "hello world\n", "")
 
 
-def test_raw(shell: Shell) -> None:
-    """``--raw`` writes the value and nothing else."""
+def test_get_raw_prints_only_the_value(shell: Shell) -> None:
     shell.run("set raw 'a\n\nb\t'")
     assert shell.run("get raw --raw").out == "a\n\nb\t"
     assert shell.run("get raw").out == "a\n\nb\t\n"
 
 
-def test_json(shell: Shell) -> None:
-    """Scripts get all that is known, on one line, whatever is in it."""
+def test_json_output_is_one_line_with_all_fields(shell: Shell) -> None:
     text = 'quoted "ü"\n\x1b[31m'
     index = json.loads(shell.run(f"set json '{text}' --json").out)["index"]
     read = shell.run("get json --json")
@@ -60,8 +57,7 @@ def test_json(shell: Shell) -> None:
     assert deleted == {"index": deleted["index"], "deleted": True}
 
 
-def test_a_key_that_is_not_there(shell: Shell) -> None:
-    """Status 3, and nothing where a script would read a value."""
+def test_missing_key_exits_with_3_and_prints_nothing_to_stdout(shell: Shell) -> None:
     assert shell.run("get nothing") == Ran(NOT_MET, "", "there is no key 'nothing'")
     gone = shell.run("delete nothing")
     assert gone == Ran(NOT_MET, "", "there was no key 'nothing'")
@@ -70,8 +66,9 @@ def test_a_key_that_is_not_there(shell: Shell) -> None:
     assert gone.err == "there was no key 'nothing'"
 
 
-def test_conditions(shell: Shell) -> None:
-    """Status 3 where a condition does not hold, and the index that there is."""
+def test_failed_condition_exits_with_3_and_reports_the_current_index(
+    shell: Shell,
+) -> None:
     index = json.loads(shell.run("set lock node1 --if-absent --json").out)["index"]
     again = shell.run("set lock node2 --if-absent")
     assert (again.status, again.out) == (NOT_MET, "")
@@ -85,16 +82,15 @@ def test_conditions(shell: Shell) -> None:
     assert gone == Ran(NOT_MET, "", "nothing was done: there is no key 'nothing'")
 
 
-def test_ttl(shell: Shell) -> None:
-    """A key with a time is gone after it."""
+def test_key_set_with_a_ttl_expires(shell: Shell) -> None:
     shell.run("set brief x --ttl 1.5")
     assert shell.run("get brief").status == 0
     shell.group.ticks(200)
     assert shell.run("get brief").status == NOT_MET
 
 
-def test_a_value_from_the_standard_input() -> None:
-    """It is taken as it is; what is no text, or too much, is refused."""
+def test_value_from_stdin_is_read_verbatim() -> None:
+    """Input that is not text, or is too large, is refused."""
     assert read_value("-", io.BytesIO(b"a\n\n")) == "a\n\n"
     assert read_value("--", io.BytesIO(b"a")) == "--"
     assert read_value("-", io.BytesIO(bytes(8 << 20))) == "\0" * (8 << 20)
@@ -108,8 +104,8 @@ def test_a_value_from_the_standard_input() -> None:
         assert stopped.value.status == FAILED
 
 
-def test_what_no_node_takes(shell: Shell) -> None:
-    """An empty key is a wrong command line; a node refuses one that is too long."""
+def test_empty_and_overlong_keys_are_refused(shell: Shell) -> None:
+    """An empty key is a usage error; an overlong key is refused by the node."""
     empty = shell.run("set '' x")
     assert (empty.status, empty.out) == (USAGE, "")
     assert empty.err.endswith("(see hraftd set --help)")
@@ -118,8 +114,9 @@ def test_what_no_node_takes(shell: Shell) -> None:
     assert "1024" in long.err
 
 
-def test_list(shell: Shell) -> None:
-    """A table with aligned columns, and nothing cut off in a pipe."""
+def test_list_prints_an_aligned_table_and_truncates_nothing_in_a_pipe(
+    shell: Shell,
+) -> None:
     wide = "w" * 300
     shell.run("set l/1 x")
     shell.run(f"set l/日本 {wide}")
@@ -128,12 +125,11 @@ def test_list(shell: Shell) -> None:
     assert [line.split()[0] for line in listed] == ["KEY", "l/1", "l/3", "l/日本"]
     assert listed[2].endswith(r"a\nb")
     assert listed[3].endswith(wide)
-    # As wide as it looks, not as it counts.
+    # Columns are aligned by display width, not by the number of characters.
     assert len(listed[1].partition("x")[0]) == len(listed[3].partition("w")[0]) + 2
 
 
-def test_list_for_scripts(shell: Shell) -> None:
-    """The keys alone, or JSON in each line; after a key, and with a limit."""
+def test_list_supports_keys_json_after_and_limit_options(shell: Shell) -> None:
     for number in range(5):
         shell.run(f"set s/{number} {number}")
     assert shell.run("list s/ --keys").out == "s/0\ns/1\ns/2\ns/3\ns/4\n"
@@ -143,8 +139,9 @@ def test_list_for_scripts(shell: Shell) -> None:
     assert shell.run("list nothing/") == Ran(0, "", "")
 
 
-def test_list_of_many(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All pages are listed, and nothing twice."""
+def test_list_follows_all_pages_without_duplicates(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("hraftd.cli.keys._PAGE", 2)
     for number in range(5):
         shell.run(f"set m/{number} x")
@@ -152,14 +149,13 @@ def test_list_of_many(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     assert shell.run("list m/ --keys").out.split() == keys
     assert shell.run("list m/ --keys --limit 3").out.split() == keys[:3]
     assert shell.run("list m/ --keys --limit 4").out.split() == keys[:4]
-    # The headings stand only above the first page.
+    # The header row is printed only above the first page.
     first, *rows = shell.run("list m/").out.splitlines()
     assert first.split() == ["KEY", "INDEX", "VALUE"]
     assert [row.split()[0] for row in rows] == keys
 
 
-def test_watch(shell: Shell) -> None:
-    """One line for each change, as it happens; Ctrl-C ends it."""
+def test_watch_prints_one_line_per_change_until_ctrl_c(shell: Shell) -> None:
     watching = shell.begin("watch w/")
     scripted = shell.begin("watch w/ --json")
     shell.until(lambda: shell.network.open_connections)
@@ -184,7 +180,7 @@ def test_watch(shell: Shell) -> None:
         running.deed.cancel()
         shell.until(lambda running=running: running.deed.called)
         assert shell.ended(running).status == 130
-    # What is missed is caught up with.
+    # A watch can catch up on changes that it missed.
     later = shell.begin(f"watch w/ --after {first['index']}")
     shell.until(lambda: later.out)
     assert later.out == f"{second['index']}  delete  w/1\n"
@@ -193,11 +189,10 @@ def test_watch(shell: Shell) -> None:
     shell.ended(later)
 
 
-# When it does not work.
+# Failures.
 
 
-def test_somebody_who_waits_is_told() -> None:
-    """At a terminal, after a while and once; a script reads nothing but the end."""
+def test_slow_request_prints_one_notice_and_only_on_a_terminal() -> None:
     told = "no response yet from localhost:11000; trying for 8 s\n"
     shell = Shell(output=Terminal)
     assert "no response yet" not in shell.run("set a b").err
@@ -208,8 +203,9 @@ def test_somebody_who_waits_is_told() -> None:
 
 
 @pytest.mark.parametrize("command", ["get a", "set a b", "watch", "status", "list"])
-def test_nobody_to_wait_for(shell: Shell, command: str) -> None:
-    """When nothing listens, a command does not wait for its timeout."""
+def test_command_fails_before_its_timeout_when_nothing_listens(
+    shell: Shell, command: str
+) -> None:
     began = shell.group.clock.seconds()
     ran = shell.run(f"{command} --endpoint localhost:1 --timeout 60s")
     assert shell.group.clock.seconds() - began < 2
@@ -221,8 +217,8 @@ def test_nobody_to_wait_for(shell: Shell, command: str) -> None:
     )
 
 
-def test_no_majority() -> None:
-    """A write that may or may not happen is status 4; one that did not is 5."""
+def test_write_without_a_majority_exits_with_4_or_5() -> None:
+    """The status is 4 if the outcome is unknown, and 5 if nothing was written."""
     shell = Shell()
     for name in ("node1", "node2"):
         shell.group.cut(name)
@@ -235,8 +231,8 @@ def test_no_majority() -> None:
     assert refused.err.count("try again") == 1
 
 
-def test_keys_in_a_pipe_are_exact(shell: Shell) -> None:
-    """What a script reads it can use as a key again; only a terminal gets escapes."""
+def test_keys_are_not_escaped_in_a_pipe(shell: Shell) -> None:
+    """A script can reuse the keys that it reads; only a terminal gets escapes."""
     keys = ["p/\t\u200b\x07 ", "p/\\x07", "p/caf\u00e9", "p/two\nlines"]
     for key in keys:
         assert shell.run(f"set {shlex.quote(key)} v").status == 0
@@ -249,8 +245,7 @@ def test_keys_in_a_pipe_are_exact(shell: Shell) -> None:
     assert "p/two\\nlines" in table
 
 
-def test_the_name_of_a_file_is_exact() -> None:
-    """It may have bytes that are no text."""
+def test_json_output_preserves_undecodable_bytes_in_a_file_name() -> None:
     output = io.TextIOWrapper(io.BytesIO(), "utf-8")
     Screen(output, output).json("b\udcff")
     assert output.buffer.getvalue() == b'"b\xff"\n'
@@ -259,8 +254,7 @@ def test_the_name_of_a_file_is_exact() -> None:
 # On a terminal.
 
 
-def test_a_terminal_is_as_fast_as_a_pipe() -> None:
-    """A long table costs a terminal about as much processor time as a pipe."""
+def test_printing_a_table_to_a_terminal_is_as_fast_as_to_a_pipe() -> None:
 
     def seconds(output: io.StringIO) -> float:
         screen = Screen(output, output)
@@ -272,12 +266,11 @@ def test_a_terminal_is_as_fast_as_a_pipe() -> None:
     pipe, terminal = (
         min(seconds(kind()) for _ in range(3)) for kind in (io.StringIO, Terminal)
     )
-    # A tenth of a millisecond for each row is far more than either takes.
+    # 0.1 ms per row is far more than either needs.
     assert terminal < 5 * pipe + 0.3
 
 
-def test_nothing_from_the_cluster_moves_the_cursor() -> None:
-    """On a terminal, control characters are escapes, and lines stay lines."""
+def test_control_characters_are_escaped_on_a_terminal() -> None:
     shell = Shell(output=Terminal)
     shell.run("set 'e/\x1b[2J' 'a\n\x07\u202eb'")
     for command in ("get 'e/\x1b[2J'", "list e/", "list e/ --keys"):
@@ -287,15 +280,16 @@ def test_nothing_from_the_cluster_moves_the_cursor() -> None:
         assert "\u202e" not in out
         assert "\\x07" in out or "--keys" in command
     assert shell.run("get 'e/\x1b[2J'").out == "a\n\\x07\\u202eb\n"
-    # Some terminals take U+009B for Escape and a bracket.
+    # Some terminals interpret U+009B as Escape followed by a bracket.
     shell.run("set ö 'a\x9b2J\u202eb'")
     out = shell.run("get ö --json").out
     assert out.isascii()
     assert json.loads(out)["value"] == "a\x9b2J\u202eb"
 
 
-def test_a_table_fits_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A value that is wider than the terminal ends in an ellipsis, a row is a line."""
+def test_wide_values_are_truncated_to_fit_the_terminal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("COLUMNS", "60")
     shell = Shell(output=Terminal)
     shell.run(f"set wide {'w' * 5000}")
@@ -304,7 +298,7 @@ def test_a_table_fits_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "www…" in lines[1]
 
 
-def test_delete_prefix(shell: Shell) -> None:
+def test_delete_prefix_removes_only_the_matching_keys(shell: Shell) -> None:
     for key in ("tree/a", "tree/b/c", "trees"):
         shell.run(f"set {key} 1")
     assert shell.run("delete --prefix ''").status == USAGE
@@ -315,7 +309,7 @@ def test_delete_prefix(shell: Shell) -> None:
     assert json.loads(shell.run("delete --prefix tree/ --json").out)["deleted"] == 0
 
 
-def test_ttl_is_shown_changed_and_kept() -> None:
+def test_ttl_can_be_shown_changed_and_kept() -> None:
     shell = Shell()
     assert shell.run("ttl a").status == shell.run("ttl a 1h").status == NOT_MET
     shell.run("set a 1")
@@ -344,7 +338,7 @@ def test_get_waits_for_a_key(shell: Shell) -> None:
     assert shell.ended(waiting) == Ran(0, "yes\n", "")
 
 
-def test_get_waits_for_the_cluster_too() -> None:
+def test_get_wait_also_waits_for_an_unreachable_cluster() -> None:
     shell = Shell()
     shell.run("set ready yes")
     site = shell.network.sites.pop("localhost:11000")

@@ -1,4 +1,4 @@
-"""status, nodes, remove and transfer: the cluster at a glance, and changes of it."""
+"""status, nodes, remove and transfer: inspecting and changing the cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from . import Shell, Terminal
 
 
 class _Stale(Resource):
-    """A node that says what it is told to."""
+    """A fake node that responds with a fixed status."""
 
     isLeaf = True
 
@@ -30,16 +30,15 @@ class _Stale(Resource):
 
 
 def rows_of(out: str) -> dict[str, list[str]]:
-    """Return the rows of a table by the id in them."""
+    """Return the rows of a table, keyed by node id."""
     rows = [line.removeprefix("*").split() for line in out.splitlines()]
     return {row[0]: row[1:] for row in rows if row and row[0].startswith("node")}
 
 
-def test_status_of_a_healthy_cluster() -> None:
-    """Every member is there, the leader is marked, and nobody lags behind."""
+def test_status_lists_all_members_and_marks_the_leader() -> None:
     shell = Shell()
     shell.run("set a b")
-    # Whoever is asked, the leader's knowledge is shown.
+    # The leader's view is shown, whichever node is queried.
     ran = shell.run("status --endpoint localhost:11002")
     assert (ran.status, ran.err) == (0, "")
     first, second, head, *table = ran.out.splitlines()
@@ -56,8 +55,7 @@ def test_status_of_a_healthy_cluster() -> None:
     assert all(row[-2:] == ["1", "key"] for row in rows.values())
 
 
-def test_status_shows_who_is_not_there() -> None:
-    """A member that does not answer is shown as such, with how far it is behind."""
+def test_status_shows_an_unreachable_member_and_its_lag() -> None:
     shell = Shell()
     shell.lose(2)
     shell.run("set a b")
@@ -79,8 +77,8 @@ def test_status_shows_who_is_not_there() -> None:
     assert here["status"]["last_applied"] >= 7
 
 
-def test_status_names_weaknesses() -> None:
-    """What an administrator should mend is there, and which nodes have other users."""
+def test_status_reports_problems_that_an_administrator_should_fix() -> None:
+    """Nodes whose users differ are reported too."""
     shell = Shell()
     members = [
         {
@@ -102,8 +100,7 @@ def test_status_names_weaknesses() -> None:
     assert "users" not in shell.run("status").out
 
 
-def test_a_member_that_hangs_holds_nobody_up() -> None:
-    """One that takes connections and says nothing is given two seconds."""
+def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:
     shell = Shell()
     connect = shell.network.connect
 
@@ -118,11 +115,10 @@ def test_a_member_that_hangs_holds_nobody_up() -> None:
     assert shell.group.clock.seconds() - before < 4
 
 
-def test_status_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    """
-    Each member has one line, on a terminal of the usual width, and the leader's is
-    coloured.
-    """
+def test_status_fits_80_columns_and_colours_the_leader(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each member takes one line on a terminal of the usual width."""
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.delenv("NO_COLOR", raising=False)
@@ -139,8 +135,7 @@ def test_status_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     assert reason.startswith("node2: ")
 
 
-def test_status_without_a_leader() -> None:
-    """Status 5 where nobody leads, behind what there is to see."""
+def test_status_without_a_leader_prints_the_table_and_exits_with_5() -> None:
     shell = Shell()
     shell.lose(0)
     shell.lose(1)
@@ -155,8 +150,7 @@ def test_status_without_a_leader() -> None:
     assert json.loads(ran.out)["leader"] is None
 
 
-def test_status_without_the_leaders_port() -> None:
-    """If only the HTTP port of the leader is unreachable, the others say who leads."""
+def test_status_names_the_leader_even_if_its_http_port_is_unreachable() -> None:
     shell = Shell()
     away = shell.network.sites.pop("localhost:11000")
     ran = shell.run("status --endpoint localhost:11002")
@@ -166,14 +160,14 @@ def test_status_without_the_leaders_port() -> None:
     assert re.search(r"^\*  node0  leader .* unreachable$", ran.out, re.M)
     document = json.loads(shell.run("status --json --endpoint localhost:11002").out)
     assert (document["leader"], document["term"]) == ("node0", 2)
-    # The user may know another way to it than the cluster does.
+    # The user may know an address for the leader that the cluster does not.
     shell.network.sites["forwarded:1"] = away
     ran = shell.run("status --endpoint forwarded:1")
     assert "node0 leads, term 2; 3 of 3 members answer" in ran.out
     assert "according to" not in ran.out
 
 
-def test_a_node_that_has_not_joined() -> None:
+def test_status_says_no_cluster_yet_before_the_node_has_joined() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status |= {"cluster": None, "leader": None, "role": "learner", "members": []}
@@ -182,13 +176,12 @@ def test_a_node_that_has_not_joined() -> None:
     assert shell.run("status").out.startswith("No cluster yet\nnobody leads")
 
 
-def test_two_who_think_that_they_lead() -> None:
-    """Of these the one of the later term does."""
+def test_status_believes_the_later_term_when_two_nodes_claim_to_lead() -> None:
     shell = Shell()
     old = json.loads(shell.run("status --json").out)["members"][0]["status"]
     assert old["role"] == "leader"
     shell.run("transfer node1")
-    # It has not noticed, and still says what it said before.
+    # The old leader has not noticed, and still reports its previous status.
     site = Site(_Stale(old))
     site.timeOut = None
     shell.network.sites["localhost:11000"] = site
@@ -215,10 +208,10 @@ def test_two_who_think_that_they_lead() -> None:
         (None, 25, "", None),
     ],
 )
-def test_how_many_may_fail(
+def test_status_shows_how_many_more_failures_are_tolerated(
     tolerated: int | None, silence: int, said: str, why: str | None
 ) -> None:
-    """The leader knows that, and who is missing; an earlier version does not say it."""
+    """The leader reports the number and the missing nodes; older versions do not."""
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status.pop("failures_tolerated", None)
@@ -237,7 +230,7 @@ def test_how_many_may_fail(
     assert document["failures_tolerated"] == tolerated
 
 
-def test_a_member_whose_disk_hangs_is_not_called_silent() -> None:
+def test_a_member_whose_disk_hangs_is_not_reported_as_silent() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status["failures_tolerated"], status["members"][1]["last_contact_ms"] = 0, 3000
@@ -252,7 +245,7 @@ def test_a_member_whose_disk_hangs_is_not_called_silent() -> None:
     ]
 
 
-def test_slow_parts_are_named() -> None:
+def test_status_names_slow_disks_and_links() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status["slow"] = [
@@ -267,8 +260,7 @@ def test_slow_parts_are_named() -> None:
     ]
 
 
-def test_a_node_that_has_missed_something() -> None:
-    """Who belongs to the cluster is what the leader says, whoever was asked."""
+def test_status_uses_the_leaders_member_list_when_a_stale_node_is_asked() -> None:
     shell = Shell()
     shell.group.cut("node2")
     shell.join(3)
@@ -277,8 +269,7 @@ def test_a_node_that_has_missed_something() -> None:
     assert "4 of 4 members answer" in ran.out
 
 
-def test_another_node_at_the_address() -> None:
-    """Whoever answers at a member's address is not taken for that member."""
+def test_another_node_at_a_members_address_is_not_mistaken_for_it() -> None:
     shell = Shell()
     sites = shell.network.sites
     sites["localhost:11001"] = sites["localhost:11002"]
@@ -287,8 +278,8 @@ def test_another_node_at_the_address() -> None:
     assert "2 of 3 members answer" in ran.out
 
 
-def test_status_of_one_that_was_removed() -> None:
-    """It still leads to the cluster that it was in, and is not among its members."""
+def test_status_via_a_removed_node_shows_its_former_cluster() -> None:
+    """The removed node is not listed among the members."""
     shell = Shell()
     assert shell.run("remove node2").status == 0
     shell.until(lambda: shell.group.servers["node2"].status().role == "removed")
@@ -298,8 +289,7 @@ def test_status_of_one_that_was_removed() -> None:
     assert "node2: this node was removed from the cluster" in ran.out
 
 
-def test_status_of_one_that_has_not_joined() -> None:
-    """It is shown alone: there is no cluster that it knows."""
+def test_status_of_a_node_that_has_not_joined_shows_only_that_node() -> None:
     shell = Shell()
     shell.group.start("node3")
     shell.serve("node3")
@@ -310,8 +300,7 @@ def test_status_of_one_that_has_not_joined() -> None:
     assert json.loads(document.out)["members"][0]["role"] == "learner"
 
 
-def test_nodes() -> None:
-    """The members in a table, the leader marked; for scripts a list."""
+def test_nodes_lists_the_members_as_a_table_or_as_json() -> None:
     shell = Shell()
     ran = shell.run("nodes")
     assert ran.status == 0
@@ -328,8 +317,7 @@ def test_nodes() -> None:
     assert listed[0]["role"] == "leader"
 
 
-def test_remove() -> None:
-    """A member is removed through any node; one that there is not is refused."""
+def test_remove_works_through_any_node_and_refuses_an_unknown_member() -> None:
     shell = Shell()
     ran = shell.run("remove node2 --endpoint localhost:11001")
     assert (ran.status, ran.err) == (0, "")
@@ -341,8 +329,7 @@ def test_remove() -> None:
     assert "no member of this cluster is called node2" in again.err
 
 
-def test_transfer() -> None:
-    """Leadership goes to who is named, or to anybody."""
+def test_transfer_moves_leadership_with_or_without_a_named_target() -> None:
     shell = Shell()
     ran = shell.run("transfer node1 --endpoint localhost:11002")
     assert (ran.status, ran.out) == (0, "node1 leads, term 3\n")
@@ -356,8 +343,8 @@ def test_transfer() -> None:
     assert refused.status == FAILED
 
 
-def test_a_request_that_ends_without_an_answer() -> None:
-    """A removal whose connection breaks may have been done: status 4."""
+def test_remove_exits_with_4_when_the_response_is_lost() -> None:
+    """The member may have been removed before the connection broke."""
     shell = Shell()
     connect = shell.network.connect
     writes = []
@@ -394,6 +381,7 @@ def test_a_request_that_ends_without_an_answer() -> None:
         (90_000_000, "25 h ago"),
     ],
 )
-def test_when_somebody_was_heard(milliseconds: int, said: str) -> None:
-    """A node that has been away for a day is not so for millions of milliseconds."""
+def test_time_since_last_contact_is_shown_in_a_readable_unit(
+    milliseconds: int, said: str
+) -> None:
     assert _ago(milliseconds) == said

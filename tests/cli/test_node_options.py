@@ -1,4 +1,4 @@
-"""The command line of a node: what it makes of options, and what it refuses."""
+"""The command line of a node: how options are parsed, and which are refused."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ def settings_of(*arguments: str) -> Settings:
 
 
 def refusal_of(*arguments: str) -> str:
-    """Return the line that a command line ends with."""
+    """Return the error message that a command line exits with."""
     with pytest.raises(SystemExit) as ended:
         Options().parseOptions(list(arguments))
     line = ended.value.code
-    # Python prints a text to the standard error, and ends with status 1.
+    # Python prints a string exit code to standard error, and exits with status 1.
     assert isinstance(line, str)
     assert line.startswith("hraftd: ")
     assert line.endswith(" (see hraftd --help)")
@@ -44,8 +44,8 @@ def refusal_of(*arguments: str) -> str:
 
 
 class TestSettings:
-    def test_defaults(self) -> None:
-        """Without options: loopback, a cluster of one, a folder named after it."""
+    def test_default_is_a_single_node_cluster_on_loopback(self) -> None:
+        """The data directory is named after the node."""
         settings = settings_of()
         assert settings == Settings(
             me=Server("localhost:12000", "localhost:12000", "localhost:11000"),
@@ -64,24 +64,23 @@ class TestSettings:
         assert settings.limits.max_value_bytes == 1 << 20
         assert settings.limits.max_body_bytes == 8 << 20
 
-    def test_together(self) -> None:
-        """How many nodes begin a cluster together, which have to be named."""
+    def test_expect_sets_the_bootstrap_size_and_requires_join(self) -> None:
         assert settings_of("--expect", "3", "--join", "a:1").expect == 3
         assert "--expect needs --join" in refusal_of("--expect", "3")
         assert "'no' is not a number of nodes" in refusal_of(
             "--expect", "no", "--join", "a:1"
         )
 
-    def test_silence(self) -> None:
-        """When silent members lose their vote and their place; 0 is never."""
+    def test_dead_after_and_forget_after_set_the_vote_policy(self) -> None:
+        """They say when a silent member is demoted and removed; 0 means never."""
         settings = settings_of("--dead-after", "5m", "--forget-after", "0")
         assert settings.votes == VotePolicy(300, 0)
         assert "--dead-after: 10ms is too short; use 0" in refusal_of(
             "--dead-after", "10ms"
         )
 
-    def test_election_timeout(self) -> None:
-        """It cannot be shorter than what the leases of other nodes rely on."""
+    def test_election_timeout_is_configurable_but_has_a_minimum(self) -> None:
+        """The leases of other nodes rely on that minimum."""
         assert settings_of().timing == Timing()
         assert settings_of("--election-timeout", "2s").timing == Timing(80)
         for value, reason in (
@@ -91,8 +90,7 @@ class TestSettings:
         ):
             assert reason in refusal_of("--election-timeout", value)
 
-    def test_everything(self) -> None:
-        """Each option arrives where it belongs."""
+    def test_each_option_reaches_its_setting(self) -> None:
         settings = settings_of(
             *("--id", "node1", "--haddr", "0.0.0.0:1", "--raddr", "[::]:2"),
             *("--hadv", "db1.example.org:3", "--radv", "[2001:db8::1]:4"),
@@ -116,8 +114,7 @@ class TestSettings:
         assert settings.limits.max_value_bytes == 200
         assert settings.data_dir == Path("/data")
 
-    def test_allowed_origins(self) -> None:
-        """Pages of other sites are named one by one; a path is an error."""
+    def test_allow_origin_is_repeatable_and_refuses_a_path(self) -> None:
         settings = settings_of(
             *("--allow-origin", "http://localhost:3000/"),
             *("--allow-origin", "https://Example.org:443"),
@@ -130,7 +127,7 @@ class TestSettings:
         with pytest.raises(SystemExit, match="'localhost' is not the origin"):
             settings_of("--allow-origin", "localhost")
 
-    def test_proxies(self) -> None:
+    def test_trust_proxy_accepts_addresses_and_networks_but_not_names(self) -> None:
         typed = "--trust-proxy", "10.0.0.5, fd00::1", "--trust-proxy", "10.1.0.0/24"
         proxies = settings_of(*typed).trusted_proxies
         found = [str(each) for each in proxies]
@@ -139,8 +136,9 @@ class TestSettings:
         with pytest.raises(SystemExit, match="--trust-proxy: 'nginx' does not"):
             settings_of("--trust-proxy", "nginx")
 
-    def test_secure(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The directory is taken as it is; members are asked with TLS in any case."""
+    def test_secure_option_sets_the_directory_and_always_joins_over_tls(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         settings = settings_of("--secure", "secure", "--join", "https://a:1, b:2")
         hadv = settings_of("--secure=x", "--hadv", "https://db:1/")
         assert hadv.me.http == "db:1"
@@ -164,18 +162,20 @@ class TestSettings:
             ("-insecure-too -version -help", "--insecure-too --version --help"),
             ("-inmem=true --nonvoter=1", "--inmem --nonvoter"),
             ("--inmem=no -nonvoter=false", ""),
-            # What hraftd does not know stays as it was typed, for the error to name it.
+            # Unknown options are left as typed, so that the error can quote them.
             ("-bogus -n -", "-bogus -n -"),
             # A directory that looks like an option.
             ("-inmem -- -id", "--inmem -- -id"),
         ],
     )
-    def test_as_in_go(self, typed: str, meant: str) -> None:
-        """Long options may have one dash, and flags a value."""
+    def test_go_style_single_dash_options_and_flag_values_are_accepted(
+        self, typed: str, meant: str
+    ) -> None:
         assert Options().as_spelled(typed.split()) == meant.split()
 
-    def test_bare_word(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """A directory that exists needs no path, nor does the default one."""
+    def test_existing_or_default_data_directory_may_be_a_bare_name(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.chdir(tmp_path)
         for last in (), ("--join", "localhost:1"), ("--insecure-too", "--secure=x"):
             settings = settings_of("--id", "node0", *last, "node0")
@@ -185,21 +185,21 @@ class TestSettings:
         assert settings_of("--id", "node0", "data").data_dir == Path("data")
 
     @pytest.mark.parametrize("level", list(LogLevel.iterconstants()))
-    def test_log_level(self, level: object) -> None:
-        """Each level of Twisted's logger has its name; the default is info."""
+    def test_log_level_accepts_every_twisted_level_and_defaults_to_info(
+        self, level: object
+    ) -> None:
         options = Options()
         options.parseOptions([])
         assert options.log_level is LogLevel.info
         options.parseOptions(["--log-level", level.name])
         assert options.log_level is level
 
-    def test_in_memory(self) -> None:
-        """In memory there is no directory, also where one is named."""
+    def test_inmem_ignores_the_data_directory(self) -> None:
         assert settings_of("--inmem").data_dir is None
         assert settings_of("--inmem", "./there").data_dir is None
 
-    def test_endpoint_strings(self) -> None:
-        """An endpoint string is taken as it is; TCP says itself what others dial."""
+    def test_endpoint_strings_are_accepted_as_listen_addresses(self) -> None:
+        """For a TCP endpoint, the advertised address is derived from the string."""
         settings = settings_of(
             *("--raddr", "tcp:2:interface=127.0.0.1"),
             *("--haddr", "unix:/run/hraftd", "--hadv", "localhost:80"),
@@ -217,8 +217,9 @@ class TestSettings:
             ("ünï", "ünï"),
         ],
     )
-    def test_folder_of_an_id(self, server_id: str, folder: str) -> None:
-        """Whatever an id may hold, a folder can be named after it everywhere."""
+    def test_default_directory_name_is_portable_for_any_node_id(
+        self, server_id: str, folder: str
+    ) -> None:
         assert settings_of("--id", server_id).data_dir == Path(folder)
 
 
@@ -275,11 +276,11 @@ WRONG = [
     (["./a", "b"], "'b' is one argument too many"),
     (["./a", "--id", "b"], "'--id' is one argument too many"),
     ([""], "DATA_DIR is empty"),
-    # What later versions will know is not taken and ignored by this one.
+    # An option of a later version is refused, not silently ignored.
     (["--max-ttl", "5"], "option --max-ttl not recognized"),
 ]
 if sys.platform != "win32":
-    # Windows guesses where the folder of such a user would be.
+    # Windows guesses the home directory of an unknown user.
     WRONG += [
         (["~nobody.of.this.name/x"], "DATA_DIR ~nobody.of.this.name/x: "),
         (["~nobody.of.this.name\0/x"], "DATA_DIR ~nobody.of.this.name"),
@@ -289,11 +290,15 @@ if sys.platform != "win32":
 @pytest.mark.parametrize(
     ("arguments", "said"), WRONG, ids=[" ".join(words)[:40] for words, _ in WRONG]
 )
-def test_wrong_option(arguments: Sequence[str], said: str) -> None:
+def test_invalid_options_are_refused_with_an_explanation(
+    arguments: Sequence[str], said: str
+) -> None:
     assert said in refusal_of(*arguments)
 
 
-def test_version(capsys: pytest.CaptureFixture[str]) -> None:
+def test_version_option_prints_the_version_and_exits(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     with pytest.raises(SystemExit) as ended:
         Options().parseOptions(["--version"])
     assert ended.value.code == 0
@@ -308,14 +313,13 @@ def test_version(capsys: pytest.CaptureFixture[str]) -> None:
         ("twistd", "--help", "[options] [DATA_DIR]"),
     ],
 )
-def test_help(
+def test_help_names_the_command_and_every_option(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     command: str,
     option: str,
     synopsis: str,
 ) -> None:
-    """Help begins with the command that was typed, names every option, and is 0."""
     monkeypatch.setattr(sys, "argv", [command])
     with pytest.raises(SystemExit) as ended:
         Options().parseOptions([option])
@@ -331,15 +335,17 @@ class TestEnvironment:
 
     @staticmethod
     def start(*arguments: str) -> Options:
-        """Parse the command line of a process that is to run a node."""
+        """Parse the command line of a process that runs a node."""
         command = ServerOptions()
         command.parseOptions(["hraftd", *arguments])
         options = command.subOptions
         assert isinstance(options, Options)
         return options
 
-    def test_secure(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """HRAFTD_SECURE is a default for a process of its own, unless it is empty."""
+    def test_hraftd_secure_variable_is_the_default_for_a_standalone_node(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """An empty value is ignored."""
         for value, arguments, meant in (
             ("a", (), Path("a")),
             ("a", ("--secure", "b"), Path("b")),
@@ -360,10 +366,9 @@ class TestEnvironment:
             ("HRAFTD_OPTS", "HRAFTD_OPTIONS=..."),
         ],
     )
-    def test_unknown(
+    def test_unsupported_variable_is_an_error_even_if_empty(
         self, monkeypatch: pytest.MonkeyPatch, name: str, said: str
     ) -> None:
-        """A setting that nobody reads is an error, even if it is empty."""
         monkeypatch.setenv(name, "")
         with pytest.raises(SystemExit, match=f"{name} in the environment") as ended:
             self.start()
@@ -385,8 +390,9 @@ class TestEnvironment:
             *("HRAFTD_0_SERVICE_HOST", "HRAFTD_0_PORT_11000_TCP_PROTO", "HRAFTD_NAME"),
         ],
     )
-    def test_known(self, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-        """The unit's own settings are fine, and so are those of others."""
+    def test_variables_of_systemd_clients_and_containers_are_accepted(
+        self, monkeypatch: pytest.MonkeyPatch, name: str
+    ) -> None:
         monkeypatch.setenv(name, "x")
         self.start()
 

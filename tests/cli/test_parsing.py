@@ -1,4 +1,4 @@
-"""What is typed behind ``hraftd``: what is meant, and what is refused in one line."""
+"""Parsing the arguments of ``hraftd``, and the one-line errors for invalid ones."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from pathlib import Path
 
-#: Those that need to know what a node is.
+#: The commands that depend on the node's code.
 OF_NODES = {"dev", "completion", "manual", "recover"}
 
 
 def options_of(line: str) -> Namespace:
-    """Return what a command line means."""
+    """Return the options parsed from a command line."""
     name, *arguments = line.split(" ")
     return read_options(name, arguments)
 
 
 def refusal_of(line: str) -> str:
-    """Return what is said about a command line that is wrong."""
+    """Return the error message for an invalid command line."""
     with pytest.raises(CommandError) as stopped:
         options_of(line)
     assert stopped.value.status == USAGE
@@ -45,18 +45,16 @@ def refusal_of(line: str) -> str:
     return text
 
 
-def test_every_command_is_there() -> None:
-    """Each one that is listed has options and does something, and no other does."""
+def test_listed_commands_are_exactly_the_implemented_ones() -> None:
     others = {"shell", "lock", "run", *security.ACTIONS, *OF_NODES}
     assert set(ACTIONS) | others == set(COMMANDS)
     assert set(COMMANDS) > CHANGES
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_help(
+def test_command_help_lists_exit_statuses_and_fits_80_columns(
     name: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each command explains itself, and how it can end, in 80 columns."""
     monkeypatch.setenv("COLUMNS", "80")
     with pytest.raises(SystemExit) as ended:
         read_options(name, ["--help"])
@@ -75,8 +73,8 @@ def test_help(
         ("get k --endpoint a:1 --endpoint :2", "endpoint", ["a:1", "localhost:2"]),
         ("get k --endpoint https://a:1/", "endpoint", ["https://a:1"]),
         ("set k v --ttl 500ms", "ttl", 0.5),
-        # Anything can be a value; behind -- also what begins with a dash or looks like
-        # an option.
+        # Anything can be a value. After --, so can a word that begins with a dash or
+        # looks like an option.
         ("set k v", "value", "v"),
         ("set k -7", "value", "-7"),
         ("set -- -k -v", "value", "-v"),
@@ -86,13 +84,16 @@ def test_help(
         ("set k -- \u2013json", "value", "\u2013json"),
     ],
 )
-def test_what_is_meant(typed: str, option: str, value: Any) -> None:
-    """Each option and argument has its value."""
+def test_options_and_arguments_are_parsed_to_their_values(
+    typed: str, option: str, value: Any
+) -> None:
     assert getattr(options_of(typed), option) == value
 
 
-def test_endpoints_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A variable names them if no option does; an error names the variable."""
+def test_endpoints_default_to_the_environment_variable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """If the value is invalid, the error names the variable."""
     monkeypatch.setenv("HRAFTD_ENDPOINTS", "a:1, http://b:2/")
     assert options_of("get k").endpoint == ["a:1", "b:2"]
     assert options_of("get k --endpoint c:3").endpoint == ["c:3"]
@@ -104,7 +105,9 @@ def test_endpoints_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     assert stopped.value.status == USAGE
 
 
-def test_endpoint_may_be_singular_or_plural(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endpoint_option_and_variable_may_be_singular_or_plural(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("HRAFTD_ENDPOINT", "a:1")
     assert options_of("get k").endpoint == ["a:1"]
     typed = "get k --endpoints b:2,c:3 --endpoint d:4"
@@ -118,7 +121,7 @@ def test_endpoint_may_be_singular_or_plural(monkeypatch: pytest.MonkeyPatch) -> 
         ("get", "required: KEY"),
         ("get a b", "unrecognized arguments: b"),
         ("get a --levl weak", "unrecognized arguments: --levl weak"),
-        # No option may be cut short: a later one could begin alike.
+        # Options cannot be abbreviated: a future option could have the same prefix.
         ("get a --end a:1", "unrecognized arguments: --end a:1"),
         ("get a --level soon", "invalid choice: 'soon'"),
         ("get a --endpoint nowhere", "--endpoint"),
@@ -139,24 +142,25 @@ def test_endpoint_may_be_singular_or_plural(monkeypatch: pytest.MonkeyPatch) -> 
         ("dev --port 65000", "expected 1 to 64000"),
         ("dev --port 1 --free-ports", "not allowed with"),
         ("dev data", "unrecognized arguments: data"),
-        # A key in another encoding than the system's.
+        # A key that is not in the system's encoding.
         ("get \udcff", "it is not UTF-8"),
-        # A dash of a word processor is not taken for a part of a key.
+        # A typographic dash from a word processor is not mistaken for part of a key.
         ("list \u2013json", "type --json"),
         ("get k \u2014endpoint=a:1", "type --endpoint=a:1"),
         ("get k \u2013-raw", "type --raw"),
     ],
 )
-def test_refusals(typed: str, said: str) -> None:
-    """What is wrong is said in one line, with status 2."""
+def test_invalid_command_line_gives_a_one_line_error_and_status_2(
+    typed: str, said: str
+) -> None:
     assert said in refusal_of(typed)
 
 
-# Who is meant.
+# Choosing between a command and a node.
 
 
 def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
-    """Type that, and return what was run: a command's name, or a node's arguments."""
+    """Run ``hraftd``, and return the command or the node that it would start."""
     ran = []
 
     def command(name: str, rest: list[str], action: object) -> int:
@@ -180,17 +184,17 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
 @pytest.mark.parametrize(
     ("typed", "meant"),
     [
-        # The first word may be a command, whose status is that of the process.
+        # The first word may be a command; its status becomes the exit status.
         *((f"{name} a --json", f"{name}: a --json") for name in sorted(COMMANDS)),
-        # What all commands have may stand before each of them.
+        # Options that all commands share may come before the command.
         ("--endpoint a:1 get k", "get: --endpoint a:1 k"),
         ("--endpoint=a:1 --json --timeout 2s get k", None),
         ("--endpoint a:1 set get v", "set: --endpoint a:1 get v"),
         ("--secure d status", "status: --secure d"),
         ("--secure d --id get", "node: --secure d --id get"),
         ("--secure d", "node: --secure d"),
-        # Everything else runs a node. A directory that is named like a command can be
-        # written with its path.
+        # Everything else runs a node. A directory with the name of a command can be
+        # given as a path.
         *(
             (typed, f"node: {typed}")
             for typed in ("", "./get", "-- get", "~/node0", "/data/node0", "data/node0")
@@ -199,10 +203,9 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
         ("./gets", "node: ./gets"),
     ],
 )
-def test_what_runs(
+def test_arguments_decide_whether_a_command_or_a_node_runs(
     monkeypatch: pytest.MonkeyPatch, typed: str, meant: str | None
 ) -> None:
-    """A command, or a node."""
     meant = meant or "get: " + typed.replace(" get", "")
     assert run(monkeypatch, *typed.split()) == meant
 
@@ -215,13 +218,12 @@ def test_what_runs(
         ("--json --id node0", "hraftd --json status"),
     ],
 )
-def test_options_without_a_command(
+def test_client_options_without_a_command_do_not_start_a_node(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     typed: str,
     example: str,
 ) -> None:
-    """An option of commands starts no node."""
     monkeypatch.setattr(sys, "argv", ["hraftd", *typed.split()])
     monkeypatch.setattr(twistd, "run", lambda: pytest.fail("a node was started"))
     with pytest.raises(SystemExit) as ended:
@@ -244,14 +246,14 @@ def test_options_without_a_command(
         (["node0"], "hraftd --help lists the commands"),
     ],
 )
-def test_unknown_word(
+def test_unknown_command_gets_a_hint_unless_it_names_a_directory(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     tmp_path: Path,
     words: list[str],
     said: str,
 ) -> None:
-    """A word that is no command starts a node only if there is such a directory."""
+    """If a directory of that name exists, a node is started on it."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "argv", ["hraftd", *words])
     monkeypatch.setattr(twistd, "run", lambda: pytest.fail("a node was started"))
@@ -292,16 +294,17 @@ def test_existing_data_directory_may_have_the_name_of_a_newer_command(
         (["help", "recover"], "usage: hraftd recover "),
     ],
 )
-def test_help_as_a_word(words: list[str], shown: str, tmp_path: Path) -> None:
-    """``hraftd help`` is ``hraftd --help``, and so for each command."""
+def test_help_command_is_the_same_as_the_help_option(
+    words: list[str], shown: str, tmp_path: Path
+) -> None:
     done = run_line(command(*words), cwd=tmp_path)
     assert done.stdout.startswith(shown)
 
 
-def test_help_of_the_node_names_the_commands(
+def test_top_level_help_lists_all_commands(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """``hraftd --help`` lists all, and says how to name a directory like one."""
+    """The help also explains how to pass a directory with the name of a command."""
     from hraftd.cli.tap import Options
 
     monkeypatch.setattr(sys, "argv", ["hraftd", "--help"])
@@ -314,10 +317,10 @@ def test_help_of_the_node_names_the_commands(
     assert "as a path: ./get" in text
 
 
-def test_help_of_the_plugin_does_not(
+def test_twistd_plugin_help_does_not_list_commands(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """``twistd hraftd --help`` speaks of nodes only: it has no such commands."""
+    """``twistd hraftd`` only runs nodes."""
     from hraftd.cli.tap import Options
 
     monkeypatch.setattr(sys, "argv", ["twistd", "hraftd", "--help"])
@@ -335,7 +338,7 @@ def imported_by(*arguments: str) -> set[str]:
 
 
 def test_commands_import_only_what_they_use() -> None:
-    """That is most of the time that a short command takes."""
+    """Imports account for most of a short command's run time."""
     imported = imported_by("get", "a", "--endpoint", "localhost:1")
     assert "hraftd.client" in imported
     assert not imported & {"rich", "cryptography", "klein", "sqlite3", "hraftd.node"}

@@ -1,4 +1,4 @@
-"""``hraftd recover``: what it shows, and what it asks before it changes a node."""
+"""``hraftd recover``: its output, and the confirmation before it changes a node."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ NEW = Configuration(
 
 
 class _Operator:
-    """Somebody at a terminal, with a stopped node and a file of members."""
+    """A user at a terminal, with a stopped node and a members file."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.data_dir = directory / "data"
@@ -60,7 +60,7 @@ class _Operator:
         self.members_file.write_text(json.dumps(document), "utf-8")
 
     def recovers(self, *options: str, types: str = "") -> int:
-        """Run the command, answer what it asks, and return its exit status."""
+        """Run the command, answer its prompt, and return its exit status."""
         arguments = [*options, str(self.data_dir), str(self.members_file)]
         self._monkeypatch.setattr(sys, "stdin", io.StringIO(types))
         return run_command("recover", arguments, recover)
@@ -73,17 +73,13 @@ class _Operator:
 
 @pytest.fixture
 def operator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> _Operator:
-    """Return somebody who has no time to read a manual."""
     return _Operator(tmp_path, monkeypatch)
 
 
-def test_recovers_on_yes(
+def test_recover_explains_its_plan_and_proceeds_on_yes(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """
-    ``hraftd recover`` says what it has found, what it will do and what may go wrong,
-    and does it when the operator types yes.
-    """
+    """The command reports what it found, what it will do and what may go wrong."""
     assert operator.recovers(types="yes\n") == DONE
     assert operator.members == NEW
     said = capsys.readouterr()
@@ -102,10 +98,9 @@ def test_recovers_on_yes(
     assert rest.endswith("\nnode0 is recovered; recover node1 too, then start all.\n")
 
 
-def test_recovers_without_asking(
+def test_yes_option_skips_the_prompt_but_still_warns(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """With ``--yes`` it does not ask, but warns all the same."""
     operator.writes(MEMBERS)
     operator.recovers("--yes")
     assert operator.members == MEMBERS
@@ -117,13 +112,12 @@ def test_recovers_without_asking(
 
 
 @pytest.mark.parametrize("is_secure", [False, True])
-def test_members_with_a_leader(
+def test_recover_refuses_while_an_old_member_is_ready(
     operator: _Operator,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
     is_secure: bool,
 ) -> None:
-    """It refuses as long as a member of the data's configuration is ready."""
     status = 200
 
     class Member(BaseHTTPRequestHandler):
@@ -160,19 +154,17 @@ def test_members_with_a_leader(
 
 
 @pytest.mark.parametrize("typed", ["", "\n", "y\n", "no\n", "YES\n", "yes please\n"])
-def test_recovers_on_nothing_but_yes(
+def test_any_answer_other_than_yes_changes_nothing(
     operator: _Operator, capsys: pytest.CaptureFixture[str], typed: str
 ) -> None:
-    """Whatever else is typed, or nothing, leaves the node as it is, with status 1."""
     assert operator.recovers(types=typed) == FAILED
     assert capsys.readouterr().err.endswith("hraftd recover: nothing was changed\n")
     assert operator.members is None
 
 
-def test_left_out_of_recovery(
+def test_recover_refuses_a_node_missing_from_the_new_members(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A node that is not among the members is refused before anything is asked."""
     operator.writes(Configuration((Server("node1", "new:12001"),)))
     assert operator.recovers("--yes") == FAILED
     said, error = capsys.readouterr()
@@ -181,10 +173,9 @@ def test_left_out_of_recovery(
     assert operator.members is None
 
 
-def test_recovery_of_a_damaged_node(
+def test_recover_refuses_a_node_with_damaged_data(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """So is one whose data is damaged."""
     (operator.data_dir / "hraftd.sqlite3").write_bytes(b"")
     assert operator.recovers("--yes") == FAILED
     assert " is damaged" in capsys.readouterr().err

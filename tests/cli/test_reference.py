@@ -1,4 +1,4 @@
-"""``hraftd completion`` and ``hraftd manual``, in the real shells if they are there."""
+"""``hraftd completion`` and ``hraftd manual``, using the real shells if installed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from . import real
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: What is typed, and some of what is proposed.
+#: What the user has typed, and some of the expected completions.
 TYPED = [
     ("hraftd st", {"status"}),
     ("hraftd get --ra", {"--raw"}),
@@ -37,7 +37,7 @@ TYPED = [
 
 
 def run(*arguments: str) -> str:
-    """Run a program, and return what it has written."""
+    """Run a program and return its output."""
     if shutil.which(arguments[0]) is None:
         pytest.skip(f"{arguments[0]} is not installed")
     done = real.run_line(arguments)
@@ -54,8 +54,10 @@ def scripts(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize(("typed", "proposed"), TYPED)
-def test_bash(scripts: Path, typed: str, proposed: set[str]) -> None:
-    """Bash calls the function with the words that it has found."""
+def test_bash_completes_commands_options_and_values(
+    scripts: Path, typed: str, proposed: set[str]
+) -> None:
+    """The function is called as Bash calls it, with the words already split."""
     program = f"""
         compopt() {{ :; }}
         source {scripts / "bash"}
@@ -69,14 +71,14 @@ def test_bash(scripts: Path, typed: str, proposed: set[str]) -> None:
 
 
 @pytest.mark.parametrize(("typed", "proposed"), TYPED)
-def test_fish(scripts: Path, typed: str, proposed: set[str]) -> None:
-    """Fish itself says what it proposes."""
+def test_fish_completes_commands_options_and_values(
+    scripts: Path, typed: str, proposed: set[str]
+) -> None:
     found = run("fish", "-c", f"source {scripts / 'fish'}; complete -C {typed!r}")
     assert {line.partition("\t")[0] for line in found.splitlines()} == proposed
 
 
-def test_zsh(scripts: Path) -> None:
-    """Zsh takes the script, and knows what completes hraftd."""
+def test_zsh_loads_the_script_and_registers_the_completion(scripts: Path) -> None:
     program = (
         "autoload -U compinit; compinit -u -D; "
         f"source {scripts / 'zsh'}; print $_comps[hraftd]"
@@ -84,8 +86,7 @@ def test_zsh(scripts: Path) -> None:
     assert run("zsh", "-f", "-c", program) == "_hraftd\n"
 
 
-def test_the_page_has_everything(tmp_path: Path) -> None:
-    """Each command and option stands there, in a form that ``man`` shows."""
+def test_man_page_renders_and_covers_every_command_and_option(tmp_path: Path) -> None:
     lines = list(page(all_commands(), "1.0"))
     text = "\n".join(lines).replace("\\-", "-")
     assert set(COMMANDS) <= set(re.findall(r"^\.SS hraftd (\w+)", text, re.M))
@@ -98,8 +99,8 @@ def test_the_page_has_everything(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_commands() -> None:
-    """Both write to the standard output; an unknown shell is an error."""
+def test_manual_and_completion_write_to_stdout() -> None:
+    """An unknown shell is an error."""
     assert real.run("manual").stdout.startswith(".TH HRAFTD 1 ")
     assert real.run("completion", "bash").stdout.endswith("-F _hraftd hraftd\n")
     refused = real.run("completion", "csh")

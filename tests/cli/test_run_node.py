@@ -1,4 +1,4 @@
-"""The console command of a node: how its options are spelled, and how it starts."""
+"""How the console command starts a node."""
 
 from __future__ import annotations
 
@@ -14,13 +14,10 @@ from hraftd.cli.run_node import run_node
 @pytest.mark.parametrize(
     ("platform", "pid_file"), [("posix", ["--pidfile="]), ("win32", [])]
 )
-def test_runs_twistd(
+def test_node_runs_under_twistd_in_the_foreground_without_a_pid_file(
     monkeypatch: pytest.MonkeyPatch, platform: str, pid_file: list[str]
 ) -> None:
-    """
-    The command is ``twistd hraftd`` in the foreground, without a pid file where
-    ``twistd`` knows of one.
-    """
+    """The pid file is disabled only on platforms where ``twistd`` has that option."""
     ran: list[list[str]] = []
     monkeypatch.setattr("hraftd.cli.run_node.platformType", platform)
     monkeypatch.setattr(twistd, "run", lambda: ran.append(list(sys.argv)))
@@ -31,8 +28,9 @@ def test_runs_twistd(
     ]
 
 
-def test_directory_called_recover(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only as the first word it is a command; ``./recover`` is a data directory."""
+def test_data_directory_named_recover_can_be_given_as_a_path(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     ran: list[list[str]] = []
     monkeypatch.setattr(twistd, "run", lambda: ran.append(list(sys.argv)))
     for arguments in (["./recover"], ["--id", "a", "recover"]):
@@ -41,10 +39,12 @@ def test_directory_called_recover(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [line[-1] for line in ran] == ["./recover", "recover"]
 
 
-def test_searches_for_no_plugins(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_starting_a_node_does_not_scan_for_twisted_plugins(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """
-    ``twistd`` would write a list of them beside Twisted, which a read-only system does
-    not allow.
+    ``twistd`` would write a plugin cache next to Twisted, which fails on a read-only
+    system.
     """
     monkeypatch.setattr(twistd, "run", lambda: None)
     monkeypatch.setattr(sys, "argv", ["hraftd"])

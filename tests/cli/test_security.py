@@ -1,4 +1,4 @@
-"""The directory of a secure cluster: how to make one, and how to ask with it."""
+"""Creating the directory of a secure cluster, and running commands with it."""
 
 from __future__ import annotations
 
@@ -39,14 +39,15 @@ def run(*words: str, output: type[io.StringIO] = io.StringIO) -> Ran:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Return what ``hraftd secure`` has made."""
+    """Return a directory created by ``hraftd secure``."""
     made = tmp_path / "secure"
     assert run("secure", str(made)).status == DONE
     return made
 
 
-def test_secure(tmp_path: Path) -> None:
-    """It explains each file; somebody at a terminal is told what to do next."""
+def test_secure_explains_each_file_and_shows_next_steps_on_a_terminal(
+    tmp_path: Path,
+) -> None:
     made = run("secure", str(tmp_path / "a"))
     names = [line.split()[0] for line in made.out.splitlines()]
     assert {str(path) for path in (tmp_path / "a").iterdir()} == set(names)
@@ -59,7 +60,7 @@ def test_secure(tmp_path: Path) -> None:
     assert set(json.loads(made.out)["files"]) == {Path(path).name for path in names}
 
 
-def test_secure_replaces_nothing(directory: Path) -> None:
+def test_secure_does_not_overwrite_an_existing_directory(directory: Path) -> None:
     """A second call would lock everybody out."""
     before = (directory / "ca.key").read_bytes()
     again = run("secure", str(directory))
@@ -68,8 +69,10 @@ def test_secure_replaces_nothing(directory: Path) -> None:
     assert (directory / "ca.key").read_bytes() == before
 
 
-def test_user(directory: Path) -> None:
-    """The output is for curl and HRAFTD_USER; the password is stored nowhere."""
+def test_user_prints_the_credentials_and_does_not_store_the_password(
+    directory: Path,
+) -> None:
+    """The output can be used with curl and as HRAFTD_USER."""
     made = run("user", str(directory), "app", "write:app/", "read:config/")
     assert (made.status, made.err) == (DONE, "")
     [user] = made.out.splitlines()
@@ -86,8 +89,8 @@ def test_user(directory: Path) -> None:
     assert json.loads(run("user", str(directory), "c", "--json").out)["name"] == "c"
 
 
-def test_another_password(directory: Path) -> None:
-    """Whoever wants to take rights away is told that this does not, and what does."""
+def test_adding_a_password_warns_that_it_revokes_no_rights(directory: Path) -> None:
+    """The message also explains how to revoke them."""
     where = str(directory)
     run("user", where, "app", "write")
     again = run("user", where, "app", "read")
@@ -116,8 +119,7 @@ def test_another_password(directory: Path) -> None:
     }
 
 
-def test_anyone(directory: Path) -> None:
-    """Requests without a user have rights, but no password."""
+def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     made = run("user", str(directory), ANYONE, "read:public/")
     assert made.out == "done; anonymous requests have these rights\n"
     users = Users.parse(read_directory(directory).text("users"), ())
@@ -135,8 +137,9 @@ def test_anyone(directory: Path) -> None:
         (["--set-rights", "a", "read"], "no user a"),
     ],
 )
-def test_wrong_users(directory: Path, words: list[str], said: str) -> None:
-    """What is wrong is said, and nothing is written."""
+def test_invalid_user_command_leaves_the_users_file_unchanged(
+    directory: Path, words: list[str], said: str
+) -> None:
     before = (directory / "users").read_bytes()
     ran = run("user", str(directory), *words)
     assert (ran.status, ran.out) == (FAILED, "")
@@ -144,8 +147,7 @@ def test_wrong_users(directory: Path, words: list[str], said: str) -> None:
     assert (directory / "users").read_bytes() == before
 
 
-def test_a_directory_that_is_not_there(tmp_path: Path) -> None:
-    """The error says how to make it."""
+def test_missing_directory_error_says_how_to_create_it(tmp_path: Path) -> None:
     ran = run("user", str(tmp_path / "none"), "app")
     assert (ran.status, ran.out) == (FAILED, "")
     assert f"hraftd secure {tmp_path / 'none'}" in ran.err
@@ -156,7 +158,7 @@ def test_a_directory_that_is_not_there(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the directory of that node; the password of ``app`` is beside it."""
+    """Return the node's secure directory, with the password of ``app`` next to it."""
     made = tmp_path_factory.mktemp("cluster") / "secure"
     run("secure", str(made))
     user = run("user", str(made), "app", "write:app/").out.strip()
@@ -173,7 +175,7 @@ def node(secure: Path) -> Iterator[ServedNode]:
 
 @pytest.fixture
 def ask(monkeypatch: pytest.MonkeyPatch, node: ServedNode) -> Ask:
-    """Return a function that asks the node, with these variables."""
+    """Return a function that runs a command against the node with given variables."""
 
     def ask(*words: str, **variables: object) -> Ran:
         for name in CLIENT_VARIABLES:
@@ -197,18 +199,20 @@ def ask(monkeypatch: pytest.MonkeyPatch, node: ServedNode) -> Ask:
     return ask
 
 
-def test_the_administrator(ask: Ask, secure: Path) -> None:
-    """Whoever has the directory may do everything, by option or variable."""
+def test_secure_directory_gives_admin_access_by_option_or_variable(
+    ask: Ask, secure: Path
+) -> None:
     assert ask("set", "x", "1", "--secure", str(secure)).status == DONE
     assert ask("get", "x", SECURE=secure).out == "1\n"
     assert "1 of 1 members answer" in ask("status", SECURE=secure).out
-    # The option goes before all variables.
+    # The option takes precedence over all variables.
     told = {"CA": secure / "ca.pem", "USER": "app:wrong"}
     assert ask("get", "x", "--secure", str(secure), **told).status == DONE
 
 
-def test_a_user(ask: Ask, secure: Path) -> None:
-    """Elsewhere the variables name the authority and the user, who has some rights."""
+def test_ca_and_user_variables_give_access_with_that_users_rights(
+    ask: Ask, secure: Path
+) -> None:
     told = {"CA": secure / "ca.pem", "USER": secure.with_name("app").read_text()}
     assert ask("set", "app/1", "v", **told).status == DONE
     assert ask("get", "app/1", **told).out == "v\n"
@@ -219,8 +223,9 @@ def test_a_user(ask: Ask, secure: Path) -> None:
         assert ran.err.endswith("use --secure DIR to act as the administrator")
 
 
-def test_what_to_type(ask: Ask, secure: Path, tmp_path: Path) -> None:
-    """Whoever is not let in reads what to type, and never a password."""
+def test_access_errors_suggest_a_fix_and_never_show_a_password(
+    ask: Ask, secure: Path, tmp_path: Path
+) -> None:
     ca = secure / "ca.pem"
     other = tmp_path / "other"
     run("secure", str(other))
@@ -243,8 +248,9 @@ def test_what_to_type(ask: Ask, secure: Path, tmp_path: Path) -> None:
         assert "\n" not in ran.err
 
 
-def test_a_cluster_that_is_not_secure(ask: Ask, secure: Path) -> None:
-    """The other way round, too."""
+def test_secure_client_reports_that_the_cluster_is_not_secure(
+    ask: Ask, secure: Path
+) -> None:
     plain = ServedNode()
     try:
         ran = ask("get", "x", "--endpoint", plain.address, SECURE=secure)

@@ -39,7 +39,7 @@ def run(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> Run:
-    """Return a function that runs the lines of a file."""
+    """Return a function that runs a script in the shell."""
 
     def run(text: str | bytes, *options: str) -> tuple[int, list[str], list[str]]:
         data = text if isinstance(text, bytes) else text.encode()
@@ -51,8 +51,7 @@ def run(
     return run
 
 
-def test_many_commands(run: Run) -> None:
-    """Quotes work as in a shell, also over several lines; comments are skipped."""
+def test_script_supports_multiline_quotes_and_comments(run: Run) -> None:
     status, out, err = run(
         "\ufeffset a 'x y'\n\n# get nothing\nget a\nset 'b#1' \"1\n2\"\nhraftd get b#1"
     )
@@ -61,7 +60,7 @@ def test_many_commands(run: Run) -> None:
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"], ids=["LF", "CRLF", "CR"])
-def test_line_ends(run: Run, end: str) -> None:
+def test_script_may_use_lf_crlf_or_cr_line_endings(run: Run, end: str) -> None:
     """A comment ends with its line, and a CR inside quotes stays in the value."""
     lines = ["# a comment", "set a 'x\ry'", "", "get a --json", "get nothing", ""]
     status, out, [error] = run(end.join(lines))
@@ -74,8 +73,8 @@ def test_exit_ends_a_script(run: Run) -> None:
     assert run("exit\nget nothing\n") == (DONE, [], [])
 
 
-def test_the_first_failure_ends_it(run: Run) -> None:
-    """With its line and its status, unless all is to be tried."""
+def test_script_stops_at_the_first_failure_by_default(run: Run) -> None:
+    """The shell reports the line number and exits with that command's status."""
     text = "set a 1\nget nothing\nset a 2\nstatsu\n"
     status, out, err = run(text)
     assert (status, len(out)) == (NOT_MET, 1)
@@ -95,16 +94,20 @@ def test_the_first_failure_ends_it(run: Run) -> None:
         ("get a b", "unrecognized arguments: b"),
     ],
 )
-def test_what_is_wrong(run: Run, text: str | bytes, said: str) -> None:
-    """Nothing of the file is taken for anything but commands."""
+def test_invalid_script_line_fails_with_an_explanation(
+    run: Run, text: str | bytes, said: str
+) -> None:
+    """No part of the script is read as anything but commands."""
     status, out, [line] = run(text)
     assert status != DONE
     assert out == []
     assert said in line
 
 
-def test_no_room_for_the_output(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The status does not say that nothing was changed."""
+def test_failure_to_write_output_reports_an_unknown_outcome(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The exit status must not claim that nothing was changed."""
 
     def fail(*_: object) -> None:
         raise NotWritten(28, "No space left on device")
@@ -127,15 +130,16 @@ def test_an_ignored_variable_causes_one_warning(
     assert warning.startswith("hraftd shell: warning: HRAFTD_URL in the environment")
 
 
-def test_another_cluster(run: Run) -> None:
-    """A line may have options of its own."""
+def test_each_line_may_have_its_own_options(run: Run) -> None:
     status, _, [line] = run("set a 1\nget a --json\nremove x --timeout 1m\n")
     assert status == 1
     assert line.startswith("hraftd shell: line 3: hraftd remove: ")
 
 
-def test_ctrl_c(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What was interrupted may have happened, so the rest is not run."""
+def test_ctrl_c_skips_the_rest_of_the_script(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The interrupted command may or may not have taken effect."""
 
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
@@ -147,12 +151,12 @@ def test_ctrl_c(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     assert line.endswith("line 1: hraftd set: interrupted; the outcome is unknown")
 
 
-def test_at_a_prompt(
+def test_interactive_shell_continues_after_errors_until_exit(
     node: ServedNode,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Nothing but ``exit`` or the end of the input ends it."""
+    """Only ``exit`` or the end of the input ends the shell."""
     typed = iter(["get nothing", "set k 'a", "b'", "", "get k", "help", "gett", "exit"])
     prompts = []
 
@@ -174,7 +178,6 @@ def test_at_a_prompt(
     assert set(prompts) == {"hraftd> ", "> "}
 
 
-def test_no_input(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without any, it says so."""
+def test_shell_without_stdin_is_a_usage_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", None)
     assert run_command("shell", []) == USAGE

@@ -1,4 +1,4 @@
-"""The plugin of ``twistd``."""
+"""The ``twistd`` plugin."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from zope.interface.verify import verifyObject
 from hraftd.cli.tap import Options, makeService
 
 
-def test_is_a_plugin() -> None:
-    """The plugin names the options and the service, and does nothing else."""
+def test_twistd_plugin_exposes_the_options_and_the_service() -> None:
     from twisted.plugins import hraftd_plugin
 
     maker = hraftd_plugin.hraftd

@@ -1,4 +1,4 @@
-"""Words in quotes, as shells read them."""
+"""Splitting a line into words, with shell-style quoting."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ _LETTERS = "ab é\n\t'\"" + ("" if sys.platform == "win32" else "\\")
 
 @settings(deadline=None)
 @given(st.text(_LETTERS, max_size=12))
-def test_as_in_python(text: str) -> None:
-    """The rules are those of :mod:`shlex`, except for a backslash where a line ends."""
+def test_words_are_split_as_shlex_splits_them(text: str) -> None:
+    """The only exception is a backslash at the end of a line."""
     text = text.rstrip("\\\n")
     try:
         expected = shlex.split(text)
@@ -26,8 +26,7 @@ def test_as_in_python(text: str) -> None:
     assert Lines().add(f"{text}\n") == expected
 
 
-def test_a_long_value() -> None:
-    """One with thousands of lines, and quotation marks in them, is read at once."""
+def test_quoted_value_of_thousands_of_lines_is_read_quickly() -> None:
     value = 'it\'s \\"here\\"\n' * 50_000
     lines = Lines()
     *others, last = [lines.add(f"{line}\n") for line in f'set a "{value}"'.split("\n")]
@@ -35,6 +34,6 @@ def test_a_long_value() -> None:
     assert last == ["set", "a", value.replace("\\", "")]
 
 
-def test_a_backslash_at_the_end() -> None:
-    """It stays, as in the name of a directory on Windows."""
+def test_trailing_backslash_is_kept() -> None:
+    """A Windows directory name may end with a backslash."""
     assert Lines().add("set a C:\\\n") == ["set", "a", "C:\\"]

@@ -1,4 +1,4 @@
-"""A node, a job to supervise, and commands in processes of their own."""
+"""Fixtures: a node, a job to supervise, and commands run as subprocesses."""
 
 from __future__ import annotations
 

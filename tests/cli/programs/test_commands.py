@@ -33,7 +33,7 @@ def waiters(client: Client, key: str) -> list[str]:
     return [other for other in keys if key in other and other != key]
 
 
-def test_lock_passes_on_the_token_and_the_status(
+def test_lock_passes_the_token_in_and_the_exit_status_out(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     holder = hraftd("lock", key, "--ttl", "10m", "--", *job.line("child"))
@@ -44,7 +44,9 @@ def test_lock_passes_on_the_token_and_the_status(
     assert (client.get(key), job.running()) == (None, [])
 
 
-def test_run_sets_variables(hraftd: Hraftd, client: Client, job: Job, key: str) -> None:
+def test_run_sets_environment_variables_from_keys(
+    hraftd: Hraftd, client: Client, job: Job, key: str
+) -> None:
     client.set(f"{key}db/host", "$(ü) %PATH%")
     job.finish()
     assert hraftd("run", "--env", key, "--", *job.line()).ended() == 7
@@ -121,7 +123,7 @@ def test_lock_forwards_signals(hraftd: Hraftd, job: Job, key: str) -> None:
     job.wait_for("start")
     names = ["SIGINT", "SIGHUP", "SIGUSR1", "SIGTERM"]
     for count, name in enumerate(names, 1):
-        # To the whole group, which must not deliver it twice.
+        # Signal the whole process group; the job must still receive it only once.
         os.killpg(holder.pid, getattr(signal, name))
         job.wait_for("signal", count)
     job.finish()
@@ -170,7 +172,7 @@ def test_the_command_reads_the_terminal_and_gets_ctrl_c_once(
 
 @slow
 @pytest.mark.parametrize("command", ["lock a", "run --env a/"])
-def test_an_unreachable_cluster_gives_125(
+def test_an_unreachable_cluster_exits_with_125(
     hraftd: Hraftd, job: Job, command: str
 ) -> None:
     nowhere = f"localhost:{free_port()}"
@@ -180,7 +182,9 @@ def test_an_unreachable_cluster_gives_125(
 
 @slow
 @pytest.mark.parametrize("command", ["lock", "run --env", "watch"])
-def test_a_missing_program_gives_127(hraftd: Hraftd, key: str, command: str) -> None:
+def test_a_missing_program_exits_with_127(
+    hraftd: Hraftd, key: str, command: str
+) -> None:
     process = hraftd(*command.split(), key, "--", "no-such-program")
     assert process.ended() == 127
     assert process.lines[-1].endswith("no-such-program: command not found")
@@ -207,7 +211,7 @@ def test_run_restarts_only_for_usable_new_values(
     client.set(f"{key}db-host", "collides")
     runner.says("both set DB_HOST; the command keeps running")
     assert len(job.running()) == 2
-    # Back to the values that the program has, and then a burst.
+    # Restore the values that the program already has, then write a burst of changes.
     client.delete(f"{key}db-host")
     for value in "bcd":
         client.set(f"{key}db/host", value)

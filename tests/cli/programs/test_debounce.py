@@ -29,7 +29,7 @@ class DebouncerTests(SynchronousTestCase):
         self.clock.advance(1)
         self.successResultOf(waiting)
 
-    def test_constant_changes_get_through(self) -> None:
+    def test_continuous_changes_do_not_postpone_the_run_forever(self) -> None:
         waiting = self.wait()
         self.change_each_second(20)
         self.successResultOf(waiting)

@@ -101,48 +101,54 @@ def proxy(address: str) -> Iterator[Proxy]:
     proxy.close()
 
 
-def test_the_job_detects_an_overlap(hraftd: Hraftd, job: Job, key: str) -> None:
-    """Under two different locks, the witness of the other tests does report one."""
+def test_the_test_job_detects_overlapping_runs(
+    hraftd: Hraftd, job: Job, key: str
+) -> None:
+    """Check the detector that the other tests rely on, using two different locks."""
     for count in (1, 2):
         hraftd("lock", f"{key}{count}", "--", *job.line("exclusive"))
         job.wait_for("start", count)
     assert job.events("overlap")
 
 
-def test_normal_end_with_a_leftover_daemon(contest: Contest, job: Job) -> None:
+def test_no_overlap_when_the_job_leaves_a_daemon_behind(
+    contest: Contest, job: Job
+) -> None:
     holder = contest.begin(ttl="10m")
     job.finish()
     contest.assert_clean_handover()
     assert holder.ended() == 7
 
 
-def test_killed_holder(contest: Contest) -> None:
+def test_no_overlap_when_the_holder_is_killed(contest: Contest) -> None:
     os.killpg(contest.begin().pid, signal.SIGKILL)
     contest.assert_clean_handover()
 
 
-def test_killed_guard(contest: Contest, job: Job) -> None:
+def test_no_overlap_when_the_guard_is_killed(contest: Contest, job: Job) -> None:
     holder = contest.begin()
     os.kill(int(job.events("parent")[0]), signal.SIGKILL)
     contest.assert_clean_handover()
     assert holder.ended() == 125
 
 
-def test_paused_holder(contest: Contest, job: Job) -> None:
+def test_no_overlap_when_the_holder_is_paused(contest: Contest, job: Job) -> None:
     holder = contest.begin()
     with holder.standing_still():
         contest.assert_clean_handover()
     assert (holder.ended(), job.events("signal")) == (123, ["SIGTERM"])
 
 
-def test_partitioned_holder(contest: Contest, proxy: Proxy, job: Job) -> None:
+def test_no_overlap_when_the_holder_is_partitioned(
+    contest: Contest, proxy: Proxy, job: Job
+) -> None:
     holder = contest.begin(holder_endpoint=proxy.address)
     proxy.partitioned.set()
     contest.assert_clean_handover()
     assert (holder.ended(), job.events("signal")) == (123, ["SIGTERM"])
 
 
-def test_partitioned_holder_with_a_paused_guard(
+def test_no_overlap_when_holder_is_partitioned_and_guard_is_paused(
     contest: Contest, proxy: Proxy, job: Job
 ) -> None:
     holder = contest.begin(holder_endpoint=proxy.address)
@@ -152,7 +158,7 @@ def test_partitioned_holder_with_a_paused_guard(
     assert holder.ended() == 123
 
 
-def test_killed_leader(
+def test_holder_keeps_the_lock_when_the_leader_is_killed(
     contest: Contest, processes: Processes, job: Job, key: str
 ) -> None:
     """The holder keeps the lock through the election, beyond its first deadline."""

@@ -73,14 +73,16 @@ each_kind_of_tree = pytest.mark.parametrize(
 
 
 @each_kind_of_tree
-def test_leftovers_are_gone_before_the_end_is_reported(guard: Guard, job: Job) -> None:
+def test_leftover_processes_are_gone_before_the_exit_is_reported(
+    guard: Guard, job: Job
+) -> None:
     job.finish()
     guard.start(job.line("child"))
     assert guard.outcome() == Outcome(7)
     assert (len(job.events("pid")), job.running()) == (2, [])
 
 
-def test_leftovers_can_be_kept(guard: Guard, job: Job) -> None:
+def test_leftover_processes_can_be_kept(guard: Guard, job: Job) -> None:
     job.finish()
     guard.start(job.line("child"), keep_leftovers=True)
     assert guard.outcome() == Outcome(7)
@@ -96,7 +98,7 @@ def test_a_daemon_is_killed_after_the_grace_period(guard: Guard, job: Job) -> No
 
 
 @each_kind_of_tree
-def test_stop_ends_the_tree(guard: Guard, job: Job) -> None:
+def test_stop_terminates_the_process_tree(guard: Guard, job: Job) -> None:
     guard.start(job.line("child"))
     job.wait_for("start")
     guard.channel.send("stop")
@@ -104,7 +106,9 @@ def test_stop_ends_the_tree(guard: Guard, job: Job) -> None:
 
 
 @each_kind_of_tree
-def test_the_tree_ends_when_hraftd_dies(guard: Guard, job: Job) -> None:
+def test_the_process_tree_is_terminated_when_hraftd_dies(
+    guard: Guard, job: Job
+) -> None:
     guard.start(job.line("child"))
     job.wait_for("start")
     guard.channel.close()
@@ -141,7 +145,9 @@ def test_nothing_starts_after_the_deadline(guard: Guard, job: Job) -> None:
 
 
 @posix_only
-def test_a_signal_gives_its_number_plus_128(guard: Guard, job: Job) -> None:
+def test_death_by_signal_exits_with_128_plus_the_signal_number(
+    guard: Guard, job: Job
+) -> None:
     guard.start(job.line())
     job.wait_for("start")
     guard.channel.send("signal", signal.SIGHUP, False)
@@ -165,13 +171,13 @@ def test_the_program_does_not_inherit_pythons_ignored_sigpipe(guard: Guard) -> N
     assert guard.outcome() == Outcome(141)
 
 
-def test_a_missing_program_gives_127(guard: Guard) -> None:
+def test_a_missing_program_exits_with_127(guard: Guard) -> None:
     guard.start(["no-such-program"])
     assert guard.outcome() == Outcome(127, error="command not found")
 
 
 @posix_only
-def test_a_file_that_is_not_executable_gives_126(guard: Guard) -> None:
+def test_a_non_executable_file_exits_with_126(guard: Guard) -> None:
     guard.start([__file__])
     assert guard.outcome() == Outcome(126, error="Permission denied")
 
@@ -203,7 +209,9 @@ def test_a_batch_file_gets_only_plain_arguments(
 
 
 @windows_only
-def test_the_job_object_ends_with_the_guard(guard: Guard, job: Job) -> None:
+def test_killing_the_guard_terminates_its_windows_job_object(
+    guard: Guard, job: Job
+) -> None:
     guard.start(job.line("child"))
     job.wait_for("start")
     guard.process.kill()

@@ -31,7 +31,9 @@ from tests.cli.real import run_line
         ("watch --after 3 -- -a", {"prefix": "-a", "after": 3, "command": []}),
     ],
 )
-def test_valid_lines(line: str, expected: dict[str, object]) -> None:
+def test_options_are_separated_from_the_wrapped_command(
+    line: str, expected: dict[str, object]
+) -> None:
     name, *arguments = shlex.split(line)
     options = read_options(name, arguments)
     assert {name: getattr(options, name) for name in expected} == expected
@@ -51,7 +53,7 @@ def test_valid_lines(line: str, expected: dict[str, object]) -> None:
         ("watch -- nginx -s reload", "a command needs a prefix"),
     ],
 )
-def test_invalid_lines(line: str, message: str) -> None:
+def test_invalid_command_lines_are_usage_errors(line: str, message: str) -> None:
     name, *arguments = shlex.split(line)
     with pytest.raises(CommandError, match=message) as stopped:
         read_options(name, arguments)
@@ -59,7 +61,7 @@ def test_invalid_lines(line: str, message: str) -> None:
 
 
 @pytest.mark.parametrize("line", ["lock a -- x", "run --env a -- x", "watch a -- x"])
-def test_the_shell_runs_no_programs(line: str) -> None:
+def test_the_hraftd_shell_refuses_to_run_programs(line: str) -> None:
     with pytest.raises(CommandError, match="works only outside of this shell"):
         _Shell(Screen(), []).run(line.split())
 

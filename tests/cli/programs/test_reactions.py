@@ -56,7 +56,7 @@ class World:
         self.settle()
 
     def settle(self) -> None:
-        """Let more time pass than the quiet period."""
+        """Advance the clock past the quiet period."""
         clock = self.shell.group.clock
         end = clock.seconds() + 2
         self.shell.until(lambda: clock.seconds() > end)
@@ -96,7 +96,9 @@ def test_a_restart_uses_changes_made_while_stopping(world: World) -> None:
     assert not world.programs[-1].is_stopping
 
 
-def test_watch_runs_once_per_burst_and_once_more_for_a_busy_time(world: World) -> None:
+def test_watch_runs_once_per_burst_and_again_for_changes_during_a_run(
+    world: World,
+) -> None:
     world.begin("watch app/")
     world.type("set other 1")
     assert world.programs == []

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Reactor:
-    """Runs the calls of other threads when the test asks for it."""
+    """Queues calls from other threads until the test runs them."""
 
     def __init__(self) -> None:
         self.calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
@@ -39,10 +39,12 @@ class Reactor:
         ("deadline", Outcome(None, expired=True)),
     ],
 )
-def test_an_early_event_prevents_the_start(event: str, expected: Outcome) -> None:
+def test_early_signal_stop_or_deadline_keeps_the_program_from_starting(
+    event: str, expected: Outcome
+) -> None:
     reactor = Reactor()
     signals = Signals(reactor)
-    # Otherwise the process of the tests would become a subreaper.
+    # Otherwise the test process would become a subreaper.
     supervisor = Supervisor(reactor, signals, grace=1, keep_leftovers=True)
     outcomes: list[Outcome] = []
     ended = supervisor.start(python("raise SystemExit(7)"), os.environ)

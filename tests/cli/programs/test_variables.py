@@ -26,7 +26,9 @@ def test_names_are_upper_case_with_underscores() -> None:
 @pytest.mark.parametrize(
     ("typed", "used"), [("app", "app/"), ("app/", "app/"), ("app.", "app."), ("", "")]
 )
-def test_a_prefix_ends_with_a_separator(typed: str, used: str) -> None:
+def test_a_prefix_without_a_separator_gets_a_trailing_slash(
+    typed: str, used: str
+) -> None:
     assert directory_prefix(typed) == used
 
 
@@ -44,7 +46,9 @@ def test_a_prefix_ends_with_a_separator(typed: str, used: str) -> None:
         ({"a/hraftd/user": "secret"}, "--allow HRAFTD_USER"),
     ],
 )
-def test_unusable_keys_are_named(values: dict[str, str], message: str) -> None:
+def test_the_error_names_unusable_keys_but_not_their_values(
+    values: dict[str, str], message: str
+) -> None:
     with pytest.raises(UnusableKeys, match=message) as refused:
         to_variables(values, "a/")
     assert "secret" not in str(refused.value)
