@@ -1,4 +1,4 @@
-"""Real nodes for the tests that need some, and the choice of a transport."""
+"""Fixtures that provide real nodes and select the transport."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def both_transports(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Run a cluster of one, and return its address."""
+    """Run a single-node cluster, and yield its address."""
     node = Node(tmp_path_factory.mktemp("node"), "node0", options=["--inmem"])
     try:
         until(node.start().leads, "it leads")
@@ -45,5 +45,5 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
 
 @pytest.fixture
 def trio(processes: Processes) -> list[Node]:
-    """Run a cluster of three."""
+    """Run a three-node cluster."""
     return processes.cluster(3)

@@ -1,4 +1,4 @@
-"""A node that programs without a reactor can reach: in memory, but on a real port."""
+"""An in-memory node on a real port, for clients without a reactor."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class Counted(TlsFactory):
 
 
 class ServedNode:
-    """A cluster of one, which runs in a thread of its own."""
+    """A single-node cluster that runs in its own thread."""
 
     def __init__(self, directory: Path | None = None) -> None:
         """
-        Let it lead, and listen.
+        Make the node the leader, and start listening.
 
-        :param directory: makes it secure.
+        :param directory: if given, the node is secure and uses this directory.
         """
         self.background = Background()
         self.factory: Any = None

@@ -1,9 +1,9 @@
 """
-The client for asyncio, against a node on a real port.
+The asyncio client, against a node on a real port.
 
-What it shares with the blocking client is tested there
-(:mod:`tests.client.test_blocking`), and its requests also by the examples of the
-documents (:mod:`tests.client.test_documents`).
+Behaviour shared with the blocking client is tested in
+:mod:`tests.client.test_blocking`. The examples in the documentation
+(:mod:`tests.client.test_documents`) also exercise its requests.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Run = Callable[[Callable[[Client], Awaitable[Any]]], Any]
 
 @pytest.fixture
 def run(address: str) -> Run:
-    """Return a function that runs another one on a new loop, with a client."""
+    """Return a function that runs a coroutine function on a new loop with a client."""
 
     def run(work: Callable[[Client], Awaitable[Any]]) -> Any:
         async def main() -> Any:
@@ -35,8 +35,8 @@ def run(address: str) -> Run:
     return run
 
 
-def test_requests(run: Run) -> None:
-    """They are coroutines, also many at a time; functions given to them may be, too."""
+def test_requests_are_coroutines_that_can_run_concurrently(run: Run) -> None:
+    """Callbacks may be coroutine functions too."""
 
     async def work(client: Client) -> None:
         with pytest.raises(TypeError):
@@ -60,16 +60,15 @@ def test_requests(run: Run) -> None:
     run(work)
 
 
-def test_one_client_on_two_loops(address: str) -> None:
-    """A client outlives the loop on which it was first used."""
+def test_client_can_be_reused_on_a_second_event_loop(address: str) -> None:
     client = Client(address)
     asyncio.run(client.set("a", "loops"))
     assert asyncio.run(client.get("a")).value == "loops"
     asyncio.run(client.close())
 
 
-def test_iterators(run: Run) -> None:
-    """A watch can be cancelled, and goes on without a gap; so are leaders observed."""
+def test_cancelled_watch_iteration_resumes_without_a_gap(run: Run) -> None:
+    """An election's leaders are observed through an async iterator too."""
 
     async def work(client: Client) -> None:
         async with client.watch("w/") as changes:
@@ -94,8 +93,7 @@ def test_iterators(run: Run) -> None:
     run(work)
 
 
-def test_lock(run: Run) -> None:
-    """It guards a coroutine, which ends before the error is raised."""
+def test_guarded_coroutine_finishes_before_lock_loss_is_raised(run: Run) -> None:
     steps = []
 
     async def long() -> None:
@@ -126,8 +124,7 @@ def test_lock(run: Run) -> None:
     run(work)
 
 
-def test_a_cancelled_lock_is_not_kept(run: Run) -> None:
-    """At whatever moment that happens, the next one gets it."""
+def test_cancelling_an_acquisition_at_any_moment_leaves_the_lock_free(run: Run) -> None:
 
     async def work(client: Client) -> None:
         for delay in range(10):
@@ -142,8 +139,7 @@ def test_a_cancelled_lock_is_not_kept(run: Run) -> None:
     run(work)
 
 
-def test_cancelling_ends_the_retries(run: Run) -> None:
-    """``asyncio.timeout`` works; so does the client's own."""
+def test_asyncio_timeout_and_client_timeout_both_stop_retries(run: Run) -> None:
 
     async def work(_: Client) -> None:
         async with Client("127.0.0.1:1", timeout=0.2) as client:

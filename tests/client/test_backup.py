@@ -1,4 +1,4 @@
-"""Backups and restores as streams, with nodes that do as they are told."""
+"""Streaming backups and restores, against scripted nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ END = b"0\r\n\r\n"
 
 
 def serving(what: Any) -> Any:
-    """Be there, and do that with a backup or a restore."""
+    """Return a handler that serves ``/status``, and ``what`` for other requests."""
 
     def answer(asked: Any) -> Any:
         if asked.target == "/status":
@@ -34,8 +34,8 @@ def test_a_backup_avoids_a_node_whose_disk_hangs() -> None:
     assert world.result_of(world.client.backup(lambda piece: None)) == 3
 
 
-def test_a_slow_taker_is_waited_for() -> None:
-    """No piece comes before the last one is done with, not even the end."""
+def test_backup_waits_for_a_slow_consumer() -> None:
+    """Neither the next chunk nor the end is delivered until the consumer is ready."""
     world = World(A)
     world[A].otherwise = serving(HEAD + chunk(b"one"))
     writing: list[Deferred[None]] = []
@@ -45,7 +45,7 @@ def test_a_slow_taker_is_waited_for() -> None:
         return writing[-1]
 
     backup = world.client.backup(write)
-    # Much longer than a node may be silent: here it is not the node that is slow.
+    # Much longer than a node may stay silent: here the consumer is the slow one.
     world.pass_time(100)
     assert len(writing) == 1
     world[A].open[-1].say(END)
@@ -56,8 +56,7 @@ def test_a_slow_taker_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("end", ["lost", "silent"])
-def test_a_backup_that_breaks_off_has_failed(end: str) -> None:
-    """It is no shorter backup."""
+def test_truncated_backup_is_an_error(end: str) -> None:
     world = World(A)
     world[A].otherwise = serving(HEAD + chunk(b"one"))
     backup = world.client.backup(lambda piece: None, timeout=5)
@@ -71,7 +70,7 @@ def test_a_backup_that_breaks_off_has_failed(end: str) -> None:
 
 
 def test_cancelling_a_backup_closes_the_connection() -> None:
-    """A backup keeps a snapshot in place at the node."""
+    """The node holds on to a snapshot for as long as a backup is running."""
     world = World(A)
     world[A].otherwise = serving(HEAD + chunk(b"one"))
     backup = world.client.backup(lambda piece: None)
@@ -84,8 +83,8 @@ def test_cancelling_a_backup_closes_the_connection() -> None:
     assert not connection.is_open
 
 
-def test_a_node_without_backups_refuses() -> None:
-    """404 and 503 are told apart."""
+def test_backup_distinguishes_an_unsupported_node_from_a_busy_one() -> None:
+    """The node responds with 404 and 503 respectively."""
     world = World(A)
     world[A].otherwise = serving(Said(404, {"error": "nothing"}))
     with pytest.raises(Refused):
@@ -96,8 +95,8 @@ def test_a_node_without_backups_refuses() -> None:
     assert raised.value.retry_after == 2
 
 
-def test_a_restore_is_sent_to_a_node_that_is_there() -> None:
-    """All of it, in pieces of bounded size, to be passed on to whoever leads."""
+def test_restore_is_streamed_to_a_reachable_node() -> None:
+    """It is sent in chunks of bounded size, and the node forwards it to the leader."""
     world = World(B, A)
     del world.network.sites[B]
     world[A].otherwise = serving(Said(200, {"index": 9, "keys": 2}))
@@ -128,16 +127,17 @@ def test_a_restore_is_sent_to_a_node_that_is_there() -> None:
         (Said(409, {"error": "overtaken"}), Refused),
     ],
 )
-def test_what_becomes_of_a_restore(answer: Any, error: type[Exception]) -> None:
-    """Once all was sent, only an answer says that it was not done."""
+def test_fully_sent_restore_has_unknown_outcome_unless_it_is_rejected(
+    answer: Any, error: type[Exception]
+) -> None:
     world = World(A)
     world[A].otherwise = serving(answer)
     with pytest.raises(error):
         world.result_of(world.client.restore(BytesIO(b"all").read, timeout=5), 6)
 
 
-def test_a_restore_that_was_not_sent_as_a_whole_has_failed() -> None:
-    """The connection breaks, nothing goes on, reading fails: nothing is restored."""
+def test_partly_sent_restore_definitely_fails() -> None:
+    """The connection may break or stall, or reading the source may fail."""
     world = World(A)
     world[A].otherwise = serving(SILENT)
     never: Deferred[bytes] = Deferred()
@@ -160,10 +160,10 @@ def test_a_restore_that_was_not_sent_as_a_whole_has_failed() -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [True, False])
-def test_a_restore_that_ends_early_leaves_no_error_behind(is_cancelled: bool) -> None:
+def test_restore_that_ends_early_logs_no_error(is_cancelled: bool) -> None:
     """
-    Where the next piece is waited for when a restore is cancelled, or declined by a
-    node that has seen enough, that wait ends too; and that is nothing to log.
+    If a restore is cancelled, or a node rejects it early, the wait for the next chunk
+    is cancelled too, and nothing is logged.
     """
     world = World(A)
     world[A].otherwise = serving(SILENT)

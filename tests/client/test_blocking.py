@@ -1,4 +1,4 @@
-"""The client that waits, against a node on a real port."""
+"""The blocking client, against a node on a real port."""
 
 from __future__ import annotations
 
@@ -64,8 +64,7 @@ def in_thread(function: Callable[[], object]) -> tuple[threading.Thread, list[An
     return thread, outcome
 
 
-def test_keys(client: blocking.Client) -> None:
-    """The example that everybody tries first, and all other methods for keys."""
+def test_keys_can_be_set_read_listed_and_deleted(client: blocking.Client) -> None:
     client.set("a", "1")
     assert client.get("a").value == "1"
     assert client.delete("a").deleted
@@ -77,7 +76,9 @@ def test_keys(client: blocking.Client) -> None:
     assert client.transact([Absent("a")], [Set("a", "2")], [Delete("a")]).succeeded
 
 
-def test_cluster(client: blocking.Client) -> None:
+def test_cluster_methods_return_results_or_raise_refused(
+    client: blocking.Client,
+) -> None:
     assert client.leader().id == "node0"
     assert client.status()["commit_index"] > 0
     assert len(client.nodes()["nodes"]) == 1
@@ -88,8 +89,9 @@ def test_cluster(client: blocking.Client) -> None:
         client.transfer("nobody")
 
 
-def test_errors(client: blocking.Client) -> None:
-    """They are those of the Twisted client, and their traceback names the line here."""
+def test_errors_match_the_twisted_client_and_point_to_the_caller(
+    client: blocking.Client,
+) -> None:
     client.set("there", "1")
     with pytest.raises(PreconditionFailed) as raised:
         client.set("there", "2", if_absent=True)
@@ -103,8 +105,9 @@ def test_errors(client: blocking.Client) -> None:
         blocking.Client("nonsense")
 
 
-def test_one_name_for_several_nodes(address: str) -> None:
-    """The first takes connections and does not answer, so the next one is asked."""
+def test_next_address_of_a_host_name_is_tried_if_the_first_is_silent(
+    address: str,
+) -> None:
     port = int(address.rpartition(":")[2])
 
     class Names:
@@ -126,10 +129,13 @@ def test_one_name_for_several_nodes(address: str) -> None:
         reactor.installNameResolver(before)
 
 
-def test_a_balancer_that_forgets(address: str) -> None:
+def test_request_is_retried_if_a_load_balancer_drops_an_idle_connection(
+    address: str,
+) -> None:
     """
-    It passes nothing back on a connection that was idle. The only address is asked
-    again on another one, long before the timeout, and what was sent twice is done once.
+    The load balancer returns nothing on a connection that was idle. The client retries
+    its only address on a new connection, long before the timeout, and the write that
+    was sent twice is applied once.
     """
     host, port = address.split(":")
 
@@ -161,8 +167,8 @@ def test_a_balancer_that_forgets(address: str) -> None:
         OutcomeUnknown("perhaps"),
     ],
 )
-def test_errors_reach_other_processes(error: Exception) -> None:
-    """A pool of processes hangs if the error of a worker cannot be read."""
+def test_errors_can_be_pickled(error: Exception) -> None:
+    """A process pool hangs if a worker's exception cannot be unpickled."""
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), copy.args, vars(copy)) == (
         type(error),
@@ -171,8 +177,10 @@ def test_errors_reach_other_processes(error: Exception) -> None:
     )
 
 
-def test_backups(client: blocking.Client) -> None:
-    """The program's functions run in its own thread, and their errors end the copy."""
+def test_backup_and_restore_callbacks_run_in_the_calling_thread(
+    client: blocking.Client,
+) -> None:
+    """An exception in a callback aborts the transfer."""
     client.set_all({f"b/{number}": "x" * 10_000 for number in range(50)})
     threads = set()
     file = BytesIO()
@@ -198,8 +206,9 @@ def test_backups(client: blocking.Client) -> None:
         client.restore(fail)
 
 
-def test_watch(client: blocking.Client) -> None:
-    """It is an iterator, which another thread may end."""
+def test_watch_is_an_iterator_that_another_thread_can_close(
+    client: blocking.Client,
+) -> None:
     with client.watch("w/") as changes:
         client.set("w/1", "a")
         index = client.set("w/2", "b")
@@ -216,8 +225,9 @@ def test_watch(client: blocking.Client) -> None:
     assert {event.key for event in rest[0]} <= {"w/3"}
 
 
-def test_lock(client: blocking.Client) -> None:
-    """It is a context manager, which tells when it is lost."""
+def test_lock_is_a_context_manager_that_reports_its_loss(
+    client: blocking.Client,
+) -> None:
     with client.lock("lock", 6, holder="first") as lock:
         assert lock.is_held
         assert lock.guard(lambda: 7) == 7
@@ -237,8 +247,7 @@ def test_lock(client: blocking.Client) -> None:
         lock.__exit__(None, None, None)
 
 
-def test_election(client: blocking.Client) -> None:
-    """The leader is known to others."""
+def test_election_observers_see_the_leader(client: blocking.Client) -> None:
     leaders = client.election("e", "", 15).observe()
     assert next(leaders).candidate is None
     with client.election("e", "one", 15) as leadership:
@@ -248,8 +257,9 @@ def test_election(client: blocking.Client) -> None:
     leaders.close()
 
 
-def test_threads_share_a_client(client: blocking.Client) -> None:
-    """Each gets its own answers."""
+def test_threads_sharing_a_client_each_get_their_own_responses(
+    client: blocking.Client,
+) -> None:
 
     def work(name: str) -> list[str]:
         answers = []
@@ -264,8 +274,8 @@ def test_threads_share_a_client(client: blocking.Client) -> None:
         assert outcome == [[f"{name}{number}" for number in range(20)]]
 
 
-def test_closing_ends_the_calls_of_other_threads(address: str) -> None:
-    """A read has failed, and the outcome of a write is unknown. A watch just ends."""
+def test_closing_interrupts_calls_in_other_threads(address: str) -> None:
+    """A read fails, a write has an unknown outcome, and a watch simply ends."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         port = silent.getsockname()[1]
         calls: tuple[tuple[Callable[[blocking.Client], object], type], ...] = (
@@ -294,8 +304,8 @@ def test_closing_ends_the_calls_of_other_threads(address: str) -> None:
         client.get("a")
 
 
-def test_closing_ends_idle_connections() -> None:
-    """A program that makes many clients leaves none behind."""
+def test_closing_the_client_closes_idle_connections() -> None:
+    """A program that creates many clients must not leak connections."""
     node = ServedNode()
     with blocking.Client(node.address) as client:
         client.set("a", "1")
@@ -305,8 +315,9 @@ def test_closing_ends_idle_connections() -> None:
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no such signals")
-def test_ctrl_c(client: blocking.Client) -> None:
-    """It interrupts a call at once; the awaited lock is not taken afterwards."""
+def test_ctrl_c_interrupts_a_lock_wait_without_taking_the_lock_later(
+    client: blocking.Client,
+) -> None:
     with client.lock("mine", 15):
         timer = threading.Timer(0.1, os.kill, (os.getpid(), signal.SIGINT))
         timer.start()
@@ -318,11 +329,10 @@ def test_ctrl_c(client: blocking.Client) -> None:
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
-def test_fork(client: blocking.Client) -> None:
-    """
-    A child uses the same client, over connections of its own, and cannot disturb the
-    watch and the lock of its parent.
-    """
+def test_forked_child_can_use_the_client_without_disturbing_the_parent(
+    client: blocking.Client,
+) -> None:
+    """The child opens its own connections; the parent's watch and lock survive."""
     client.set("before", "1")
     read, write = os.pipe()
     with client.watch("f/") as watch, client.lock("parent", 15) as lock:
@@ -353,18 +363,20 @@ def test_fork(client: blocking.Client) -> None:
         assert client.get("parent") is not None
 
 
-def test_the_thread_cannot_wait_for_itself(client: blocking.Client) -> None:
-    """What the garbage collector calls there gets an error, and does not hang."""
+def test_call_from_the_background_thread_raises_instead_of_deadlocking(
+    client: blocking.Client,
+) -> None:
+    """The garbage collector may run a ``__del__`` method in that thread."""
     background = client._background
     with pytest.raises(RuntimeError, match="__del__"):
         background.wait(lambda: client.get("a"))
 
 
 @pytest.mark.parametrize("module", [blocking, aio])
-def test_signatures(module: Any) -> None:
+def test_method_signatures_match_the_twisted_client(module: Any) -> None:
     """
-    All methods have the names, the arguments and the descriptions of the Twisted
-    client, and say what they return.
+    All methods have the same names, arguments and docstrings, and declare their return
+    types.
     """
     names = {name for name in dir(Client) if not name.startswith("_")}
     assert names == {name for name in dir(module.Client) if not name.startswith("_")}
@@ -374,15 +386,14 @@ def test_signatures(module: Any) -> None:
         assert list(signature.parameters) == list(inspect.signature(theirs).parameters)
         assert "Deferred" not in str(signature), name
         assert ours.__doc__
-    # A program may test itself with a mock.
+    # Users may mock the client in their own tests.
     mock = create_autospec(module.Client, instance=True)
     assert "self" not in inspect.signature(mock.get).parameters
     returns = inspect.signature(module.Client.get).return_annotation
     assert returns == "VersionedValue | None"
 
 
-def test_the_reference_has_all_arguments() -> None:
-    """It spells out those of each client."""
+def test_client_reference_documents_every_argument() -> None:
     text = (ROOT / "docs/client-reference.rst").read_text("utf-8")
     for client in (Client, blocking.Client, aio.Client):
         name = f"{client.__module__}.Client".replace("client.client", "client")
@@ -394,7 +405,7 @@ def test_the_reference_has_all_arguments() -> None:
         assert written == ", ".join([wanted[0], "*", *wanted[1:]])
 
 
-def test_no_other_reactor_is_touched() -> None:
+def test_client_does_not_install_the_global_reactor() -> None:
     """A program may still choose its own reactor after its first call."""
     node = ServedNode()
     program = f"""
@@ -433,8 +444,7 @@ def run(program: str) -> tuple[str, str]:
     return done.stdout, done.stderr
 
 
-def test_a_program_that_runs_no_reactor_is_told() -> None:
-    """The Twisted client does nothing without one, and says so."""
+def test_twisted_client_warns_if_no_reactor_is_running() -> None:
     program = """
 import asyncio
 from hraftd.client import Client

@@ -1,8 +1,8 @@
 """
-Writes through a cluster where everything goes wrong: done once, never called failed.
+Despite faults, a write is applied at most once, and never wrongly reported as failed.
 
-A model of a cluster that keeps tokens as the real one does, with faults by Hypothesis.
-Real processes are in :mod:`tests.client.test_processes`.
+A model cluster tracks idempotency tokens as the real one does, and Hypothesis chooses
+the faults. Tests with real processes are in :mod:`tests.client.test_processes`.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 ADDRESSES = (A, B, C)
 
-#: What may go wrong with one request: whether the write is carried out all the same,
-#: and what is answered. Or another node begins to lead.
+#: The possible faults of one request, as pairs: whether the write is applied anyway,
+#: and what the node responds. NEW_LEADER makes another node the leader instead.
 NEW_LEADER = (False, None)
 FAULTS = [
     NEW_LEADER,
@@ -33,7 +33,7 @@ FAULTS = [
 
 
 class Model(World):
-    """A cluster that carries out writes, each token once, at whichever node leads."""
+    """A cluster whose current leader applies writes, at most once per token."""
 
     def __init__(self, faults: list[Any], leaders: list[int], transport: str) -> None:
         self.transport = transport
@@ -42,13 +42,14 @@ class Model(World):
         self.leaders = leaders
         self.leader = A
         self.index = 0
-        #: By token: how often it was carried out, and the index of the first time.
+        #: For each token: how often its write was applied, and the index of the first
+        #: time.
         self.carried_out: dict[str, list[int]] = {}
         for node in self.nodes.values():
             node.otherwise = self.receive
 
     def apply(self, asked: Asked) -> Said:
-        """Carry a write out, unless that was done."""
+        """Apply a write, unless it was already applied."""
         assert asked.token is not None
         if asked.token not in self.carried_out:
             self.index += 1
@@ -56,7 +57,7 @@ class Model(World):
         return done(self.carried_out[asked.token][0])
 
     def receive(self, asked: Asked) -> Any:
-        """Do what a node does, with the next fault."""
+        """Handle a request as a node would, injecting the next fault."""
         fault = applies, answer = self.faults.pop() if self.faults else (True, None)
         if fault == NEW_LEADER and self.leaders:
             self.leader = ADDRESSES[self.leaders.pop()]
@@ -65,7 +66,7 @@ class Model(World):
         if answer is None:
             return self.apply(asked)
         if applies == "later":
-            # It is in the log, and applied when the client has gone on.
+            # The write is in the log, and is applied after the client has moved on.
             self.clock.callLater(0.3, self.apply, asked)
         elif applies:
             self.apply(asked)
@@ -78,12 +79,12 @@ class Model(World):
     st.lists(st.integers(0, 2), max_size=10),
     st.sampled_from(["treq", "sockets"]),
 )
-def test_a_model_of_a_cluster(
+def test_reported_outcome_of_a_write_is_truthful_under_random_faults(
     faults: list[Any], leaders: list[int], transport: str
 ) -> None:
     """
-    Whatever happens to requests and answers: what succeeded was done once and its index
-    is told; what failed was not done, and is not done later; the rest is unknown.
+    A successful write was applied once, at the index that was returned. A failed write
+    was not applied, and never will be. Any other write is reported as unknown.
     """
     world = Model(faults, leaders, transport)
     for number in range(3):

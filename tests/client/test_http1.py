@@ -35,7 +35,7 @@ def compressed(body: bytes) -> bytes:
 
 GZIP = gzip.compress(b"hello", mtime=0)
 
-#: Responses that end by themselves.
+#: Responses whose end can be detected without the connection closing.
 DELIMITED = {
     "plain": OK + b'ETag: "7"\r\n' + HELLO,
     "empty body": OK + b"Content-Length: 0\r\n\r\n",
@@ -63,7 +63,7 @@ VALID = {**DELIMITED, "until close": OK + b"\r\nhello"}
 
 
 def parse(*pieces: bytes) -> Response:
-    """Feed these pieces, and then the end of the connection, until a result."""
+    """Feed the pieces, and then EOF, until the parser returns a response."""
     parser = ResponseParser(LIMIT)
     for piece in (*filter(None, pieces), b""):
         if (response := parser.feed(piece)) is not None:
@@ -90,14 +90,14 @@ def parse_with_stdlib(data: bytes) -> Response:
 
 
 @pytest.mark.parametrize("data", VALID.values(), ids=VALID)
-def test_agrees_with_http_client(data: bytes) -> None:
+def test_parser_agrees_with_the_standard_library(data: bytes) -> None:
     expected = parse_with_stdlib(data)
     assert parse(data) == expected
     assert parse(*bytewise(data)) == expected
 
 
 def test_early_hints_are_skipped() -> None:
-    """Here ``http.client`` is no reference: it skips only status 100."""
+    """``http.client`` cannot be the reference here: it skips only status 100."""
     hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
     parser = ResponseParser(LIMIT)
     assert parser.feed(hints) is None
@@ -120,7 +120,7 @@ def test_a_truncated_response_is_never_accepted(data: bytes) -> None:
     ],
     ids=["surplus bytes", "both chunks and a length"],
 )
-def test_a_doubtful_end_prevents_reuse(data: bytes) -> None:
+def test_ambiguous_framing_prevents_connection_reuse(data: bytes) -> None:
     response = parse(data)
     assert response.body == b"hello"
     assert not response.keep_alive
@@ -200,12 +200,12 @@ def outcome(*pieces: bytes) -> object:
     except ERRORS as error:
         return type(error)
     assert len(response.body) <= LIMIT
-    # Not keep_alive: surplus bytes in a later piece are for the pool to notice.
+    # Ignore keep_alive: the pool is responsible for surplus bytes in a later piece.
     return response.status, response.headers, response.body
 
 
 def test_fuzzed_responses_parse_alike_however_they_are_split() -> None:
-    """Each gives a response or a documented error, and nothing else."""
+    """Every input gives either a response or a documented error."""
     random = Random(SEED)
     kinds = set()
     for _ in range(5000):
@@ -218,7 +218,7 @@ def test_fuzzed_responses_parse_alike_however_they_are_split() -> None:
     assert kinds >= {Response, NotHttp, InvalidResponse, TruncatedResponse}
 
 
-def test_requests_are_encoded() -> None:
+def test_requests_are_encoded_with_the_required_headers() -> None:
     read = Request(RequestKind.READ, "GET", "/key/k", {"level": "weak"})
     assert encode_request(read, "a:1", None) == (
         b"GET /key/k?level=weak HTTP/1.1\r\nHost: a:1\r\n\r\n"

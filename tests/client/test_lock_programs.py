@@ -1,4 +1,4 @@
-"""Programs with locks, on nodes and in processes that fail."""
+"""Programs that use locks while nodes and processes fail."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ no_signals = pytest.mark.skipif(
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    """Run a cluster of one."""
+    """Run a single-node cluster."""
     processes = Processes(tmp_path)
     try:
         yield processes.start("node0", options=["--inmem"])
@@ -41,8 +41,8 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs this clock")
-def test_a_suspended_machine(address: str) -> None:
-    """Its clock goes on, and so the program knows that it has lost the lock."""
+def test_holder_notices_lock_loss_after_the_machine_was_suspended(address: str) -> None:
+    """The client's clock keeps counting during a suspend."""
     program = f"""
 import logging, time
 
@@ -71,8 +71,8 @@ with Client("{address}") as client:
 
 
 @no_signals
-def test_a_release_that_is_interrupted(node: Node) -> None:
-    """It goes on: the next program need not wait for the time to live."""
+def test_interrupted_release_still_frees_the_lock(node: Node) -> None:
+    """The next program does not have to wait for the TTL to expire."""
 
     def interrupt(*_: object) -> None:
         raise InterruptedError
@@ -110,10 +110,9 @@ def test_a_release_that_is_interrupted(node: Node) -> None:
         "await (await client.lock('mine', 60).__aenter__()).lost()",
     ],
 )
-def test_ctrl_c_in_a_program_on_twisted(
+def test_twisted_program_exits_quietly_on_ctrl_c_during_any_wait(
     address: str, tmp_path: Path, waits: str
 ) -> None:
-    """Whatever it waits for, it ends without a complaint."""
     program = f"""
 import sys
 from twisted.internet import defer, task
@@ -141,15 +140,15 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 
 
 @pytest.mark.slow
-def test_a_standby_whose_node_is_cut_off(tmp_path: Path) -> None:
-    """It takes over all the same, and a watch goes on at another node."""
+def test_standby_takes_over_even_if_its_node_is_partitioned(tmp_path: Path) -> None:
+    """A watch also resumes on another node."""
     cluster = Cluster(tmp_path, seed=1)
     try:
         nodes = cluster.cluster(3)
         leader = leader_among(nodes)
         others = [node for node in nodes if node is not leader]
         with Client([node.http for node in others]) as client:
-            # Its holder is dead already.
+            # The holder of this lock is already dead.
             client.set("job", "x dead", ttl=5)
         with Client([leader.http, *(node.http for node in others)]) as client:
             changes = client.watch("news").__enter__()
@@ -169,8 +168,7 @@ def test_a_standby_whose_node_is_cut_off(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_wait_without_a_majority(trio: list[Node]) -> None:
-    """It is a limit for everything."""
+def test_lock_wait_limit_applies_without_a_majority(trio: list[Node]) -> None:
     with Client([node.http for node in trio]) as client:
         client.set("a", "1")
         for node in trio[1:]:
@@ -184,8 +182,8 @@ def test_a_wait_without_a_majority(trio: list[Node]) -> None:
 
 def test_only_the_next_in_line_wakes_up(node: Node) -> None:
     """
-    Those who wait get the lock in their order, and each change of the holder takes a
-    few requests, however many wait.
+    Waiters get the lock in order, and each handover takes only a few requests, however
+    many are waiting.
     """
     many = 64
     order: list[str] = []
@@ -216,8 +214,8 @@ def test_only_the_next_in_line_wakes_up(node: Node) -> None:
     asyncio.run(main())
 
 
-def test_nothing_blocks_an_event_loop(address: str) -> None:
-    """What needs no answer needs not the client's thread, which may be busy."""
+def test_local_lock_operations_do_not_block_the_event_loop(address: str) -> None:
+    """Calls that need no response do not wait for the client's busy thread."""
 
     async def main() -> None:
         async with aio.Client(address) as client, client.lock("quick", 15) as lock:
@@ -240,8 +238,10 @@ def test_nothing_blocks_an_event_loop(address: str) -> None:
     asyncio.run(main())
 
 
-def test_a_presence(node: Node, tmp_path: Path) -> None:
-    """The key is there as long as its block runs, whoever else sets or removes it."""
+def test_presence_key_exists_for_as_long_as_its_block_runs(
+    node: Node, tmp_path: Path
+) -> None:
+    """The key is restored if another client overwrites or deletes it."""
     program = f"""
 from hraftd.client.blocking import Client
 
@@ -265,8 +265,8 @@ with Client("{node.http}") as client, client.present("servers/a", "10.0.0.1:80",
         assert client.get("servers/a") is None
 
 
-def test_an_exclusive_function(address: str) -> None:
-    """It runs once at a time, and others skip it or wait; so does a coroutine."""
+def test_exclusive_function_never_runs_concurrently(address: str) -> None:
+    """Other callers skip it or wait. The same holds for a coroutine function."""
     client = Client(address)
     begun, go_on = Event(), Event()
 

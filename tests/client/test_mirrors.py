@@ -1,4 +1,4 @@
-"""Mirrors and updates: what each client makes of watches and conditions."""
+"""Mirrors and ``update``, which each client builds on watches and conditions."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
 
-def test_a_mirror_with_threads(address: str) -> None:
-    """It tells each change of a value once, and is replaced as a whole by a restore."""
+def test_blocking_mirror_reports_each_change_once_and_follows_a_restore(
+    address: str,
+) -> None:
     seen: Queue[dict[str, str]] = Queue()
     with blocking.Client(address) as client:
         client.set_all({"m/1": "a", "other": "x"})
@@ -69,7 +70,9 @@ async def follow(client: Any, pause: Callable[[], Awaitable[Any]]) -> None:
         len(keys)
 
 
-def test_a_mirror_with_asyncio(address: str, caplog: Any) -> None:
+def test_asyncio_mirror_keeps_running_when_on_change_fails(
+    address: str, caplog: Any
+) -> None:
     async def main() -> None:
         async with asyncio.timeout(30), aio.Client(address) as client:
             await follow(client, lambda: asyncio.sleep(0.001))
@@ -79,8 +82,7 @@ def test_a_mirror_with_asyncio(address: str, caplog: Any) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_mirror_with_twisted(address: str) -> None:
-    """A function that fails does not end it."""
+async def test_twisted_mirror_keeps_running_when_on_change_fails(address: str) -> None:
     with capturedLogs() as events:
         async with Client(address) as client:
             await follow(client, lambda: deferLater(reactor, 0.001))
@@ -156,7 +158,7 @@ def test_a_mirror_that_cannot_continue_reports_it_and_raises() -> None:
         len(mirror)
 
 
-def test_neither_an_exit_nor_a_late_read_in_on_change_is_fatal_or_noisy(
+def test_on_change_may_exit_or_read_a_closed_mirror_without_harm(
     address: str, monkeypatch: Any
 ) -> None:
     reported: list[type] = []
@@ -224,8 +226,8 @@ def test_the_configuration_recipe_starts_on_an_empty_store(address: str) -> None
 
 
 @pytest.mark.slow
-def test_no_update_is_lost(address: str) -> None:
-    """Threads count together, each with a function that is called in that thread."""
+def test_concurrent_updates_lose_no_increment(address: str) -> None:
+    """Each update function is called in the thread that passed it."""
     with blocking.Client(address) as client:
         client.delete("count")
 
@@ -246,8 +248,10 @@ def test_no_update_is_lost(address: str) -> None:
         assert client.get("count").value == "160"
 
 
-def test_the_environment_names_the_cluster(address: str, monkeypatch: Any) -> None:
-    """Each client has the method, and takes its other arguments there."""
+def test_from_env_reads_the_endpoints_from_the_environment(
+    address: str, monkeypatch: Any
+) -> None:
+    """Every client has this method, and it accepts the client's other arguments."""
     monkeypatch.setenv("HRAFTD_ENDPOINTS", f"{address}, 127.0.0.1:1")
     monkeypatch.setenv("HRAFTD_USER", "")
     with blocking.Client.from_env(timeout="5s", level="linearizable") as client:
@@ -259,7 +263,7 @@ def test_the_environment_names_the_cluster(address: str, monkeypatch: Any) -> No
             kind.from_env()
 
 
-def test_from_env_takes_the_singular_and_warns_of_near_misses(
+def test_from_env_accepts_singular_endpoint_and_warns_of_misspellings(
     address: str, monkeypatch: Any
 ) -> None:
     monkeypatch.setenv("HRAFTD_ENDPOINT", address)
@@ -271,8 +275,7 @@ def test_from_env_takes_the_singular_and_warns_of_near_misses(
     assert seen[0].filename == __file__
 
 
-def test_durations() -> None:
-    """They are numbers, or texts as for the commands."""
+def test_durations_may_be_numbers_or_strings_with_units() -> None:
     world = World(A)
     world[A].otherwise = done(5)
     world.result_of(world.client.set("a", "1", ttl="30m", timeout="500ms"))
@@ -285,7 +288,7 @@ def test_durations() -> None:
 
 
 def test_failovers_are_logged(caplog: Any) -> None:
-    """Once for each node, when it fails and when it is back."""
+    """Each node is logged once when it fails, and once when it recovers."""
     caplog.set_level("INFO", "hraftd.client")
     world = World(A, B)
     world[A].otherwise = "lost"
@@ -296,9 +299,9 @@ def test_failovers_are_logged(caplog: Any) -> None:
     world.result_of(world.client.set("a", "1"))
     texts = [record.getMessage().partition(",")[0] for record in caplog.records]
     assert texts == [
-        f"{A} is not responding",
+        f"{A} failed a request",
         f"{B} is the leader",
-        f"{B} is not responding",
+        f"{B} failed a request",
         f"{A} is responding again",
         f"{A} is the leader",
     ]

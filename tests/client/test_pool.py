@@ -23,7 +23,7 @@ def write(world: World) -> None:
     assert world.result_of(world.client.set("k", "v")) == 1
 
 
-def test_a_busy_connection_is_kept(world: World) -> None:
+def test_a_frequently_used_connection_stays_open(world: World) -> None:
     for _ in range(5):
         world.pass_time(IDLE_SECONDS - 1, step=1)
         write(world)
@@ -59,8 +59,8 @@ def test_the_number_of_idle_connections_is_bounded(world: World) -> None:
     assert len(world[A].open) == MAX_IDLE
 
 
-def test_a_write_to_a_node_that_has_stopped_fails_for_certain(world: World) -> None:
-    """On the dead connection its outcome would be unknown."""
+def test_a_write_to_a_stopped_node_fails_definitely(world: World) -> None:
+    """If it were sent on the dead connection, its outcome would be unknown."""
     del world.network.sites[A]
     world[A].open[0].say(LOST)
     world.pass_time()
@@ -68,29 +68,31 @@ def test_a_write_to_a_node_that_has_stopped_fails_for_certain(world: World) -> N
         world.result_of(world.client.set("k", "v"))
 
 
-def test_an_unsolicited_response_is_not_taken_for_the_next_one(world: World) -> None:
+def test_an_unsolicited_response_is_not_mistaken_for_the_next_one(world: World) -> None:
     world[A].open[0].say(Said(408, {"error": "idle for too long"}))
     world.pass_time()
     write(world)
     assert len(world.asked) == len(world[A].connections) == 2
 
 
-def test_connection_close_is_obeyed(world: World) -> None:
+def test_connection_close_header_is_honoured(world: World) -> None:
     world[A].otherwise = Said(200, {"index": 1}, {"Connection": "close"})
     write(world)
     world.pass_time()
     assert not world[A].open
 
 
-def test_a_change_of_the_cluster_gets_its_own_connection(world: World) -> None:
+def test_a_membership_change_gets_its_own_connection(world: World) -> None:
     """It cannot be retried if the node closes an idle connection at that moment."""
     world.result_of(world.client.remove("node3"))
     world.pass_time()
     assert [each.is_open for each in world[A].connections] == [True, False]
 
 
-def test_stray_bytes_on_a_reused_connection_leave_a_write_unknown(world: World) -> None:
-    """They do not show that the server speaks another protocol."""
+def test_stray_bytes_on_a_reused_connection_give_an_unknown_outcome(
+    world: World,
+) -> None:
+    """Such bytes do not prove that the server speaks another protocol."""
     del world.network.sites[A]
     world[A].otherwise = b"\r\n" + done(2).encode()
     with pytest.raises(OutcomeUnknown):

@@ -1,4 +1,4 @@
-"""The client with real nodes, of which the leader is killed."""
+"""The client against real nodes whose leader is killed."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ if TYPE_CHECKING:
 
 
 def becomes(condition: Callable[[], object]) -> Deferred[None]:
-    """Let the reactor run until something is so."""
+    """Let the reactor run until the condition holds."""
     return deferToThread(until, condition)
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_leader_is_killed_while_writing(
+async def test_writes_are_applied_once_while_the_leader_is_killed(
     trio: list[Node], caplog: pytest.LogCaptureFixture
 ) -> None:
     """
-    Many writers that each take a key only if it is absent, while the leader is killed
-    twice and started again. Were a write done twice, its second time would find its own
-    key there; so each ends with success or unknown, and each success is there, with the
-    index that was told.
+    Many writers each set a key only if it is absent, while the leader is killed and
+    restarted twice. A write that was applied twice would fail on its own key. So each
+    write must succeed or have an unknown outcome, and each successful write must be
+    stored at the index that was returned.
     """
     endpoints = [node.http for node in trio]
     told: dict[str, int | None] = {}
@@ -88,10 +88,10 @@ async def test_the_leader_is_killed_while_writing(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_watch_outlives_its_node(trio: list[Node]) -> None:
+async def test_a_watch_misses_nothing_when_its_node_is_killed(trio: list[Node]) -> None:
     """
-    The node that tells the changes is killed, and then the leader: every change that
-    was made is told once, in its order.
+    The node that serves the watch is killed, and then the leader. Every change is
+    delivered exactly once, in order.
     """
     seen: list[Event] = []
 
@@ -113,7 +113,7 @@ async def test_a_watch_outlives_its_node(trio: list[Node]) -> None:
                 made.append((await client.set(key, key), key))
 
         await write(20)
-        # The nearest one tells it.
+        # The nearest node serves the watch.
         trio[0].kill()
         await write(20)
         await deferToThread(trio[0].start)
@@ -125,10 +125,12 @@ async def test_a_watch_outlives_its_node(trio: list[Node]) -> None:
     assert [(event.index, event.key) for event in seen] == made
 
 
-def test_mirrors_outlive_their_cluster(trio: list[Node], processes: Processes) -> None:
+def test_mirrors_survive_failover_and_replacement_of_the_cluster(
+    trio: list[Node], processes: Processes
+) -> None:
     """
-    They follow when the leader is killed. If a new cluster takes the place of theirs,
-    they have its keys alone, though it has got further than they had.
+    If a new cluster replaces the old one, the mirrors hold only the new cluster's keys,
+    even though its index is higher than the last one that they saw.
     """
     addresses = [node.http for node in trio]
     twisted = Client(addresses, reactor=background().reactor)
@@ -144,7 +146,7 @@ def test_mirrors_outlive_their_cluster(trio: list[Node], processes: Processes) -
         have(a="1", b="2")
         for node in trio:
             node.kill()
-        # Nobody can reach it before it has got further.
+        # No client can reach the new cluster until its index has passed the old one.
         new = processes.start("new", options=["--hadv", trio[0].http])
         until(lambda: new.set(c="3").content.get("index", 0) > index)
         new.stop()
@@ -163,7 +165,7 @@ def test_mirrors_outlive_their_cluster(trio: list[Node], processes: Processes) -
     asyncio.run(main())
 
 
-#: Runs a command of hraftd whose nodes remember 12,000 changes, and not 65,536.
+#: Runs a hraftd command whose nodes keep 12,000 changes instead of 65,536.
 SHORT = """
 import runpy, sys
 from hraftd.kv.history import History
@@ -196,10 +198,12 @@ def take_with_twisted(address: str, *which: int) -> list[Event]:
 
 
 @pytest.mark.parametrize("take", [take_with_threads, take_on_a_loop, take_with_twisted])
-def test_a_watch_is_faster_than_the_changes(processes: Processes, take: Any) -> None:
+def test_a_resyncing_watch_catches_up_with_a_fast_writer(
+    processes: Processes, take: Any
+) -> None:
     """
-    10,000 changes take less than three seconds. So a watch that has to list 50,000 keys
-    catches up, though the nodes soon forget what has changed meanwhile.
+    Reading 10,000 changes takes less than three seconds. So a watch that has to list
+    50,000 keys catches up, even though the nodes keep only a short history.
     """
     [node] = processes.cluster(1, prefix=[sys.executable, "-c", SHORT])
     is_over = Flag()

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 RECIPES = Examples("recipes.rst", print=lambda *_: None)
 
-#: Seconds without a majority: more than the time to live of a leadership.
+#: Seconds without a majority; longer than the TTL of the election recipe.
 OUTAGE = 12
 
 
@@ -40,7 +40,7 @@ async def forever() -> None:
 
 @define
 class Report:
-    """One program writes at a time, and none that has lost the lock."""
+    """Only one program writes at a time, and never after it has lost the lock."""
 
     reports: Any = field(factory=RECIPES.Reports)
     tokens: list[int] = field(factory=list)
@@ -59,7 +59,7 @@ class Report:
         return map(insist, clients)
 
     def goes_on(self) -> Callable[[], object]:
-        """Return a condition that comes true if the recipe works from now on."""
+        """Return a condition that becomes true if the recipe works from now on."""
         assert self.tokens == sorted(set(self.tokens))
         count = len(self.tokens)
         return lambda: len(self.tokens) > count + 5
@@ -131,7 +131,7 @@ class Configuration:
 
 @define
 class Job:
-    """The work is done on each day, and not twice if there is no fault."""
+    """The job runs every day, and only once unless there is a fault."""
 
     addresses: list[str]
     days: list[int] = field(factory=list)
@@ -150,15 +150,14 @@ class Job:
         return map(machine, clients)
 
     def goes_on(self) -> Callable[[], object]:
-        # One may have been repeated because its record failed.
+        # A day may have been repeated because recording it failed.
         assert len(self.days) - len(set(self.days)) <= 2
         count = len(self.days)
         return lambda: len(self.days) > count + 2
 
 
 @pytest.mark.slow
-def test_an_outage(trio: list[Node]) -> None:
-    """Each recipe goes on by itself when there is a leader again."""
+def test_every_recipe_recovers_after_an_outage(trio: list[Node]) -> None:
     addresses = [node.http for node in trio]
     recipes = [Report(), Workers(), Servers(), Configuration(), Job(addresses)]
 
@@ -199,8 +198,8 @@ def test_an_outage(trio: list[Node]) -> None:
     asyncio.run(main())
 
 
-def test_a_page_that_is_too_late(address: str) -> None:
-    """The service, or the transaction, refuses what a former holder writes."""
+def test_fencing_rejects_a_write_from_a_former_lock_holder(address: str) -> None:
+    """Either the external service or the transaction refuses the write."""
     reports = RECIPES.Reports()
     reports.add("page", 7)
     with pytest.raises(PermissionError):
@@ -210,7 +209,7 @@ def test_a_page_that_is_too_late(address: str) -> None:
         async with Client(address) as client:
             async with client.lock("locks/report", ttl=15) as lock:
                 await RECIPES.store_page(client, lock, 1, "text")
-            with pytest.raises(LockLost, match="somebody else"):
+            with pytest.raises(LockLost, match="is writing the report"):
                 await RECIPES.store_page(client, lock, 2, "text")
             assert [item.key async for item in client.items("report/")] == ["report/1"]
 
@@ -235,7 +234,7 @@ def module_with(text: str) -> dict[str, Any]:
     return names
 
 
-def test_feature_flags(client: blocking.Client) -> None:
+def test_feature_flag_recipe_follows_changes(client: blocking.Client) -> None:
     module = module_with("def is_enabled")
     with module["flags"]:
         is_enabled = partial(module["is_enabled"], "new-checkout")
@@ -247,7 +246,9 @@ def test_feature_flags(client: blocking.Client) -> None:
 
 
 @pytest.mark.slow
-def test_pydantic_settings(client: blocking.Client, monkeypatch: Any) -> None:
+def test_pydantic_settings_recipe_loads_values_from_the_cluster(
+    client: blocking.Client, monkeypatch: Any
+) -> None:
     pytest.importorskip("pydantic_settings")
     monkeypatch.setenv("POOL_SIZE", "9")
     monkeypatch.setenv("DEBUG", "no")
@@ -260,7 +261,9 @@ def test_pydantic_settings(client: blocking.Client, monkeypatch: Any) -> None:
     }
 
 
-def test_django_settings(client: blocking.Client) -> None:
+def test_django_settings_recipe_loads_values_from_the_cluster(
+    client: blocking.Client,
+) -> None:
     client.set_all({"site/secret_key": "s3cret", "site/hosts": "a.test,b.test"})
     settings = module_with("ALLOWED_HOSTS")
     assert settings["SECRET_KEY"] == "s3cret"

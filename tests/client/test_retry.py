@@ -1,4 +1,4 @@
-"""What the client makes of nodes that are down, do not lead, or do not answer."""
+"""How the client handles nodes that are down, are not the leader, or do not respond."""
 
 from __future__ import annotations
 
@@ -64,29 +64,31 @@ NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
 @pytest.mark.parametrize(
     ("request_", "nodes", "outcome", "asked"),
     [
-        # A node that is down is passed over.
+        # A node that is down is skipped.
         (write, {B: [done(7)]}, 7, [B]),
-        # The leader is followed, also to an address that nobody has given.
+        # A redirect to the leader is followed, even to an address that was not
+        # configured.
         (write, {A: [led_by(C)], C: [done(3)]}, 3, [A, C]),
         (write, {A: [Said(307, led_by(C).content)], C: [done(3)]}, 3, [A, C]),
-        # A node without a leader is no reason to wait: another one may know it.
+        # A node without a leader is no reason to wait: another node may know the
+        # leader.
         (write, {A: [busy(5)], B: [done(2)]}, 2, [A, B]),
-        # Nobody knows whether it was done. So it is repeated under its token.
+        # The outcome is unknown, so the write is retried with the same token.
         (write, {A: [LOST], B: [done(4)]}, 4, [A, B]),
         (write, {A: [UNSURE], B: [done(4)]}, 4, [A, B]),
         (write, {A: [Said(500, {"error": "a fault"})], B: [done(4)]}, 4, [A, B]),
-        # Nothing that comes later makes a failure of that, except for a condition: all
-        # nodes answer a token alike.
+        # No later response turns an unknown outcome into a failure, except a failed
+        # precondition: all nodes give the same result for a token.
         (write, {A: [LOST, SILENT]}, OutcomeUnknown, None),
         (write, {A: [LOST, busy(1)]}, OutcomeUnknown, None),
         (write, {A: [LOST, TOO_LARGE]}, OutcomeUnknown, [A, A]),
         (write, {A: [LOST, NOT_MET]}, PreconditionFailed, [A, A]),
         # A refusal is final.
         (write, {A: [TOO_LARGE], B: [done(1)]}, Refused, [A]),
-        # A change of the cluster has no token: it is repeated only if it was not sent.
+        # A membership change has no token, so it is retried only if it was not sent.
         (remove, {A: [led_by(C)], B: [done(12)]}, 12, [A, B]),
         (remove, {A: [LOST], B: [done(12)]}, OutcomeUnknown, [A]),
-        # What is no answer of hraftd is not believed. A 200 may have been anything.
+        # A response that is not from hraftd is not trusted. A 200 could mean anything.
         (read, {A: [Said(404, {"error": "there is no such key"})]}, None, [A]),
         (read, {A: [Said(404, b"<html>")]}, Unavailable, None),
         (read, {A: [Said(302, b"elsewhere")]}, Unavailable, None),
@@ -97,15 +99,16 @@ NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
         (write, {A: [Said(200, {})]}, OutcomeUnknown, None),
     ],
 )
-def test_what_becomes_of_a_request(
+def test_node_responses_determine_the_retries_and_the_outcome(
     request_: Callable[[Client], Any],
     nodes: dict[str, list[Any]],
     outcome: Any,
     asked: list[str] | None,
 ) -> None:
     """
-    The client knows A and B. A node does these things with its requests, and the last
-    one again and again; others are down. Who has done it is asked first from then on.
+    The client knows A and B. Each listed node follows its script and then repeats the
+    last step; the other nodes are down. The node that succeeds is tried first from then
+    on.
     """
     world = World(A, B, timeout=1.0)
     world.network.sites.clear()
@@ -129,8 +132,7 @@ def test_what_becomes_of_a_request(
         assert [one.address for one in world.asked] == asked[-1:]
 
 
-def test_nothing_listens() -> None:
-    """A client waits for nodes that may be starting, unless it is told not to."""
+def test_client_waits_for_nodes_to_start_unless_told_not_to() -> None:
     world = World(A, B)
     del world.network.sites[A], world.network.sites[B]
     patient = world.client.set("k", "v")
@@ -148,27 +150,27 @@ def test_nothing_listens() -> None:
     assert patient.result == 4
 
 
-def test_a_dead_leader_is_waited_out() -> None:
+def test_client_retries_until_a_dead_leader_is_replaced() -> None:
     """
-    As long as followers name a leader that is dead, rounds are made with pauses; who
-    is named then is found.
+    While the followers name a dead leader, the client retries with backoff. It then
+    finds the new leader that they name.
     """
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = led_by(C)
     writing = world.client.set("k", "v")
     world.pass_time(2.0)
     assert not writing.called
-    # Not a flood: each round asks two nodes, and once more to forward.
+    # The nodes are not flooded: each round tries both, plus one request to forward.
     assert 6 < len(world.asked) < 80
     world[A].otherwise = led_by(B)
     world[B].otherwise = done(9)
     assert world.result_of(writing, 2.0) == 9
 
 
-def test_a_leader_out_of_reach_is_asked_by_another_node() -> None:
+def test_request_is_forwarded_when_the_leader_is_unreachable() -> None:
     """
-    Where the leader's own address leads nowhere from here, as behind a port mapping,
-    the node that names it is asked to forward.
+    If the client cannot reach the leader's address, for example behind a port mapping,
+    it asks the node that named the leader to forward the request.
     """
     world = World(A)
     world[A].otherwise = lambda asked: (
@@ -178,12 +180,11 @@ def test_a_leader_out_of_reach_is_asked_by_another_node() -> None:
     last = world.asked[-1]
     assert last.target == "/key/k?ttl=2&forward=true"
     assert len({asked.token for asked in world.asked}) == 1
-    # What is known to be out of reach is asked first no more.
+    # An address that is known to be unreachable is no longer tried first.
     assert world.client._session.endpoints.leader is None
 
 
-def test_retry_after_is_heeded() -> None:
-    """A cluster without a leader is left alone for as long as it asks for."""
+def test_retry_after_header_is_honoured() -> None:
     world = World(A)
     world[A].script.extend([busy(3), done(1)])
     writing = world.client.set("k", "v")
@@ -192,8 +193,7 @@ def test_retry_after_is_heeded() -> None:
     assert world.result_of(writing, 0.3) == 1
 
 
-def test_unavailable_says_why_and_when() -> None:
-    """What certainly was not done has failed, in time, with the reason of each node."""
+def test_unavailable_is_raised_on_time_with_each_nodes_reason() -> None:
     world = World(A, B, timeout=4.0)
     del world.network.sites[A]
     world[B].otherwise = busy(2)
@@ -205,11 +205,8 @@ def test_unavailable_says_why_and_when() -> None:
 
 
 @pytest.mark.parametrize("writes", [True, False])
-def test_a_silent_node_is_left_soon(writes: bool) -> None:
-    """
-    A node that takes requests and does not answer costs a second, and a write is
-    repeated under its token.
-    """
+def test_client_moves_on_from_a_silent_node_after_a_second(writes: bool) -> None:
+    """A write is retried with the same token."""
     world = World(A, B, C)
     world[B].otherwise = done(4) if writes else found("k", "v", 4)
     client = world.client
@@ -222,8 +219,7 @@ def test_a_silent_node_is_left_soon(writes: bool) -> None:
     assert (first.token == second.token is not None) == writes
 
 
-def test_slow_nodes_get_more_time() -> None:
-    """Long requests get more time, and so does each node after a slow one."""
+def test_attempt_timeout_grows_for_large_requests_and_after_slow_nodes() -> None:
     world = World(A, B, C)
     writing = world.client.set("k", "v" * (1 << 20))
     for seconds, asked in ((1.9, 1), (0.2, 2), (2.8, 2), (0.2, 3)):
@@ -232,10 +228,10 @@ def test_slow_nodes_get_more_time() -> None:
     writing.addErrback(lambda _: None).cancel()
 
 
-def test_a_doubtful_write_is_not_repeated_for_ever() -> None:
+def test_write_with_an_unknown_outcome_is_not_retried_forever() -> None:
     """
-    The cluster forgets tokens in the end, so the doubt stays, however much time the
-    program gives.
+    The cluster eventually forgets tokens, so the outcome stays unknown however long the
+    timeout is.
     """
     world = World(A, timeout=300.0)
     world[A].otherwise = LOST
@@ -245,8 +241,8 @@ def test_a_doubtful_write_is_not_repeated_for_ever() -> None:
     assert 10 < world.clock.seconds() - began < 12
 
 
-def test_after_a_transfer_the_new_leader_is_known() -> None:
-    """Not the one that has answered, which leads no more."""
+def test_client_uses_the_new_leader_after_a_transfer() -> None:
+    """The node that responded is no longer the leader."""
     world = World(A, B)
     leader = {"id": "x", "http": B, "raft": "localhost:12001"}
     world[A].otherwise = Said(200, {"leader": leader, "term": 3})
@@ -257,8 +253,8 @@ def test_after_a_transfer_the_new_leader_is_known() -> None:
 
 
 @pytest.mark.parametrize("answer", [SILENT, busy(5)])
-def test_cancelling_ends_retries(answer: Any) -> None:
-    """At once, during an attempt and between two rounds; the connection is closed."""
+def test_cancelling_stops_retries_and_closes_the_connection(answer: Any) -> None:
+    """It takes effect immediately, both during an attempt and between rounds."""
     world = World(A)
     world[A].otherwise = answer
     writing = world.client.set("k", "v")
@@ -272,10 +268,10 @@ def test_cancelling_ends_retries(answer: Any) -> None:
     assert not world.clock.getDelayedCalls()
 
 
-def test_nothing_is_repeated_behind_our_back() -> None:
+def test_transport_does_not_retry_requests_by_itself() -> None:
     """
-    Where a kept connection breaks, it is the client that decides who is asked next
-    (jetcd 0.8.2: requests repeated by the layer below).
+    When a pooled connection breaks, the client decides which node to try next (jetcd
+    0.8.2: requests were retried by the layer below).
     """
     world = World(A, B)
     world[A].script.extend([found("k", "v", 1), LOST])
@@ -296,21 +292,20 @@ def test_nothing_is_repeated_behind_our_back() -> None:
         ),
     ],
 )
-def test_other_servers(says: Any, error: type[Exception], reason: str) -> None:
-    """
-    Who names the port of another server is told so. If that server has answered, it
-    has certainly not done a write.
-    """
+def test_error_explains_that_the_port_belongs_to_another_server(
+    says: Any, error: type[Exception], reason: str
+) -> None:
+    """If that server has responded, it has certainly not applied a write."""
     world = World(A, wait_for_nodes=False)
     world[A].otherwise = says
     with pytest.raises(error, match=reason):
         world.result_of(world.client.set("k", "v"), 1.0)
 
 
-def test_the_length_of_an_answer() -> None:
+def test_response_may_omit_its_length_but_not_exceed_the_limit() -> None:
     """
-    A proxy may leave it out, and close the connection. An answer that is too long is
-    not read to its end.
+    A proxy may omit the length and close the connection instead. An oversized response
+    is not read to its end.
     """
     world = World(A)
     world[A].otherwise = b'HTTP/1.0 200 OK\r\n\r\n{"a": 1}'
@@ -361,8 +356,8 @@ def test_a_slow_body_gets_the_whole_timeout() -> None:
     assert len(world.asked) == 1
 
 
-def test_any_address_can_be_asked() -> None:
-    """A host in another script, and any key, are encoded; no answer is compressed."""
+def test_ipv6_and_international_hosts_and_keys_are_encoded() -> None:
+    """The client does not ask for compressed responses."""
     for address, host in (
         ("[::1]:11000", "::1"),
         ("my_node:11000", "my_node"),
@@ -377,8 +372,7 @@ def test_any_address_can_be_asked() -> None:
         assert "accept-encoding" not in world.asked[0].headers
 
 
-def test_where_reads_go() -> None:
-    """Those that may be stale to the nearest node, all others to a known leader."""
+def test_stale_reads_go_to_the_nearest_node_and_others_to_the_leader() -> None:
     world = World(A, B)
     world[A].script.append(led_by(B))
     world[A].otherwise = world[B].otherwise = lambda asked: (
@@ -397,8 +391,7 @@ def test_where_reads_go() -> None:
     ]
 
 
-def test_one_node_can_be_asked() -> None:
-    """With an endpoint, that node is asked and no other, once."""
+def test_explicit_endpoint_is_tried_once_with_no_failover() -> None:
     world = World(A, B)
     world[B].script.append(Said(200, {"role": "follower"}))
     status = world.client.status("localhost:11001")
@@ -409,8 +402,7 @@ def test_one_node_can_be_asked() -> None:
     assert not world[A].asked
 
 
-def test_conditions_and_lives_are_sent() -> None:
-    """As the HTTP API writes them."""
+def test_conditions_and_ttls_are_sent_as_the_http_api_expects() -> None:
     world = World(A)
     world[A].otherwise = done(1)
     world.result_of(world.client.set("a/b c", "", ttl=0.0015, if_index=7))
@@ -428,8 +420,7 @@ def test_conditions_and_lives_are_sent() -> None:
     assert (fourth.method, fourth.headers["if-match"]) == ("DELETE", '"3"')
 
 
-def test_wrong_arguments_are_refused_at_once() -> None:
-    """Nothing is asked for what can have no good answer."""
+def test_invalid_arguments_are_refused_without_a_request() -> None:
     world = World(A)
     client = world.client
     for wrong in (
@@ -460,10 +451,10 @@ def test_wrong_arguments_are_refused_at_once() -> None:
     assert not world.asked
 
 
-def test_the_last_moment_hides_no_reason() -> None:
+def test_final_timeout_does_not_hide_the_earlier_failure_reason() -> None:
     """
-    An attempt that is cut short by the end of the time does not replace what the node
-    had done when it had some.
+    An attempt that is cut short by the deadline does not replace the reason from the
+    node's earlier response.
     """
     world = World(A)
     world[A].script.append(busy())

@@ -134,7 +134,9 @@ def test_a_connection_serves_one_request_after_another(
     assert connection.recv(1) == b""
 
 
-def test_large_bodies_go_both_ways(caller: Caller, listener: Listener) -> None:
+def test_large_bodies_are_sent_and_received_intact(
+    caller: Caller, listener: Listener
+) -> None:
     value = "0123456789abcdef" * (LARGE // 16)
     writing = caller.start("set", "k", value)
     connection = listener.accept()
@@ -172,7 +174,7 @@ def test_a_silent_node_times_out(caller: Caller) -> None:
     assert "no response within" in str(error)
 
 
-def test_a_huge_timeout_is_no_error(caller: Caller, listener: Listener) -> None:
+def test_a_huge_timeout_does_not_overflow(caller: Caller, listener: Listener) -> None:
     """``poll`` takes at most 2**31 milliseconds."""
     reading = caller.start("status", listener.address, timeout=1e9)
     answer(listener.accept(), Said(200, {"a": 1}))
@@ -230,7 +232,7 @@ def test_cancelling_a_deferred_closes_its_connection(listener: Listener) -> None
 def test_an_error_from_a_signal_handler_reaches_the_caller(
     error: type[BaseException], listener: Listener, threads: ThreadPoolExecutor
 ) -> None:
-    """Task queues enforce time limits like that. It is not the node's failure."""
+    """Task queues enforce time limits this way. It is not the node's failure."""
 
     def handler(*_: object) -> None:
         raise error
@@ -251,7 +253,7 @@ def test_an_error_from_a_signal_handler_reaches_the_caller(
         signal.signal(signal.SIGUSR1, previous)
 
 
-def test_an_alarm_during_a_read_is_not_taken_for_a_broken_connection() -> None:
+def test_an_alarm_during_a_read_is_not_mistaken_for_a_broken_connection() -> None:
     """Both raise a ``TimeoutError``, but only the system's has an error number."""
     sock = Mock(socket.socket)
     connection = Connection(sock, "a:1", lambda: 0.0)
@@ -285,7 +287,7 @@ def test_an_endless_response_does_not_monopolize_the_event_loop() -> None:
 
 
 @not_on_windows
-def test_descriptors_above_1023_work(caller: Caller, listener: Listener) -> None:
+def test_file_descriptors_above_1023_work(caller: Caller, listener: Listener) -> None:
     """``select`` cannot wait for them."""
     resource = pytest.importorskip("resource")
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -306,7 +308,7 @@ def test_descriptors_above_1023_work(caller: Caller, listener: Listener) -> None
 def test_a_request_does_not_need_the_background_thread(
     kind: str, address: str, threads: ThreadPoolExecutor
 ) -> None:
-    """Only opening the connection does."""
+    """Only opening the connection needs that thread."""
     caller = Caller(kind, address, threads)
     index = caller.start("set", "direct", "v").result(DEADLINE)
     is_blocked, may_continue = threading.Event(), threading.Event()
@@ -326,14 +328,14 @@ def test_a_request_does_not_need_the_background_thread(
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    """Return the clock by which new clients judge their deadlines."""
+    """Return the clock that new clients use for their deadlines."""
     clock = Clock()
     monkeypatch.setattr("hraftd.clock.boottime_clock", lambda: clock.seconds)
     return clock
 
 
 @not_on_windows
-def test_a_response_that_arrived_while_the_loop_was_blocked_counts(
+def test_a_response_that_arrived_while_the_loop_was_blocked_is_used(
     listener: Listener, clock: Clock
 ) -> None:
     """The deadline has passed by then, but the outcome of the write is known."""

@@ -1,4 +1,4 @@
-"""Mirrors that are started once and kept: second starts, exits and forks."""
+"""Long-lived mirrors: repeated starts, program exit and forks."""
 
 from __future__ import annotations
 
@@ -158,7 +158,9 @@ def test_a_mirror_continues_in_both_processes_after_a_fork(
 
 
 @forks
-def test_on_change_reports_what_a_child_has_missed(client: blocking.Client) -> None:
+def test_on_change_reports_changes_that_a_forked_child_missed(
+    client: blocking.Client,
+) -> None:
     parent, changed = os.getpid(), threading.Event()
     mirror = client.mirror(
         "k", on_change=lambda _: os.getpid() == parent or changed.set()
@@ -188,7 +190,7 @@ def test_a_twisted_mirror_fails_clearly_after_a_fork() -> None:
     assert "before the process was forked" in in_child(mirror.items)
 
 
-def test_a_child_keeps_the_inherited_keys_until_an_outage_ends() -> None:
+def test_a_forked_child_keeps_the_inherited_keys_until_an_outage_ends() -> None:
     world = World(A)
     world[A].script.extend([HEAD, page("1")])
     world[A].otherwise = "lost"

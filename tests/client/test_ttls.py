@@ -18,7 +18,7 @@ def world() -> RealWorld:
     return RealWorld()
 
 
-def test_value(world: RealWorld) -> None:
+def test_value_returns_the_default_only_for_a_missing_key(world: RealWorld) -> None:
     client, result = world.client, world.result_of
     assert result(client.value("flag")) is None
     assert result(client.value("flag", default="off")) == "off"
@@ -26,7 +26,7 @@ def test_value(world: RealWorld) -> None:
     assert result(client.value("flag", default="off")) == ""
 
 
-def test_read_and_change_a_ttl(world: RealWorld) -> None:
+def test_ttl_can_be_read_and_changed(world: RealWorld) -> None:
     client, result = world.client, world.result_of
     index = result(client.set("a", "1", ttl=timedelta(minutes=2)))
     assert world.get("a") == VersionedValue("1", index)
@@ -60,7 +60,9 @@ def test_update_keeps_the_ttl(world: RealWorld, monkeypatch, has_old_member) -> 
     assert world.get("a").ttl > 490
 
 
-def test_delete_prefix(world: RealWorld) -> None:
+def test_delete_prefix_deletes_matching_keys_and_refuses_an_empty_prefix(
+    world: RealWorld,
+) -> None:
     client, result = world.client, world.result_of
     result(client.set_all({"a &/1": "", "a &/2": "", "a": ""}))
     assert result(client.delete_prefix("a &/")).deleted == 2

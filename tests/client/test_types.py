@@ -1,4 +1,4 @@
-"""What type checkers, and with them editors, know of the clients without a reactor."""
+"""What type checkers and editors know about the blocking and asyncio clients."""
 
 from __future__ import annotations
 
@@ -51,8 +51,9 @@ async def loop(client: aio.Client) -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="types are the same everywhere")
-def test_types(tmp_path: Path) -> None:
-    """Each method has the arguments of the Twisted client, and its result."""
+def test_type_checker_sees_argument_and_return_types_of_the_clients(
+    tmp_path: Path,
+) -> None:
     program = tmp_path / "program.py"
     program.write_text(PROGRAM, "utf-8")
     checked = subprocess.run(

@@ -1,4 +1,4 @@
-"""Watching: changes as they come, through nodes that break off."""
+"""Watches: streaming changes, and resuming when a node fails."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def event(kind: str, key: str, value: str | None, index: int, last: bool = True)
 
 
 def tell(node: FakeNode, *messages: str) -> None:
-    """Let a node tell whoever watches it last."""
+    """Send messages on the node's most recent connection."""
     node.open[-1].say(chunk("".join(messages).encode()))
 
 
 def watched(world: World, **options: Any) -> tuple[Any, list[Any]]:
-    """Watch, and return the watch and a list that grows."""
+    """Start a watch, and return it with a list that collects its events."""
     watch = world.client.watch("p/", **options)
     seen: list[Any] = []
 
@@ -44,8 +44,7 @@ def watched(world: World, **options: Any) -> tuple[Any, list[Any]]:
     return watch, seen
 
 
-def test_it_goes_on_at_another_node() -> None:
-    """When the connection is lost it goes on behind what was told, at the next node."""
+def test_watch_resumes_on_the_next_node_after_a_lost_connection() -> None:
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = HEAD
     watch, seen = watched(world, after=3)
@@ -61,10 +60,10 @@ def test_it_goes_on_at_another_node() -> None:
     assert watch.index == 8
 
 
-def test_an_index_is_of_one_cluster() -> None:
+def test_resumed_watch_sends_the_cluster_id_with_its_index() -> None:
     """
-    A watch names its cluster when it goes on, also if a node of an earlier version did
-    not name it in between. The program can do so, too, and learns which one that is.
+    It does so even if an older node omitted the id in between. The program can also
+    pass the id, and read it from the watch.
     """
     world = World(A)
     named = HEAD.replace(b"\r\n\r\n", b"\r\nHraftd-Cluster: one\r\n\r\n")
@@ -85,11 +84,11 @@ def test_an_index_is_of_one_cluster() -> None:
     assert names == [None, "one", "one", "two"]
 
 
-def test_half_an_entry_is_not_told() -> None:
+def test_changes_of_one_log_entry_are_delivered_all_or_nothing() -> None:
     """
-    What one entry has changed is told as a whole; after a loss in the middle of it, all
-    of it is told once. The watch has its index only when all of it was taken, so that
-    nothing is lost to a program that goes on behind it later.
+    If the connection is lost in the middle of an entry, all of its changes are still
+    delivered once. The watch's index advances only when all of them have been consumed,
+    so a program that later resumes after that index misses nothing.
     """
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = HEAD
@@ -108,8 +107,8 @@ def test_half_an_entry_is_not_told() -> None:
     assert (world.result_of(watch.__anext__()).key, watch.index) == ("p/b", 6)
 
 
-def test_places_do_not_pile_up() -> None:
-    """After days without changes, a watch takes the last of many places."""
+def test_progress_markers_do_not_pile_up() -> None:
+    """After days without changes, a watch keeps only the latest index."""
     world = World(A)
     world[A].otherwise = HEAD
     watch = world.client.watch("p/", after=0)
@@ -122,8 +121,8 @@ def test_places_do_not_pile_up() -> None:
     assert watch.index == 999
 
 
-def test_silence_is_a_loss() -> None:
-    """A connection on which nothing comes, not even a place, is given up."""
+def test_silent_connection_is_treated_as_lost() -> None:
+    """A connection that carries nothing, not even a progress marker, is dropped."""
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = HEAD
     watched(world, after=1)
@@ -134,8 +133,8 @@ def test_silence_is_a_loss() -> None:
     assert not world[A].open
 
 
-def test_compacted_is_an_error() -> None:
-    """410, or an event of that name in the middle: the program has to read anew."""
+def test_watch_raises_compacted_when_its_history_is_gone() -> None:
+    """The node sends 410, or a ``compacted`` event; the program must read again."""
     world = World(A)
     gone = {"error": "not known here any more", "first": 90}
     world[A].script.append(Said(410, gone))
@@ -152,12 +151,12 @@ def test_compacted_is_an_error() -> None:
     assert seen[1].value.first == 90
 
 
-def test_resync_lists_all_there_is() -> None:
+def test_resync_lists_all_keys_and_then_continues_with_changes() -> None:
     """
-    With ``resync`` a gap is an event of its own, then all keys, page by page, and what
-    has changed since. That is watched before the first page is read, and no key goes
-    back to what it was before its own page. The index of the watch is that of the list
-    only when all of it was taken.
+    With ``resync``, a gap produces an event of its own, then all keys page by page,
+    then the changes since. The watch starts before the first page is read, and no key
+    reverts to a value older than its page. The watch's index advances to the listing's
+    index only when the whole listing has been consumed.
     """
     world = World(A)
 
@@ -193,7 +192,7 @@ def test_resync_lists_all_there_is() -> None:
 
 
 def test_resync_survives_a_lost_leader() -> None:
-    """While nobody can list, it goes on trying."""
+    """The watch keeps retrying while no node can list the keys."""
     world = World(A, timeout=1.0)
     is_back = False
 
@@ -203,7 +202,7 @@ def test_resync_survives_a_lost_leader() -> None:
         return Said(200, {"index": 9, "keys": [], "more": False}) if is_back else busy()
 
     world[A].otherwise = answer
-    # It was connected once: only then there is no end to its patience.
+    # The watch has connected once; only then does it retry without limit.
     watch = world.client.watch("p/", after=3, resync=True)
     watch._reconnect_timeout = None
     waiting = watch.__anext__()
@@ -213,16 +212,14 @@ def test_resync_survives_a_lost_leader() -> None:
     assert world.result_of(waiting) == Event("resync", "", None, 9)
 
 
-def test_no_node_at_first_is_unavailable() -> None:
-    """A watch that cannot begin says so, in the client's timeout."""
+def test_watch_that_cannot_start_raises_unavailable_within_the_timeout() -> None:
     world = World(A, timeout=3.0)
     world.network.sites.clear()
     with pytest.raises(Unavailable, match="connection refused"):
         world.result_of(world.client.watch().__anext__(), 3.5)
 
 
-def test_no_node_later_is_waited_out() -> None:
-    """Once begun it waits for ever, with pauses, or for as long as it was told."""
+def test_started_watch_reconnects_forever_or_until_its_reconnect_timeout() -> None:
     for patience in (None, 5.0):
         world = World(A, timeout=3.0)
         world[A].otherwise = HEAD
@@ -242,8 +239,8 @@ def test_no_node_later_is_waited_out() -> None:
             assert seen[0].check(Unavailable)
 
 
-def test_a_node_that_breaks_off_at_once_is_not_flooded() -> None:
-    """To be let in and thrown out again and again is no progress."""
+def test_watch_backs_off_from_a_node_that_disconnects_immediately() -> None:
+    """Connecting only to be disconnected again does not count as progress."""
     world = World(A)
     world[A].otherwise = HEAD + b"0\r\n\r\n"
     watched(world, after=3)
@@ -251,8 +248,8 @@ def test_a_node_that_breaks_off_at_once_is_not_flooded() -> None:
     assert 10 < len(world.asked) < 60
 
 
-def test_who_does_not_take_changes_holds_them_back() -> None:
-    """A slow program does not have its memory filled: the connection is not read."""
+def test_slow_consumer_applies_backpressure() -> None:
+    """The connection is not read, so changes do not fill the program's memory."""
     world = World(A)
     world[A].otherwise = HEAD
     watch = world.client.watch("p/", after=0)
@@ -261,22 +258,20 @@ def test_who_does_not_take_changes_holds_them_back() -> None:
         tell(world[A], event("set", "p/a", f"{index} {'x' * 20_000}", index))
         world.pass_time()
     assert watch._body._is_paused
-    # Where a real connection would stop, this one in memory goes on; all arrive.
+    # A real connection would pause here. The in-memory one does not, so all arrive.
     for index in range(1, 101):
         assert world.result_of(watch.__anext__()).index == index
     assert not watch._body._is_paused
 
 
-def test_an_old_node_refuses() -> None:
-    """404 is no reason to go round for ever."""
+def test_node_without_watch_support_is_not_retried_forever() -> None:
     world = World(A)
     world[A].otherwise = Said(404, {"error": "there is nothing at this path"})
     with pytest.raises(Refused):
         world.result_of(world.client.watch().__anext__(), 0.1)
 
 
-def test_cancelling_closes_and_may_go_on() -> None:
-    """Cancelling closes the connection; the next call goes on where it was."""
+def test_cancelling_closes_the_connection_and_the_next_call_resumes() -> None:
     world = World(A)
     world[A].otherwise = HEAD
     watch = world.client.watch("p/", after=3)
@@ -296,8 +291,8 @@ def test_cancelling_closes_and_may_go_on() -> None:
     assert world.asked[-1].target.endswith("after=8")
 
 
-def test_the_end_of_a_watch_closes_its_connection() -> None:
-    """By its own end, by the client's, and by being forgotten."""
+def test_ending_a_watch_closes_its_connection() -> None:
+    """A watch ends when it or its client is closed, or when it is garbage-collected."""
     world = World(A)
     world[A].otherwise = HEAD
     watch, seen = watched(world, after=3)
@@ -321,8 +316,7 @@ def test_the_end_of_a_watch_closes_its_connection() -> None:
     assert seen
 
 
-def test_events_are_read_however_they_are_cut() -> None:
-    """One byte at a time, or all at once: the same changes."""
+def test_events_are_parsed_however_the_stream_is_split() -> None:
     text = (
         'event: set\ndata: {"key": "a", "value": "\N{SNOWMAN}", "index": 4}\n\n'
         ": nothing\n\n\n"
@@ -348,8 +342,7 @@ def test_events_are_read_however_they_are_cut() -> None:
         'event: set\nid: x\ndata: {"key": "a", "value": "b", "index": 4}\n\n',
     ],
 )
-def test_what_is_no_event_is_a_loss(wrong: str) -> None:
-    """The next node is asked to go on."""
+def test_malformed_event_makes_the_watch_resume_on_the_next_node(wrong: str) -> None:
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = HEAD
     watched(world, after=3)

@@ -1,4 +1,4 @@
-"""The blocking client in web servers that fork, or patch Python."""
+"""The blocking client in web servers that fork or monkey-patch Python."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.processes import ROOT, Program, until
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: It uses the client when it is imported, and so before a server forks.
+#: The application uses the client at import time, before the server forks.
 APPLICATION = """
 from hraftd.client.blocking import Client
 
@@ -56,10 +56,10 @@ UWSGI = [
         ("pyuwsgi", UWSGI, "red"),
     ],
 )
-def test_each_request_is_answered(
+def test_client_created_before_the_fork_works_in_web_server_workers(
     address: str, tmp_path: Path, module: str, line: list[str], answer: str
 ) -> None:
-    """A worker has its master's client and mirror, or says what to do."""
+    """A worker uses the master's client and mirror, or gets an error with advice."""
     pytest.importorskip(module)
     own = f"127.0.0.1:{free_port()}"
     server = Program(
