@@ -1,1 +1,1 @@
-"""Tests of one process: options, start, joining and recovery."""
+"""Tests of a node's process: options, startup, joining and recovery."""

@@ -1,4 +1,4 @@
-"""The file of the audit log: each line is an object with the time, whatever happens."""
+"""The audit log file: every line is a JSON object with a timestamp."""
 
 from __future__ import annotations
 
@@ -25,8 +25,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_lines(tmp_path: Path) -> None:
-    """The time is UTC; where lines are missing there is their number."""
+def test_lines_have_utc_timestamps_and_dropped_lines_are_counted(
+    tmp_path: Path,
+) -> None:
     file = tmp_path / "audit"
     writer = LogWriter(AuditFile(file), 2)
     writer._wake = lambda: None  # type: ignore[method-assign]
@@ -43,8 +44,8 @@ def test_lines(tmp_path: Path) -> None:
     ]
 
 
-def test_full_disk(tmp_path: Path) -> None:
-    """It takes whole lines or none, and the next ones when it has room again."""
+def test_full_disk_leaves_no_partial_line(tmp_path: Path) -> None:
+    """Writing resumes once there is space again."""
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
     with closing(SmallDisk(tmp_path / "small", "1m")) as disk:
@@ -66,8 +67,8 @@ def numbered(number: int) -> LogLine:
     return LogLine(0, "info", json.dumps({"index": number, "text": "x" * 100}))
 
 
-def test_lines_wait_for_a_full_disk(tmp_path: Path) -> None:
-    """They are written when there is room, even if no further request comes."""
+def test_lines_are_buffered_until_a_full_disk_has_space_again(tmp_path: Path) -> None:
+    """They are then written even if no further request arrives."""
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
     with closing(SmallDisk(tmp_path / "small", "1m")) as disk, capturedLogs() as events:
@@ -86,8 +87,8 @@ def test_lines_wait_for_a_full_disk(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs named pipes")
-def test_named_pipe(tmp_path: Path) -> None:
-    """Lines wait while it has no reader, and signals neither close nor rename it."""
+def test_lines_are_buffered_while_a_named_pipe_has_no_reader(tmp_path: Path) -> None:
+    """Signals neither close nor rename the pipe."""
     pipe = tmp_path / "audit"
     os.mkfifo(pipe)
     _, writer = open_audit_log(pipe)
@@ -124,7 +125,7 @@ def test_standard_output_is_shared_with_the_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="there a pipe is different")
-def test_long_lines_on_a_shared_pipe_are_not_mixed(tmp_path: Path) -> None:
+def test_long_lines_on_a_shared_pipe_are_not_interleaved(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     with open(reading) as reader, open(writing, "w") as stdout:
         log, audit = StreamOutput(stdout), Stream(tmp_path, writing)
@@ -141,7 +142,6 @@ def test_long_lines_on_a_shared_pipe_are_not_mixed(tmp_path: Path) -> None:
     assert counts == [0, 1_000_000]
 
 
-def test_file_that_cannot_be_opened(tmp_path: Path) -> None:
-    """The node does not start without the log that somebody wants."""
+def test_node_does_not_start_if_the_audit_log_cannot_be_opened(tmp_path: Path) -> None:
     with pytest.raises(CannotStart, match=r"^--audit-log: .*nowhere"):
         open_audit_log(tmp_path / "nowhere" / "audit")

@@ -11,7 +11,7 @@ from hraftd.node.fd_limits import RESERVED, connection_limits
 
 resource = pytest.importorskip("resource")
 
-#: Watches any number of connections.
+#: A reactor with no limit on the number of connections.
 REACTOR = MemoryReactorClock()
 
 
@@ -30,8 +30,8 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return both
 
 
-def test_too_few_descriptors(limits: list[int]) -> None:
-    """A node that could not work does not start, and says what to do."""
+def test_node_refuses_to_start_with_too_few_file_descriptors(limits: list[int]) -> None:
+    """The error says what to do."""
     limits[:] = [47, 47]
     with pytest.raises(CannotStart, match="but may open only 47"):
         connection_limits(REACTOR)
@@ -45,25 +45,25 @@ INFINITY = resource.RLIM_INFINITY
     [
         (1024, 4096, 3556, 508),
         (64, 64, 24, 8),
-        # macOS names a hard limit that it does not grant.
+        # macOS reports a hard limit that it does not actually grant.
         (256, INFINITY, 8932, 1276),
         (INFINITY, INFINITY, None, None),
     ],
 )
-def test_the_limit_is_raised_and_divided(
+def test_limit_is_raised_and_divided_between_clients_and_peers(
     limits: list[int], soft: int, hard: int, clients: int | None, peers: int | None
 ) -> None:
-    """The node takes what it may have, and keeps some for itself."""
+    """The node also reserves some descriptors for itself."""
     limits[:] = [soft, hard]
     assert connection_limits(REACTOR) == (clients, peers)
     if clients is not None and peers is not None:
         assert clients + peers + RESERVED == limits[0]
 
 
-def test_a_reactor_that_watches_few(limits: list[int]) -> None:
+def test_select_reactor_lowers_the_connection_limits(limits: list[int]) -> None:
     """
-    The reactor for macOS looks at no descriptor above 1,023, and that for Windows at no
-    more than 512 sockets.
+    The reactor on macOS cannot watch descriptors above 1,023, and the reactor on
+    Windows cannot watch more than 512 sockets.
     """
     limits[:] = [INFINITY, INFINITY]
     reactor = SelectReactor.__new__(SelectReactor)

@@ -1,4 +1,4 @@
-"""A joiner goes on until it has joined, follows the leader's name, and does not lie."""
+"""A joiner retries until it has joined, follows redirects, and reports truthfully."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Member:
 
 
 class Fixed(Resource):
-    """A web server that is no hraftd: it has the same for everybody."""
+    """A web server other than hraftd, which gives every request the same response."""
 
     isLeaf = True
 
@@ -80,7 +80,7 @@ class Fixed(Resource):
 
 
 class Half(Resource):
-    """Begins an answer, and then is silent, or breaks off."""
+    """Starts a response, and then goes silent or disconnects."""
 
     isLeaf = True
 
@@ -99,7 +99,7 @@ class Half(Resource):
 @implementer(IAgent)
 @define
 class SilentAgent:
-    """Never gets an answer; says how many requests are under way."""
+    """An agent that never gets a response, and counts the requests in flight."""
 
     under_way: int = 0
     asked: list[bytes] = field(factory=list)
@@ -118,7 +118,7 @@ async def as_typed(targets: Sequence[str]) -> Sequence[str]:
 
 
 class Joining(SynchronousTestCase):
-    """A newcomer, and a network with members in memory."""
+    """A new node, and an in-memory network with members."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -155,7 +155,7 @@ class Joining(SynchronousTestCase):
         return joiner
 
     def stop(self, joiner: Joiner) -> None:
-        """Stop it, and see that nothing is left of it."""
+        """Stop the joiner, and check that it leaves nothing behind."""
         self.successResultOf(joiner.stopService())
         self.network.settle()
         assert self.network.open_connections == 0
@@ -165,7 +165,7 @@ class Joining(SynchronousTestCase):
         assert ours == []
 
     def take_in(self) -> None:
-        """Let the newcomer see itself in a configuration."""
+        """Add the new node to its own configuration."""
         self.newcomer.configuration = Configuration((ME, LEADER, NEWCOMER))
 
     def texts(self, level: LogLevel) -> list[str]:
@@ -187,7 +187,7 @@ class Joining(SynchronousTestCase):
 
 
 class TogetherTests(SynchronousTestCase):
-    """Nodes without data, all started with the same options."""
+    """Nodes without data that are all started with the same options."""
 
     def setUp(self) -> None:
         self.group = Group()
@@ -219,8 +219,7 @@ class TogetherTests(SynchronousTestCase):
     def clusters(self) -> set[str | None]:
         return {server.cluster_id for server in self.group.servers.values()}
 
-    def test_three_of_three(self) -> None:
-        """They wait until all are there, and then form one cluster."""
+    def test_nodes_form_one_cluster_once_all_expected_nodes_are_up(self) -> None:
         self.start("c")
         self.start("b")
         self.seconds(5)
@@ -235,10 +234,10 @@ class TogetherTests(SynchronousTestCase):
         self.seconds(10)
         assert leader.status().configuration.voter_ids == set("abcd"), "it came later"
 
-    def test_the_founder_is_lost(self) -> None:
+    def test_bootstrap_waits_for_a_lost_founder_until_it_is_replaced(self) -> None:
         """
-        The others wait for the one that they have promised, and say what to do. Another
-        node of that id can take its place.
+        The other nodes wait for the founder that they are pledged to, and log what to
+        do. A new node with the same id can take its place.
         """
         events: list[LogEvent] = []
         globalLogPublisher.addObserver(events.append)
@@ -271,8 +270,8 @@ class TogetherTests(SynchronousTestCase):
 
 
 class JoinedTests(Joining):
-    def test_through_the_leader(self) -> None:
-        """It learns the cluster, asks, sees itself a member, and says so, once."""
+    def test_node_joins_through_the_leader_and_logs_it_once(self) -> None:
+        """It learns the cluster id, asks to join, and waits to see itself added."""
         member = self.member()
         self.joiner()
         assert self.newcomer.expected == ["cluster"]
@@ -290,8 +289,7 @@ class JoinedTests(Joining):
         assert len(self.joined) == 1
         assert self.warnings == []
 
-    def test_one_name_for_all_nodes(self) -> None:
-        """A name may stand for this node as well, which is no mistake then."""
+    def test_join_target_name_may_also_resolve_to_the_node_itself(self) -> None:
         itself = HttpSite(
             Gateway(self.newcomer, KeyValueStore(), self.clock),
             self.newcomer,
@@ -311,8 +309,8 @@ class JoinedTests(Joining):
         assert len(member.server.newcomers) == 1
         assert self.warnings == []
 
-    def test_through_a_follower(self) -> None:
-        """A follower names the leader, which is then asked (the original's node3)."""
+    def test_node_follows_a_followers_redirect_to_the_leader(self) -> None:
+        """The original's node3 joins this way."""
         for way in OnFollower:
             follower = self.member(ME, on_follower=way)
             follower.server.outcome = NotLeader(LEADER)
@@ -327,8 +325,8 @@ class JoinedTests(Joining):
         assert len(self.joined) == len(OnFollower)
         assert self.warnings == []
 
-    def test_a_list_of_all_members(self) -> None:
-        """It may name this node itself. If one is down, the next is asked at once."""
+    def test_join_list_may_include_the_node_itself_and_dead_members(self) -> None:
+        """If a member is down, the next target is tried immediately."""
         self.member(LEADER).server.outcome = 42
         self.take_in()
         self.newcomer.configuration = Configuration()
@@ -340,8 +338,7 @@ class JoinedTests(Joining):
         ]
         assert len(self.warnings) == 1
 
-    def test_leader_changes_meanwhile(self) -> None:
-        """What is unknown, or cannot be done now, is asked again soon."""
+    def test_join_is_retried_soon_after_a_temporary_failure(self) -> None:
         member = self.member()
         for outcome in (
             NotLeader(None),
@@ -361,7 +358,7 @@ class JoinedTests(Joining):
 
 
 class NotJoinedTests(Joining):
-    """Ways that lead nowhere: each is named once, with what to do, and tried again."""
+    """Failed joins are retried, and each reason is logged once, with advice."""
 
     def warned(self, *targets: str, settle: int = 30, **options: object) -> str:
         """Run a joiner for a while; return its only warning."""
@@ -372,11 +369,11 @@ class NotJoinedTests(Joining):
         self.stop(joiner)
         return warning
 
-    def test_a_voter_that_lost_its_data(self) -> None:
+    def test_voter_that_lost_its_data_cannot_rejoin_until_it_is_removed(self) -> None:
         """
-        One that has forgotten its vote and its log may not come back as a voter.
+        A node that has forgotten its vote and its log must not come back as a voter.
 
-        The cluster is not even expected, so that its leader is refused as well.
+        The node does not even adopt the cluster's id, so it also rejects the leader.
         """
         member = self.member()
         member.server.outcome = 42
@@ -389,15 +386,15 @@ class NotJoinedTests(Joining):
         [warning] = self.warnings
         assert "use another --id" in warning
         assert f"curl -XDELETE 'http://{ME.http}/nodes/node2?forward'" in warning
-        # It goes on asking, so it joins once the operator has removed it.
+        # The node keeps retrying, so it joins once the operator has removed it.
         member.server.configuration = BEFORE
         self.network.settle(*[1.0] * 20)
         self.take_in()
         self.network.settle(*[1.0] * 20)
         assert len(self.joined) == 1
 
-    def test_others_that_lost_their_data(self) -> None:
-        """Without a vote a node has promised nothing, and may begin again."""
+    def test_learner_or_nonvoter_that_lost_its_data_may_rejoin(self) -> None:
+        """A node without a vote has promised nothing, so it may start over."""
         for suffrage in (Suffrage.LEARNER, Suffrage.NONVOTER):
             me = evolve(NEWCOMER, suffrage=suffrage)
             member = self.member()
@@ -406,8 +403,8 @@ class NotJoinedTests(Joining):
             assert len(member.server.newcomers) == 1
             self.stop(joiner)
 
-    def test_the_command_can_be_typed(self) -> None:
-        """An id may hold what neither a shell nor curl would leave alone."""
+    def test_suggested_removal_command_escapes_the_node_id(self) -> None:
+        """An id may contain characters that are special to a shell or to curl."""
         me = evolve(NEWCOMER, id="[::1]:12000")
         member = self.member()
         member.server.configuration = Configuration((ME, LEADER, me))
@@ -415,8 +412,7 @@ class NotJoinedTests(Joining):
         [warning] = self.warnings
         assert f"'http://{ME.http}/nodes/%5B%3A%3A1%5D%3A12000?forward'" in warning
 
-    def test_names_the_leader_that_does_not_answer(self) -> None:
-        """Who is asked by name of another is named when it does not answer."""
+    def test_warning_names_the_unreachable_leader_after_a_redirect(self) -> None:
         self.member(ME).server.outcome = NotLeader(LEADER)
         self.joiner()
         self.network.settle(1.0)
@@ -424,16 +420,14 @@ class NotJoinedTests(Joining):
         assert f"through {ME.http}" in warning
         assert f"its leader at {LEADER.http}: connection refused" in warning
 
-    def test_connection_refused(self) -> None:
-        """Nobody listens there."""
+    def test_refused_connection_is_logged_as_a_warning(self) -> None:
         assert "connection refused" in self.warned()
 
-    def test_what_the_member_says(self) -> None:
-        """The leader's own words are told, or what to do."""
+    def test_warning_quotes_the_leaders_refusal_or_gives_advice(self) -> None:
         for outcome, words in (
             (MembershipConflict("node2 is a member, at x:1"), "node2 is a member, at"),
             (NotLeader(evolve(LEADER, http="")), "name the leader itself"),
-            # The leader says yes, but no peer ever reaches this node.
+            # The leader accepts the join, but no peer ever reaches this node.
             (42, f"reached it at {NEWCOMER.raft}; is that address right"),
         ):
             self.events.clear()
@@ -442,27 +436,23 @@ class NotJoinedTests(Joining):
             assert words in self.warned()
             assert len(member.server.newcomers) > 1
 
-    def test_no_cluster_there(self) -> None:
-        """The node there is itself still looking for a cluster."""
+    def test_warns_if_the_target_has_not_joined_a_cluster_itself(self) -> None:
         self.member().server.cluster_id = None
         assert "not a member of any cluster" in self.warned()
         assert self.newcomer.expected == []
 
-    def test_own_address(self) -> None:
-        """The target is this node itself; it is not even asked."""
+    def test_joining_its_own_address_warns_without_sending_a_request(self) -> None:
         agent = SilentAgent()
         assert "own address" in self.warned(NEWCOMER.http, agent=agent)
         assert agent.asked == []
 
-    def test_same_id(self) -> None:
-        """A running node with this node's id is never asked."""
+    def test_join_is_not_sent_to_a_node_with_the_same_id(self) -> None:
         twin = self.member(evolve(NEWCOMER, http=ME.http))
         twin.server.configuration = Configuration((ME, evolve(NEWCOMER, raft="x:1")))
         assert "another --id" in self.warned()
         assert twin.server.newcomers == []
 
-    def test_another_cluster(self) -> None:
-        """A node that belongs to a cluster does not look for another one."""
+    def test_member_of_one_cluster_does_not_join_another(self) -> None:
         self.newcomer.cluster_id = "mine"
         member = self.member()
         warning = self.warned()
@@ -471,15 +461,13 @@ class NotJoinedTests(Joining):
         assert member.server.newcomers == []
         assert self.newcomer.expected == []
 
-    def test_naming_in_circles(self) -> None:
-        """Members that name each other are not followed for ever."""
+    def test_redirect_loop_is_not_followed_forever(self) -> None:
         members = self.member(ME), self.member(LEADER)
         members[0].server.outcome = NotLeader(LEADER)
         members[1].server.outcome = NotLeader(ME)
         assert "naming each other" in self.warned()
 
-    def test_not_hraftd(self) -> None:
-        """Other web servers, whatever they answer, are not what was meant."""
+    def test_warns_if_the_target_is_not_a_hraftd_node(self) -> None:
         for code, body in (
             (200, b"<html>"),
             (200, b"[]"),
@@ -493,8 +481,8 @@ class NotJoinedTests(Joining):
             self.network.sites[ME.http] = site
             assert "HTTP address of a member" in self.warned(settle=5)
 
-    def test_half_an_answer(self) -> None:
-        """It is none, even if it could be read, and one without an end is not read."""
+    def test_truncated_or_endless_response_is_rejected(self) -> None:
+        """A truncated response is rejected even if its body could be parsed."""
         for site, words in (
             (Half(breaks_off=True), "before the end of the response"),
             (Fixed(200, b"x" * (1 << 22)), "too long"),
@@ -504,18 +492,16 @@ class NotJoinedTests(Joining):
             assert words in self.warned(settle=2)
             assert self.newcomer.expected == []
 
-    def test_no_answer_to_status(self) -> None:
-        """Who takes the request and never answers is given up after some seconds."""
+    def test_unanswered_status_request_times_out(self) -> None:
         self.network.sites[ME.http] = Site(Fixed(200, None), reactor=self.clock)
         assert f"{STATUS_TIMEOUT:g} seconds" in self.warned()
 
-    def test_no_answer_to_join(self) -> None:
-        """The same for the join itself, after more than the leader's ten seconds."""
+    def test_unanswered_join_request_times_out(self) -> None:
+        """The timeout is longer than the leader's own ten seconds."""
         self.member(change_timeout=1000.0)
         assert f"{JOIN_TIMEOUT:g} seconds" in self.warned()
 
-    def test_a_new_reason_is_a_new_warning(self) -> None:
-        """The same reason is told once, another one again."""
+    def test_warning_is_repeated_only_when_the_reason_changes(self) -> None:
         self.joiner()
         self.network.settle(*[1.0] * 10)
         member = self.member()
@@ -532,7 +518,7 @@ MOVED = evolve(NEWCOMER, raft="localhost:22002", http="localhost:21002")
 
 
 class MovingTests(Joining):
-    """A member that comes back with other addresses, and joins again for that."""
+    """A member that restarts with new addresses, and rejoins to announce them."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -545,8 +531,7 @@ class MovingTests(Joining):
         member.server.configuration = Configuration((ME, LEADER, NEWCOMER))
         return member
 
-    def test_moves(self) -> None:
-        """It asks for its new addresses, and has moved once its own log says so."""
+    def test_address_change_completes_when_it_appears_in_the_nodes_log(self) -> None:
         member = self.member()
         member.server.outcome = 42
         self.joiner(me=MOVED)
@@ -560,8 +545,8 @@ class MovingTests(Joining):
         assert len(member.server.newcomers) == 1
         assert self.warnings == []
 
-    def test_either_address(self) -> None:
-        """One of the two is enough, also one that the cluster did not know at all."""
+    def test_changing_either_the_raft_or_the_http_address_triggers_a_join(self) -> None:
+        """That includes an address that the cluster did not know at all."""
         for known in (
             evolve(NEWCOMER, raft="localhost:1"),
             evolve(NEWCOMER, http="localhost:1"),
@@ -576,8 +561,9 @@ class MovingTests(Joining):
             self.network.settle(0.1)
             self.stop(joiner)
 
-    def test_keeps_its_rank(self) -> None:
-        """A member that moves keeps its vote, or has none, whatever --nonvoter says."""
+    def test_address_change_keeps_the_voting_status_despite_nonvoter_option(
+        self,
+    ) -> None:
         for known, told, asked in (
             (Suffrage.VOTER, Suffrage.NONVOTER, Suffrage.VOTER),
             (Suffrage.LEARNER, Suffrage.VOTER, Suffrage.VOTER),
@@ -593,8 +579,9 @@ class MovingTests(Joining):
             self.successResultOf(joiner.stopService())
             self.network.settle()
 
-    def test_asks_itself(self) -> None:
-        """Its own API still tells of the old address; that is no other node."""
+    def test_own_api_with_the_old_address_is_not_mistaken_for_another_node(
+        self,
+    ) -> None:
         requests = Gateway(self.newcomer, KeyValueStore(), self.clock)
         site = HttpSite(requests, self.newcomer, self.clock)
         self.network.sites["127.0.0.1:21002"] = site
@@ -602,8 +589,8 @@ class MovingTests(Joining):
         [warning] = self.warnings
         assert "this is the node itself" in warning
 
-    def test_leads_itself(self) -> None:
-        """If it leads it changes its addresses itself: nobody else could."""
+    def test_leader_changes_its_own_addresses(self) -> None:
+        """No other node could make the change."""
         member = self.member()
         self.newcomer.role = "leader"
         self.joiner(me=MOVED)
@@ -617,8 +604,10 @@ class MovingTests(Joining):
         assert member.server.newcomers == []
         assert len(self.newcomer.newcomers) == 1
 
-    def test_leads_no_more(self) -> None:
-        """If it cannot do so, or leads no more, it goes on as any other."""
+    def test_leader_that_fails_to_change_its_addresses_asks_another_member(
+        self,
+    ) -> None:
+        """It does the same if it has lost the leadership."""
         member = self.member()
         self.newcomer.role = "leader"
         self.newcomer.outcome = LeadershipLost("deposed")
@@ -645,8 +634,8 @@ class MovingTests(Joining):
 
 
 class MemberTests(Joining):
-    def test_nonvoter(self) -> None:
-        """Back at its addresses it asks nobody, as it wants no vote."""
+    def test_nonvoter_restarted_at_the_same_addresses_sends_no_request(self) -> None:
+        """It is already a member, and does not want a vote."""
         me = evolve(NEWCOMER, suffrage=Suffrage.NONVOTER)
         member = self.member()
         self.newcomer.configuration = Configuration((ME, LEADER, me))
@@ -655,13 +644,13 @@ class MemberTests(Joining):
         assert member.server.newcomers == []
 
     def be_member(self) -> None:
-        """Let the node be a voter that has heard nobody since its start."""
+        """Make the node a voter that has not heard from a peer since it started."""
         self.take_in()
         self.newcomer.cluster_id = "cluster"
         self.newcomer.last_contact = None
 
-    def test_member_that_hears_a_leader_asks_nothing(self) -> None:
-        """Nobody is asked, and nothing said."""
+    def test_member_that_hears_from_a_leader_sends_no_request(self) -> None:
+        """It logs nothing either."""
         self.be_member()
         member = self.member()
         self.joiner()
@@ -674,8 +663,8 @@ class MemberTests(Joining):
         assert member.server.newcomers == []
         assert self.joined == []
 
-    def test_member_that_hears_of_its_removal_joins(self) -> None:
-        """A leader still sends to who was removed, until that is known there."""
+    def test_member_rejoins_when_it_learns_of_its_removal(self) -> None:
+        """A leader keeps replicating to a removed node until the node knows."""
         self.be_member()
         member = self.member()
         self.newcomer.last_contact = 0.1
@@ -687,8 +676,8 @@ class MemberTests(Joining):
         self.network.settle()
         assert [newcomer for newcomer, _ in member.server.newcomers] == [NEWCOMER]
 
-    def test_member_that_was_removed_while_cut_off(self) -> None:
-        """It joins again when it is told, and does nothing else meanwhile."""
+    def test_member_removed_while_partitioned_rejoins_once_it_finds_out(self) -> None:
+        """Until then it does nothing."""
         self.be_member()
         member = self.member()
         self.newcomer.last_contact = 0.1
@@ -701,8 +690,8 @@ class MemberTests(Joining):
         self.network.settle()
         assert [newcomer for newcomer, _ in member.server.newcomers] == [NEWCOMER]
 
-    def test_member_that_hears_no_leader_asks(self) -> None:
-        """It may have been removed while it was away, and nobody would tell it."""
+    def test_member_that_hears_from_no_leader_asks_to_join(self) -> None:
+        """It may have been removed while it was down, and no node would tell it."""
         self.be_member()
         member = self.member()
         self.joiner()
@@ -720,7 +709,7 @@ class MemberTests(Joining):
 
 class PauseTests(Joining):
     def times(self, seconds: int) -> list[float]:
-        """Return when a target that refuses connections is dialled."""
+        """Return the times of the attempts to connect to a target that refuses them."""
         dialled: list[float] = []
         connect = self.network.connect
 
@@ -733,8 +722,7 @@ class PauseTests(Joining):
         self.network.settle(*[0.05] * (seconds * 20))
         return dialled
 
-    def test_growing_pause(self) -> None:
-        """Soon at first, then ever more seldom, but at least every ten seconds."""
+    def test_retries_back_off_up_to_ten_seconds(self) -> None:
         times = self.times(120)
         pauses = [later - earlier for earlier, later in pairwise(times)]
         assert 0.2 <= pauses[0] <= 0.5
@@ -743,8 +731,7 @@ class PauseTests(Joining):
         assert pauses[:5] == sorted(pauses[:5])
         assert len(set(pauses[-6:])) > 1
 
-    def test_member_says_when(self) -> None:
-        """A member that cannot take it in now is asked again when it says."""
+    def test_retry_waits_as_long_as_a_busy_member_asks(self) -> None:
         member = self.member()
         member.server.outcome = ChangeInProgress("another change")
         self.joiner()
@@ -755,8 +742,7 @@ class PauseTests(Joining):
 
 
 class StopTests(Joining):
-    def test_stop_while_an_answer_arrives(self) -> None:
-        """The connection is closed on which an answer was to come."""
+    def test_stopping_closes_a_connection_that_awaits_a_response(self) -> None:
         member = self.member()
         for site in (
             member.site,
@@ -771,8 +757,8 @@ class StopTests(Joining):
             assert self.warnings == []
         assert member.server.newcomers[0][1].called
 
-    def test_stop_between_two_looks(self) -> None:
-        """Nothing is left either of a pause, or of waiting to see itself a member."""
+    def test_stopping_between_attempts_leaves_no_timer(self) -> None:
+        """The joiner may be backing off, or waiting to see itself added."""
         for outcome in (None, 42):
             if outcome:
                 self.member().server.outcome = outcome
@@ -782,8 +768,7 @@ class StopTests(Joining):
             assert self.clock.getDelayedCalls() == []
             assert self.joined == []
 
-    def test_unforeseen(self) -> None:
-        """A bug ends the joiner, with a line in the log and nothing else."""
+    def test_unexpected_exception_is_logged_and_stops_the_joiner(self) -> None:
         self.member()
         self.newcomer.expect_cluster = None
         joiner = self.joiner()
@@ -792,8 +777,8 @@ class StopTests(Joining):
 
 
 class RequestTests(Joining):
-    def test_what_the_original_sends(self) -> None:
-        """It has the original's two fields, the HTTP address, and perhaps no vote."""
+    def test_join_request_is_compatible_with_the_original_hraftd(self) -> None:
+        """It has the original's two fields, the HTTP address, and any nonvoter flag."""
         bodies: list[dict[str, object]] = []
 
         class Recorder(Resource):
@@ -816,13 +801,13 @@ class RequestTests(Joining):
 
 
 class OtherMachineTests(Joining):
-    """Addresses that mean another machine to each who hears them."""
+    """Loopback addresses, which mean something different on every machine."""
 
     AWAY = Server("away", "db:12000", "db:11000")
     HERE = Server("here", "web:12000", "web:11000")
 
     def joins(self, me: Server, there: Server, *, is_elsewhere: bool = True) -> str:
-        """Join through a member; return the warning, or nothing if it was asked."""
+        """Join through a member; return the warning, or "" if the join was sent."""
 
         async def answer(reactor: object, address: str) -> bool:
             assert address == there.http
@@ -839,8 +824,7 @@ class OtherMachineTests(Joining):
         [warning] = self.warnings
         return warning
 
-    def test_own_addresses(self) -> None:
-        """A node with an address of localhost does not join from another machine."""
+    def test_node_with_a_loopback_address_does_not_join_another_machine(self) -> None:
         for option, address, me in (
             ("--haddr", "localhost:11000", evolve(self.HERE, http="localhost:11000")),
             ("--raddr", "127.0.0.1:12000", evolve(self.HERE, raft="127.0.0.1:12000")),
@@ -851,13 +835,12 @@ class OtherMachineTests(Joining):
                 f"address that others can reach, instead of {address}"
             )
 
-    def test_address_of_a_member(self) -> None:
-        """Nor does it join a member that it could not reach afterwards."""
+    def test_node_does_not_join_a_remote_member_with_a_loopback_address(self) -> None:
+        """The node could not reach that member afterwards."""
         there = evolve(self.AWAY, raft="localhost:12000")
         assert "start away with --raddr and an address" in self.joins(self.HERE, there)
 
-    def test_addresses_that_are_right(self) -> None:
-        """Others can reach them, or all nodes are on one machine."""
+    def test_join_proceeds_if_addresses_are_routable_or_on_one_machine(self) -> None:
         assert self.joins(self.HERE, self.AWAY) == ""
         me = evolve(self.HERE, http="localhost:11000")
         assert self.joins(me, self.AWAY, is_elsewhere=False) == ""
@@ -871,8 +854,9 @@ class OtherMachineTests(Joining):
         ("127.0.0.1", "127.0.1.1", False),
     ],
 )
-def test_another_machine(here: str, there: str, is_elsewhere: bool) -> None:
-    """The ends of a connection tell whether it leaves this machine."""
+def test_remote_machine_is_detected_from_the_connections_addresses(
+    here: str, there: str, is_elsewhere: bool
+) -> None:
     reactor = MemoryReactorClock()
     asked = Deferred.fromCoroutine(is_on_another_machine(reactor, f"{there}:11000"))
     [(_, _, factory, _, _)] = reactor.tcpClients
@@ -892,8 +876,10 @@ ADDRESSES = {
 }
 
 
-def test_looked_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each address of a name that has several is a target, once, and so is the name."""
+def test_host_name_with_several_addresses_expands_to_one_target_each(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The name itself also remains a target."""
 
     def look_up(host: str, port: int, type: int) -> list[tuple[object, ...]]:
         if host not in ADDRESSES:

@@ -1,4 +1,4 @@
-"""A node without a leader finds out why, and says so."""
+"""A node without a leader diagnoses the cause and reports it."""
 
 from __future__ import annotations
 
@@ -42,8 +42,10 @@ def answer(*members: str, leader: str | None = "node1", commit: int = 9) -> Any:
         ({}, "since only 1 of 3 voters can be reached (cannot reach node1, node2)"),
     ],
 )
-def test_conclusions(answers: dict[str, Any], reason: str) -> None:
-    """Only who has a leader, and knows no less than this node, says who is a member."""
+def test_diagnosis_explains_why_there_is_no_leader(
+    answers: dict[str, Any], reason: str
+) -> None:
+    """Only a peer with a leader and an up-to-date log is trusted on membership."""
     told = conclude("node0", 5, MEMBERS, answers)
     assert reason in told.reason
     assert told.is_removed == ("removed" in reason or "--join" in reason)
@@ -51,7 +53,7 @@ def test_conclusions(answers: dict[str, Any], reason: str) -> None:
 
 
 class InquiryTests(SynchronousTestCase):
-    """A cluster of three in memory, one of which is cut off."""
+    """A three-node cluster in memory, with one node partitioned."""
 
     def setUp(self) -> None:
         self.group = Group()
@@ -70,8 +72,8 @@ class InquiryTests(SynchronousTestCase):
     def seconds(self, seconds: float) -> None:
         self.network.settle(*[0.025] * round(seconds * 40))
 
-    def test_removed_while_away(self) -> None:
-        """It learns of its removal from the others, until it is back."""
+    def test_node_removed_while_partitioned_learns_it_from_its_peers(self) -> None:
+        """The diagnosis lasts until the node is a member again."""
         self.group.cut("c")
         self.seconds(PATIENCE + 2)
         assert "a leads the cluster, but" in (self.c.status().leaderless or "")
@@ -83,7 +85,7 @@ class InquiryTests(SynchronousTestCase):
         assert status.role == "removed"
         assert told
         assert "was removed from the cluster" in (status.leaderless or "")
-        # After the leader has stopped sending to it.
+        # By now the leader has stopped replicating to the node.
         self.seconds(10)
         self.group.heal()
         self.seconds(PATIENCE)
@@ -94,8 +96,7 @@ class InquiryTests(SynchronousTestCase):
         assert self.c.status().leaderless is None
         self.successResultOf(self.inquiry.stopService())
 
-    def test_majority_lost(self) -> None:
-        """The log names the last resort once, after a minute without a leader."""
+    def test_recovery_is_suggested_once_after_a_minute_without_a_majority(self) -> None:
         events = self.enterContext(capturedLogs())
 
         def advice() -> int:
@@ -109,8 +110,7 @@ class InquiryTests(SynchronousTestCase):
         self.seconds(20)
         assert advice() == 1
 
-    def test_stop_while_it_asks(self) -> None:
-        """The requests in flight are cancelled."""
+    def test_stopping_cancels_the_requests_in_flight(self) -> None:
         self.agent = SilentAgent()
         self.group.cut("c")
         self.seconds(PATIENCE + 2)

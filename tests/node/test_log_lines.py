@@ -1,4 +1,4 @@
-"""What a line of the log looks like, and where the options of ``twistd`` send it."""
+"""The format of log lines, and where the ``twistd`` options send them."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ TWISTD = {"nodaemon": 1, "debug": False, "syslog": 0, "logfile": None, "prefix":
 
 
 def logged(tmp_path: Path, level: str, log: Callable[[Logger], object]) -> str:
-    """Return what is in a log file after that."""
+    """Call ``log`` with a logger, and return the contents of the log file."""
     file = tmp_path / "log"
     observer = LogLines(LogWriter(FileOutput(file)), level)
     verifyObject(ILogObserver, observer)
@@ -41,8 +41,9 @@ def logged(tmp_path: Path, level: str, log: Callable[[Logger], object]) -> str:
     return file.read_text("utf-8")
 
 
-def test_line(tmp_path: Path) -> None:
-    """The time, the level unless that is info, and the sentence."""
+def test_line_has_the_time_the_level_unless_info_and_the_message(
+    tmp_path: Path,
+) -> None:
     text = logged(tmp_path, "info", lambda log: log.info("{id} leads", id="nöde"))
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d[+-]\d{4} nöde leads\n", text)
     text = logged(tmp_path, "info", lambda log: log.warn("careful"))
@@ -50,8 +51,9 @@ def test_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("level", [level.name for level in LogLevel.iterconstants()])
-def test_level(tmp_path: Path, level: str) -> None:
-    """Lines below the chosen level are not logged."""
+def test_lines_below_the_chosen_level_are_not_logged(
+    tmp_path: Path, level: str
+) -> None:
     names = [level.name for level in LogLevel.iterconstants()]
 
     def log_all(log: Logger) -> None:
@@ -62,8 +64,8 @@ def test_level(tmp_path: Path, level: str) -> None:
     assert found == names[names.index(level) :]
 
 
-def test_traceback(tmp_path: Path) -> None:
-    """Its lines are indented, so that each line that begins with a time is an event."""
+def test_traceback_lines_are_indented(tmp_path: Path) -> None:
+    """That way, only the first line of an event begins with a timestamp."""
 
     def fail(log: Logger) -> None:
         try:
@@ -77,11 +79,10 @@ def test_traceback(tmp_path: Path) -> None:
     assert all(one.startswith("\t") for one in rest)
 
 
-def test_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """
-    In the foreground the standard output, else ``twistd.log``, unless the options of
-    ``twistd`` name another place.
-    """
+def test_twistd_options_choose_the_log_destination(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The default is stdout in the foreground, and ``twistd.log`` otherwise."""
     monkeypatch.chdir(tmp_path)
     for options in ({}, {"logfile": "-"}, {"nodaemon": 0, "debug": True}):
         assert isinstance(output_for({**TWISTD, **options}), StreamOutput)
@@ -98,8 +99,7 @@ def test_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @moves_open_files
-def test_file_that_was_moved(tmp_path: Path) -> None:
-    """After a move, lines go to the old file until it is opened again."""
+def test_lines_go_to_a_moved_file_until_it_is_reopened(tmp_path: Path) -> None:
     file = tmp_path / "log"
     output = FileOutput(file)
     output.write(LogLine(0, "info", "first"))
@@ -112,8 +112,9 @@ def test_file_that_was_moved(tmp_path: Path) -> None:
 
 
 @moves_open_files
-def test_new_file(tmp_path: Path) -> None:
-    """A new file begins on demand, also if the old one was moved away."""
+def test_rotation_starts_a_new_file_even_if_the_old_one_was_moved(
+    tmp_path: Path,
+) -> None:
     file = tmp_path / "log"
     output = FileOutput(file)
     output.write(LogLine(0, "info", "first"))
@@ -126,8 +127,8 @@ def test_new_file(tmp_path: Path) -> None:
     assert file.read_text().endswith(" third\n")
 
 
-def test_file_that_could_not_be_rotated(tmp_path: Path) -> None:
-    """If there was no descriptor for a new file, the next line tries again."""
+def test_failed_rotation_is_retried_with_the_next_line(tmp_path: Path) -> None:
+    """Rotation can fail when there is no descriptor for the new file."""
     file = tmp_path / "log"
     output = FileOutput(file)
     output._file._file.close()
@@ -135,13 +136,13 @@ def test_file_that_could_not_be_rotated(tmp_path: Path) -> None:
     assert file.read_text().endswith(" again\n")
 
 
-def test_without_standard_output() -> None:
-    """If it was closed before the start, lines are lost, and nothing else."""
+def test_logging_without_standard_output_is_not_an_error() -> None:
+    """If it was closed before startup, the lines are simply dropped."""
     StreamOutput(None).write(LogLine(0, "info", "x"))
 
 
 class Trickle(io.RawIOBase):
-    """A pipe in non-blocking mode: it takes little, or nothing for now."""
+    """A non-blocking pipe that accepts only a few bytes at a time, or none."""
 
     def __init__(self) -> None:
         self.taken = b""
@@ -151,7 +152,7 @@ class Trickle(io.RawIOBase):
         return True
 
     def write(self, data: Any) -> int | None:
-        """Take up to seven bytes, every other time."""
+        """Accept up to seven bytes on every second call."""
         self.calls += 1
         if self.calls % 2:
             return None
@@ -160,8 +161,8 @@ class Trickle(io.RawIOBase):
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_pipe_that_takes_little(is_terminal: bool) -> None:
-    """The line arrives in pieces; a terminal gets escapes for what it lacks."""
+def test_line_is_written_completely_despite_short_writes(is_terminal: bool) -> None:
+    """A terminal gets escapes for the characters that it cannot encode."""
     pipe = Trickle()
     pipe.isatty = lambda: is_terminal
     stream = io.TextIOWrapper(io.BufferedWriter(pipe), encoding="ascii")
@@ -171,8 +172,9 @@ def test_pipe_that_takes_little(is_terminal: bool) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no syslog")
-def test_syslog(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The level becomes the priority, and each line of a traceback is one there."""
+def test_syslog_gets_the_level_as_priority_and_one_message_per_line(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     import syslog
 
     sent: list[tuple[int, str]] = []

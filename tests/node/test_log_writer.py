@@ -1,4 +1,4 @@
-"""The thread that writes the log: nobody waits, and missing lines are counted."""
+"""The log writer thread: callers do not block, and dropped lines are counted."""
 
 from __future__ import annotations
 
@@ -41,11 +41,8 @@ def line(text: object) -> LogLine:
     return LogLine(0.0, "info", str(text))
 
 
-def test_waits_before_the_reactor_runs() -> None:
-    """
-    A line is written when ``add`` returns, and no thread is left that a fork would
-    lose.
-    """
+def test_writes_are_synchronous_before_the_reactor_runs() -> None:
+    """The line is written when ``add`` returns, and a fork has no thread to lose."""
     output, writer = new()
     for number in range(3):
         writer.add(line(number))
@@ -54,11 +51,8 @@ def test_waits_before_the_reactor_runs() -> None:
         assert not writer._thread.is_alive()
 
 
-def test_never_waits_while_the_reactor_runs() -> None:
-    """
-    With a blocked output callers go on. The oldest lines are dropped; their number is
-    logged once, in their place.
-    """
+def test_blocked_output_does_not_block_callers_while_the_reactor_runs() -> None:
+    """The oldest lines are dropped, and one line with their count replaces them."""
     output, writer = new()
     writer.never_wait()
     output.is_free.clear()
@@ -77,8 +71,8 @@ def test_never_waits_while_the_reactor_runs() -> None:
     assert rest == [str(number) for number in range(250, log_writer.MAX_LINES + 250)]
 
 
-def test_end_with_a_blocked_output() -> None:
-    """An end waits a moment altogether, not for each line."""
+def test_shutdown_waits_only_briefly_for_a_blocked_output() -> None:
+    """The time limit applies to the whole shutdown, not to each line."""
     output, writer = new()
     writer.never_wait()
     output.is_free.clear()
@@ -92,8 +86,8 @@ def test_end_with_a_blocked_output() -> None:
     output.is_free.set()
 
 
-def test_lines_wait_while_the_output_fails() -> None:
-    """Only those that do not fit into the buffer are missing."""
+def test_lines_are_buffered_while_the_output_fails() -> None:
+    """Only the lines that do not fit into the buffer are lost."""
     output = Output()
     writer = LogWriter(output, max_lines=3)
     output.is_full = True
@@ -107,8 +101,7 @@ def test_lines_wait_while_the_output_fails() -> None:
     ]
 
 
-def test_reopens_between_two_lines() -> None:
-    """What was logged before goes to the old file."""
+def test_lines_logged_before_a_reopen_go_to_the_old_file() -> None:
     output, writer = new()
     writer.add(line("before"))
     writer.reopen()
@@ -117,8 +110,7 @@ def test_reopens_between_two_lines() -> None:
     assert output.written == ["before", "(opened again)", "after"]
 
 
-def test_long_line() -> None:
-    """The middle of an endless line is left out."""
+def test_very_long_line_is_shortened_in_the_middle() -> None:
     output = Output()
     LogWriter(output).add(line("a" * 100_000 + "the reason"))
     [written] = output.written
@@ -127,8 +119,7 @@ def test_long_line() -> None:
     assert written.endswith("the reason")
 
 
-def test_lines_of_several_threads() -> None:
-    """Every line arrives, whichever thread has logged it."""
+def test_lines_from_several_threads_are_all_written() -> None:
     output, writer = new()
     writer.never_wait()
     threads = [

@@ -1,4 +1,4 @@
-"""One node as a hierarchy of services, on a reactor of memory."""
+"""A node as a hierarchy of services, on an in-memory reactor."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ SETTINGS = Settings(
 
 
 class Reactor(MemoryReactorClock):
-    """Takes what the disk's thread hands over, but calls it in its own thread only."""
+    """Queues calls from the disk thread, and runs them in the test's thread."""
 
     def __init__(self) -> None:
         MemoryReactorClock.__init__(self)
@@ -99,8 +99,8 @@ class TestSecure(SynchronousTestCase):
         self.node.startService()
         self.reactor.pump([0.025] * 100)
 
-    def test_a_handshake_that_nobody_finishes(self) -> None:
-        """A client has as long for it as for a request, a peer as for Hello."""
+    def test_unfinished_tls_handshake_times_out(self) -> None:
+        """A client gets the request timeout, and a peer gets the Hello timeout."""
         for server, seconds in ((0, 10), (1, 75)):
             connection = StringTransport()
             aborted: list[int] = []
@@ -116,7 +116,7 @@ class TestSecure(SynchronousTestCase):
             self.reactor.pump([0.5] * 40)
             assert aborted
             layer.connectionLost(Failure(ConnectionDone()))
-        # Nothing is left that looks at the directory.
+        # Nothing is still polling the directory.
         self.successResultOf(self.node.stopService())
         assert self.reactor.getDelayedCalls() == []
 
@@ -132,7 +132,7 @@ class TestInMemory(SynchronousTestCase):
         self.reactor.pump([0.025] * int(40 * seconds))
 
     def request(self, request: bytes) -> StringTransport:
-        """Make a request, and return the connection with its answer."""
+        """Make a request, and return the transport that holds the response."""
         _, site, _, _ = self.reactor.tcpServers[1]
         channel = self.channel = site.buildProtocol(None)
         transport = StringTransport()
@@ -142,8 +142,7 @@ class TestInMemory(SynchronousTestCase):
         self.reactor.pump([0.0] * 5)
         return transport
 
-    def test_snapshot_settings(self) -> None:
-        """It takes snapshots as often as it was told."""
+    def test_snapshot_policy_controls_how_often_snapshots_are_taken(self) -> None:
         policy = SnapshotPolicy(threshold_entries=4, trailing_entries=1)
         self.start(evolve(SETTINGS, snapshots=policy))
         for _ in range(5):
@@ -155,16 +154,14 @@ class TestInMemory(SynchronousTestCase):
         assert status["snapshot_index"] >= 4
         assert status["first_log_index"] >= status["snapshot_index"]
 
-    def test_read_level_setting(self) -> None:
-        """Reads that ask for nothing are as fresh as it was told."""
+    def test_read_level_setting_is_the_default_for_reads(self) -> None:
         self.start(evolve(SETTINGS, read_level=ReadLevel.STRONG))
         transport = self.request(b"GET /key/x?freshness=1s HTTP/1.1\r\nHost: x\r\n\r\n")
         assert b"not strong" in transport.value()
 
-    def test_on_follower_setting(self) -> None:
-        """Told to pass writes on, it tries that before it gives up."""
+    def test_follower_tries_to_forward_writes_when_configured_to(self) -> None:
         join = evolve(SETTINGS, join=("localhost:9",))
-        # A member; only that it has no leader.
+        # The node is a member, but has no leader.
         self.patch(RaftServer, "is_member", True)
         for way, tries in ((OnFollower.ERROR, False), (OnFollower.FORWARD, True)):
             self.start(evolve(join, on_follower=way))
@@ -173,8 +170,7 @@ class TestInMemory(SynchronousTestCase):
             self.reactor.pump([0.05] * 41)
             assert transport.value().startswith(b"HTTP/1.1 503 ")
 
-    def test_stops(self) -> None:
-        """Whenever it stops, no service runs and nothing is left to happen."""
+    def test_stopping_at_any_time_leaves_no_service_or_timer(self) -> None:
         for seconds in (0, 2.5):
             self.start(SETTINGS, seconds)
             stopped = self.node.stopService()
@@ -183,8 +179,8 @@ class TestInMemory(SynchronousTestCase):
             assert not any(service.running for service in self.node)
             assert self.reactor.getDelayedCalls() == []
 
-    def test_hands_over_first(self) -> None:
-        """A leader serves until it has found the next one; only then it drains."""
+    def test_stopping_leader_transfers_leadership_before_draining(self) -> None:
+        """It keeps serving requests until it has a successor."""
         handing_over: list[Deferred[None]] = []
 
         def hand_over(_: RaftServer, seconds: float) -> Deferred[None]:
@@ -206,8 +202,8 @@ class TestInMemory(SynchronousTestCase):
         self.successResultOf(stopped)
         assert not any(service.running for service in self.node)
 
-    def test_drains_behind_that(self) -> None:
-        """What is taken before it stops is finished, here and at the leader."""
+    def test_accepted_requests_are_drained_before_the_node_stops(self) -> None:
+        """That includes the requests that it has forwarded to the leader."""
         draining: list[str] = []
 
         def drain(one: object, seconds: float) -> Deferred[None]:
@@ -219,15 +215,14 @@ class TestInMemory(SynchronousTestCase):
         self.successResultOf(self.node.stopService())
         assert sorted(draining) == ["Gateway", "RaftServer"]
 
-    def test_stops_clients_last(self) -> None:
-        """A connection that a client keeps open is closed, but only at the end."""
+    def test_open_client_connections_are_closed_last_on_shutdown(self) -> None:
         transport = self.request(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n")
         assert not transport.disconnecting
         stopped = self.node.stopService()
         self.reactor.pump([0.0] * 5)
         assert transport.disconnecting
         assert not any(service.running for service in self.node)
-        # The client does not go away by itself; it is not waited for much longer.
+        # The client does not disconnect, and the node does not wait much longer.
         self.assertNoResult(stopped)
         self.channel.connectionLost(Failure(ConnectionDone()))
         self.successResultOf(stopped)
@@ -265,8 +260,8 @@ reactor.run()
 """
 
 
-def test_answers_before_it_has_imported_everything() -> None:
-    """Until then a node imports nothing that only other requests need."""
+def test_node_responds_before_it_has_imported_everything() -> None:
+    """Modules that only other requests need are imported later."""
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],
         cwd=Path(__file__).parents[2],
@@ -284,8 +279,10 @@ def test_answers_before_it_has_imported_everything() -> None:
     assert not unused & imported
 
 
-def test_what_is_missing_ends_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It shows at the start, and not with some request."""
+def test_missing_dependency_stops_the_node_at_startup(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The error must not be delayed until some request needs the module."""
 
     def prepare(site: HttpSite) -> None:
         raise ImportError("no klein")
@@ -298,8 +295,9 @@ def test_what_is_missing_ends_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "no klein" in sentence
 
 
-def test_port_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A port that is taken is why a node cannot start."""
+def test_node_cannot_start_if_its_port_is_in_use(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
 
     def refuse(reactor: Reactor, port: int, *_: object, **more: str) -> IListeningPort:
         raise CannotListenError(more["interface"], port, OSError(98, "in use"))
@@ -318,8 +316,7 @@ def test_port_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
         "fd:3",
     ],
 )
-def test_endpoint_that_cannot_be(endpoint: str) -> None:
-    """Whatever Twisted stumbles over in an endpoint string is one sentence as well."""
+def test_invalid_endpoint_string_gives_a_one_line_error(endpoint: str) -> None:
     node = Node(evolve(SETTINGS, http_endpoint=endpoint), Reactor(), fail)
     with pytest.raises(CannotStart) as error:
         node.startService()
@@ -327,17 +324,17 @@ def test_endpoint_that_cannot_be(endpoint: str) -> None:
 
 
 class TestOnDisk:
-    """What a data directory says at the next start."""
+    """How an existing data directory affects the next start."""
 
     @pytest.fixture
     def settings(self, tmp_path: Path) -> Settings:
-        """Run a node once, and tell how."""
+        """Run a node once, and return its settings."""
         settings = evolve(SETTINGS, data_dir=tmp_path / "data")
         self.run(settings)
         return settings
 
     def run(self, settings: Settings, until: Callable[[], bool] = lambda: True) -> None:
-        """Start a node, wait until it has written what there is, and stop it."""
+        """Start a node, wait until it has saved its state, and stop it."""
         reactor = Reactor()
         node = Node(settings, reactor, fail)
         node.startService()
@@ -350,7 +347,7 @@ class TestOnDisk:
 
     @staticmethod
     def wait(reactor: Reactor, pending: Deferred[Any]) -> None:
-        """Turn the reactor until that is done, which a thread may have to do."""
+        """Run the reactor until ``pending`` fires, which may depend on a thread."""
         done: list[object] = []
         pending.addCallback(done.append)
         deadline = time.monotonic() + 20
@@ -358,8 +355,9 @@ class TestOnDisk:
             assert time.monotonic() < deadline
             reactor.advance(0.001)
 
-    def test_back(self, settings: Settings, events: list[str]) -> None:
-        """With earlier state it is back, whatever it is told to join."""
+    def test_restart_uses_the_saved_state_regardless_of_the_join_option(
+        self, settings: Settings, events: list[str]
+    ) -> None:
         del events[:]
         self.run(evolve(settings, join=("elsewhere:1",)))
         assert any("node0 is back in cluster" in event for event in events)
@@ -367,8 +365,9 @@ class TestOnDisk:
         assert any("--join has no effect" in event for event in events)
         assert not any("knows" in event for event in events)
 
-    def test_moved(self, settings: Settings, events: list[str]) -> None:
-        """The operator hears if the cluster will go on dialling another address."""
+    def test_restart_at_a_new_address_warns_that_peers_use_the_old_one(
+        self, settings: Settings, events: list[str]
+    ) -> None:
         self.run(evolve(settings, me=MOVED))
         said = [event for event in events if "knows" in event]
         assert len(said) == 2
@@ -381,8 +380,9 @@ class TestOnDisk:
         assert all("start with --join to change it" in event for event in said)
         assert not any("changed its addresses" in event for event in events)
 
-    def test_moves(self, settings: Settings, events: list[str]) -> None:
-        """With --join it changes its addresses; it leads, so nobody else is asked."""
+    def test_leader_restarted_with_join_updates_its_own_addresses(
+        self, settings: Settings, events: list[str]
+    ) -> None:
         moved = evolve(settings, me=MOVED, join=("localhost:11000",))
         self.run(moved, until=lambda: any("has changed its" in one for one in events))
         said = [event for event in events if "knows" in event]
@@ -394,13 +394,13 @@ class TestOnDisk:
         assert not any("knows" in event for event in events)
         assert any("--join has no effect" in event for event in events)
 
-    def test_nonvoter_that_votes(self, settings: Settings, events: list[str]) -> None:
-        """A member keeps its vote, and the operator hears how to change that."""
+    def test_nonvoter_option_warns_and_does_not_demote_an_existing_voter(
+        self, settings: Settings, events: list[str]
+    ) -> None:
         self.run(evolve(settings, me=evolve(ME, suffrage=Suffrage.NONVOTER)))
         assert any("--nonvoter does not change that" in event for event in events)
 
-    def test_nonvoter_begins_nothing(self, tmp_path: Path) -> None:
-        """A node without a vote has no cluster to begin."""
+    def test_nonvoter_cannot_bootstrap_a_cluster(self, tmp_path: Path) -> None:
         me = evolve(ME, suffrage=Suffrage.NONVOTER)
         node = Node(evolve(SETTINGS, me=me, data_dir=tmp_path), Reactor(), fail)
         with pytest.raises(CannotStart, match="with --nonvoter it cannot create"):
@@ -408,7 +408,7 @@ class TestOnDisk:
 
     @pytest.fixture
     def removed(self, tmp_path: Path) -> Settings:
-        """Leave a data directory as a node does that was removed, and tell of it."""
+        """Create the data directory of a removed node, and return its settings."""
         reactor = Reactor()
         storage = SqliteStorage(tmp_path, ME.id, reactor)
         storage.load()
@@ -418,33 +418,37 @@ class TestOnDisk:
         self.wait(reactor, storage.close())
         return evolve(SETTINGS, data_dir=tmp_path)
 
-    def test_told_to_join_once(self, tmp_path: Path) -> None:
-        """A node that was to join, and has not, begins no cluster of its own later."""
+    def test_node_once_told_to_join_never_bootstraps_its_own_cluster(
+        self, tmp_path: Path
+    ) -> None:
         settings = evolve(SETTINGS, data_dir=tmp_path / "new")
         self.run(evolve(settings, join=("localhost:9",)))
         for _ in range(2):
             node = Node(settings, Reactor(), fail)
             with pytest.raises(CannotStart, match="has not finished joining"):
                 node.startService()
-            # Its process would end now; here it must let go of its files.
+            # A real process would exit now; here the node has to close its files.
             del node
             gc.collect()
 
-    def test_removed(self, removed: Settings) -> None:
-        """A node that was removed says so in one line, and what to do."""
+    def test_removed_node_refuses_to_start_and_says_what_to_do(
+        self, removed: Settings
+    ) -> None:
         with pytest.raises(CannotStart) as error:
             Node(removed, Reactor(), fail).startService()
         assert "removed from cluster the-cluster" in str(error.value)
         assert "start it with --join" in str(error.value)
         assert "\n" not in str(error.value)
 
-    def test_removed_joins_again(self, removed: Settings, events: list[str]) -> None:
-        """Told to join, it asks for its place again."""
+    def test_removed_node_rejoins_when_started_with_join(
+        self, removed: Settings, events: list[str]
+    ) -> None:
         self.run(evolve(removed, join=("localhost:9",)))
         assert any("node0 is joining a cluster" in event for event in events)
 
-    def test_never_a_member(self, settings: Settings) -> None:
-        """A node that knows a cluster and is not its member has to be told to join."""
+    def test_node_that_never_became_a_member_needs_the_join_option(
+        self, settings: Settings
+    ) -> None:
         assert settings.data_dir is not None
         file = settings.data_dir / "hraftd.sqlite3"
         with closing(sqlite3.connect(file)) as database, database:

@@ -1,4 +1,4 @@
-"""Which pid files are stale: none that a running ``twistd`` may have written."""
+"""A pid file is stale only if no running ``twistd`` could have written it."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize("content", ["{own}", "{own}\n", "", "\0\0"])
-def test_stale(tmp_path: Path, content: str) -> None:
-    """It has the node's own number, or none after a power failure."""
+def test_pid_file_with_own_pid_or_no_pid_is_stale(tmp_path: Path, content: str) -> None:
+    """A power failure can leave the file without a pid."""
     file = tmp_path / "twistd.pid"
     file.write_text(content.format(own=os.getpid()))
     remove_if_stale(file)
@@ -32,17 +32,14 @@ def test_stale(tmp_path: Path, content: str) -> None:
     ("name", "is_stale"), [("twistd", False), ("twistd -n hraftd", True), ("x", True)]
 )
 @pytest.mark.parametrize("has_proc", [True, False])
-def test_another_process(
+def test_pid_file_of_a_running_process_is_kept_only_for_twistd(
     tmp_path: Path,
     name: str,
     is_stale: bool,
     has_proc: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """
-    A process that runs keeps its pid file if it is a ``twistd``. A shell that was told
-    to start one is none.
-    """
+    """A shell whose command line merely starts ``twistd`` does not count."""
     if not has_proc:
         if is_stale and " " in name:
             pytest.skip("ps does not tell where an argument ends")
@@ -62,8 +59,10 @@ def test_another_process(
 
 
 @pytest.mark.parametrize("content", ["my notes", "12 13"])
-def test_another_file(tmp_path: Path, content: str) -> None:
-    """A file that holds something else is left to ``twistd``, which refuses it."""
+def test_file_that_is_not_a_pid_file_is_left_alone(
+    tmp_path: Path, content: str
+) -> None:
+    """``twistd`` itself refuses such a file."""
     file = tmp_path / "notes"
     file.write_text(content)
     remove_if_stale(file)

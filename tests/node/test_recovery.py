@@ -1,4 +1,4 @@
-"""Other members for a stopped node, which keeps what it has."""
+"""Replacing the membership of a stopped node while keeping its data."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 OLD = Configuration(
     tuple(Server(f"node{n}", f"old:1200{n}", f"old:1100{n}") for n in range(3))
 )
-#: One that was never committed, perhaps.
+#: A configuration that may never have been committed.
 UNCOMMITTED = Configuration((*OLD.servers, Server("node3", "old:12003")))
 NEW = Configuration(
     (
@@ -58,7 +58,7 @@ LOG = (
     Entry(6, 2, UNCOMMITTED),
     put(7, 3, c="3"),
 )
-#: What all of it makes.
+#: The result of applying the whole log.
 STATE = {"b": Versioned("2", 4), "c": Versioned("3", 7)}
 
 
@@ -69,7 +69,7 @@ def filled(database: Database) -> Database:
 
 
 def compacted(database: Database, last_index: int, trailing_entries: int) -> None:
-    """Put a snapshot in place of the log up to an index."""
+    """Replace the log up to an index with a snapshot."""
     store = KeyValueStore()
     for entry in LOG[:last_index]:
         if isinstance(entry.payload, bytes):
@@ -93,7 +93,7 @@ def data_dir(tmp_path: Path) -> Path:
 
 
 def state_of(stored: PersistentState) -> dict[str, Versioned]:
-    """Return what a node has in its store before it hears from a leader."""
+    """Return the contents of a node's store before it hears from a leader."""
     store = KeyValueStore()
     restore_stored(stored, store)
     held = {key: versioned for key in "abc" if (versioned := store.get(key))}
@@ -105,7 +105,7 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in sorted(directory.iterdir())}
 
 
-# The members.
+# The members file.
 
 
 def members_of(tmp_path: Path, document: object) -> Configuration:
@@ -114,11 +114,10 @@ def members_of(tmp_path: Path, document: object) -> Configuration:
     return read_members(file)
 
 
-def test_members(tmp_path: Path) -> None:
-    """
-    A member has an id and a Raft address, votes unless it says otherwise, and may go
-    without an HTTP address. Addresses are written as everywhere else.
-    """
+def test_members_need_an_id_and_a_raft_address_and_vote_by_default(
+    tmp_path: Path,
+) -> None:
+    """The HTTP address is optional. Addresses have the usual syntax."""
     assert members_of(
         tmp_path,
         [
@@ -166,8 +165,9 @@ A: dict[str, Any] = {"id": "a", "raft": "a:1"}
         ([A, {"id": "b", "raft": "b:1", "http": "a:1"}], "a:1 belongs to a and to b"),
     ],
 )
-def test_unusable_members(tmp_path: Path, document: object, why: str) -> None:
-    """What cannot be the members of a cluster is refused in a sentence."""
+def test_invalid_member_list_is_refused_with_the_reason(
+    tmp_path: Path, document: object, why: str
+) -> None:
     with pytest.raises(CannotRecover) as refused:
         members_of(tmp_path, document)
     [line] = str(refused.value).splitlines()
@@ -186,8 +186,9 @@ def test_unusable_members(tmp_path: Path, document: object, why: str) -> None:
         (b'[{"id": "a", "id": "b", "raft": "a:1"}]', "the same field twice"),
     ],
 )
-def test_malformed_members(tmp_path: Path, content: bytes, why: str) -> None:
-    """What is no JSON, or says two things at once, is refused in a sentence."""
+def test_members_file_with_malformed_json_is_refused(
+    tmp_path: Path, content: bytes, why: str
+) -> None:
     file = tmp_path / "members.json"
     file.write_bytes(content)
     with pytest.raises(CannotRecover, match=why) as refused:
@@ -196,7 +197,7 @@ def test_malformed_members(tmp_path: Path, content: bytes, why: str) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_members_as_windows_writes_them(tmp_path: Path, encoding: str) -> None:
+def test_members_file_may_use_windows_encodings(tmp_path: Path, encoding: str) -> None:
     """Notepad and PowerShell add a byte order mark, or write UTF-16."""
     file = tmp_path / "members.json"
     text = '[{"id": "a\u00fc",\r\n "raft": "http://a:1/"}]\r\n'
@@ -204,19 +205,21 @@ def test_members_as_windows_writes_them(tmp_path: Path, encoding: str) -> None:
     assert read_members(file) == Configuration((Server("a\u00fc", "a:1"),))
 
 
-def test_members_that_cannot_be_read(tmp_path: Path) -> None:
-    """Nor is there anything to read in a file that is missing, or in a directory."""
+def test_unreadable_members_file_is_refused(tmp_path: Path) -> None:
+    """The path may be missing, or be a directory."""
     with pytest.raises(CannotRecover, match="nothing cannot be read: No such file"):
         read_members(tmp_path / "nothing")
     with pytest.raises(CannotRecover, match="cannot be read"):
         read_members(tmp_path)
 
 
-# What a stopped node has.
+# The data of a stopped node.
 
 
-def test_what_a_node_has(data_dir: Path) -> None:
-    """All of its log counts, committed or not; so do the members that it knows last."""
+def test_recovery_uses_the_whole_log_and_the_latest_configuration(
+    data_dir: Path,
+) -> None:
+    """Uncommitted entries count too."""
     with stopped_node(data_dir) as node:
         assert (node.id, node.cluster_id) == (NODE, CLUSTER)
         assert (node.last_index, node.last_term) == (7, 3)
@@ -228,10 +231,12 @@ def test_what_a_node_has(data_dir: Path) -> None:
 @pytest.mark.parametrize(
     ("last_index", "trailing"), [(0, 0), (4, 0), (4, 2), (5, 100), (7, 0), (7, 3)]
 )
-def test_replaced_members(tmp_path: Path, last_index: int, trailing: int) -> None:
+def test_recovered_node_has_the_new_members_all_data_and_a_later_term(
+    tmp_path: Path, last_index: int, trailing: int
+) -> None:
     """
-    Afterwards the node has the new members, the whole state, a later term, and no
-    log that could tell of other members; whatever part of that was a snapshot before.
+    No log remains that could name other members. It does not matter how much of the
+    state was in a snapshot before.
     """
     with closing(filled(Database(tmp_path, NODE))) as database:
         if last_index:
@@ -258,7 +263,7 @@ def recovered(data_dir: Path, members: Configuration, now: float) -> tuple[int, 
     return index, reload(data_dir).hard_state.current_term
 
 
-def test_a_copy_that_is_recovered_later_continues_higher(
+def test_a_copy_recovered_later_gets_a_higher_index_and_term(
     data_dir: Path, tmp_path: Path
 ) -> None:
     recovered(data_dir, ALONE, NOW)
@@ -281,10 +286,9 @@ def test_several_members_get_the_same_snapshot(data_dir: Path, tmp_path: Path) -
     assert reload(data_dir).snapshot == reload(other).snapshot
 
 
-def test_crash_before_the_end(
+def test_recovery_can_be_repeated_after_a_crash_at_any_step(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A recovery that ends anywhere before its last step can be repeated."""
     before = reload(data_dir)
     images: list[Path] = []
 
@@ -315,7 +319,7 @@ def test_crash_before_the_end(
 
 
 def refusal_of(data_dir: Path) -> str:
-    """Return the line with which a directory is refused."""
+    """Return the error message with which a directory is refused."""
     with (
         pytest.raises((CannotRecover, StorageError)) as refused,
         stopped_node(data_dir),
@@ -325,8 +329,7 @@ def refusal_of(data_dir: Path) -> str:
     return line
 
 
-def test_running_node(tmp_path: Path) -> None:
-    """A node that runs is left alone, and goes on."""
+def test_recovery_refuses_a_running_node_without_disturbing_it(tmp_path: Path) -> None:
     with closing(filled(Database(tmp_path, NODE))) as database:
         assert refusal_of(tmp_path) == (
             f"{tmp_path / FILE} is in use by another process; stop the node first"
@@ -335,8 +338,7 @@ def test_running_node(tmp_path: Path) -> None:
     assert len(reload(tmp_path).entries) == 8
 
 
-def test_no_data_directory(tmp_path: Path) -> None:
-    """Where there is no node nothing is made."""
+def test_recovery_creates_nothing_if_there_is_no_data_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     (tmp_path / "empty").mkdir()
     for name in ("missing", "file", "empty"):
@@ -346,13 +348,15 @@ def test_no_data_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="there such a file is not there")
-def test_directory_that_cannot_be_read(tmp_path: Path) -> None:
-    """Where the system does not even let one look, it says why."""
+def test_unreadable_data_directory_is_refused_with_the_system_error(
+    tmp_path: Path,
+) -> None:
     assert "cannot be read: File name too long" in refusal_of(tmp_path / ("x" * 300))
 
 
-def test_never_a_member(tmp_path: Path) -> None:
-    """A node that never joined, or has learned nothing, cannot be recovered."""
+def test_node_that_never_joined_or_has_no_log_cannot_be_recovered(
+    tmp_path: Path,
+) -> None:
     for cluster_id, log in ((None, ()), (CLUSTER, ()), (None, LOG)):
         data_dir = tmp_path / f"{cluster_id} {len(log)}"
         with closing(Database(data_dir, NODE)) as database:
@@ -362,15 +366,16 @@ def test_never_a_member(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"not SQLite" * 1000])
-def test_damaged(data_dir: Path, content: bytes) -> None:
-    """Damage is told, and left as it is."""
+def test_damaged_database_is_reported_and_left_unchanged(
+    data_dir: Path, content: bytes
+) -> None:
     (data_dir / FILE).write_bytes(content)
     assert "is damaged" in refusal_of(data_dir)
     assert contents(data_dir) == {FILE: content}
 
 
-def test_unknown_command(data_dir: Path) -> None:
-    """An entry that this version cannot apply is not passed over."""
+def test_recovery_refuses_a_log_with_an_unknown_command(data_dir: Path) -> None:
+    """An entry that this version cannot apply must not be skipped."""
     with closing(Database(data_dir, NODE)) as database:
         database.open()
         database.write(None, [Entry(8, 4, b"X")], None)

@@ -1,4 +1,4 @@
-"""What ``--secure`` adds to a node: refusals at the start, warnings, metrics."""
+"""What ``--secure`` adds to a node: startup checks, warnings and metrics."""
 
 from __future__ import annotations
 
@@ -38,8 +38,7 @@ def opened(directory: Path, **options: Any) -> Any:
     return open_security(settings, MemoryReactorClock())
 
 
-def test_names(directory: Path) -> None:
-    """The certificate is for all addresses in the options, and the file's names."""
+def test_certificate_covers_all_addresses_and_the_names_file(directory: Path) -> None:
     (directory / "names").write_text("# a load balancer\nkeys.example.org\n10.0.0.9\n")
     security = opened(
         directory,
@@ -60,7 +59,9 @@ def test_names(directory: Path) -> None:
     "junk",
     ["a b", "a,b", "a:11000", "https://a", "a # b", "a..b", "10.0.0.300", "\x1b[2J"],
 )
-def test_junk_in_names_is_ignored_with_a_warning(directory: Path, junk: str) -> None:
+def test_invalid_line_in_the_names_file_is_ignored_with_a_warning(
+    directory: Path, junk: str
+) -> None:
     valid = "*.example.org\nbücher.example.\nmy_service\n::1\n"
     (directory / "names").write_text(valid, "utf-8")
     assert list(opened(directory).weaknesses) == []
@@ -74,7 +75,7 @@ def test_junk_in_names_is_ignored_with_a_warning(directory: Path, junk: str) -> 
     assert {junk, "my_service"} & {name.value for name in names} == {"my_service"}
 
 
-def test_a_name_that_is_not_utf8_does_not_stop_the_start(directory: Path) -> None:
+def test_a_name_that_is_not_utf8_does_not_prevent_startup(directory: Path) -> None:
     (directory / "names").write_bytes(b"a.example\nm\xfcnchen.example\n")
     [warning] = opened(directory).weaknesses
     assert "nchen.example" in warning
@@ -83,7 +84,7 @@ def test_a_name_that_is_not_utf8_does_not_stop_the_start(directory: Path) -> Non
 OWN = Authority()
 LINES = {
     "node.pem": {
-        "is not by the authority in ca.pem": Authority().issue(),
+        "was not issued by the authority in ca.pem": Authority().issue(),
         "expired on ": OWN.issue(days=-1),
         "needs the DNS name node.hraftd": OWN.issue(["localhost"]),
         "both for servers and for clients": OWN.issue(uses=SERVER),
@@ -107,8 +108,9 @@ LINES = {
         for reason, content in cases.items()
     ],
 )
-def test_refused(directory: Path, name: str, reason: str, content: bytes) -> None:
-    """A node does not start with a directory that would not work later."""
+def test_node_refuses_to_start_with_an_unusable_secure_directory(
+    directory: Path, name: str, reason: str, content: bytes
+) -> None:
     (directory / "ca.pem").write_bytes(OWN.pem)
     (directory / "ca.key").unlink()
     for file, right in (("node.pem", OWN.issue()), (name, content)):
@@ -121,8 +123,7 @@ def test_refused(directory: Path, name: str, reason: str, content: bytes) -> Non
     assert "\n" not in str(refused.value)
 
 
-def test_memory(tmp_path: Path) -> None:
-    """A node that was secure is not opened to everybody unless somebody says so."""
+def test_secure_node_does_not_restart_insecurely_unless_told_to(tmp_path: Path) -> None:
 
     def start(**options: Any) -> None:
         remember_security(evolve(SETTINGS, data_dir=tmp_path, **options))
@@ -145,12 +146,11 @@ def test_memory(tmp_path: Path) -> None:
 
 
 def weak(security: Any = None, **options: Any) -> list[str]:
-    """Return what weakens the protection of a node with these options."""
+    """Return the security weaknesses of a node with these options."""
     return weaknesses(evolve(SETTINGS, **options), security)
 
 
-def test_open_ports() -> None:
-    """A node names ports that others reach without a password."""
+def test_ports_reachable_without_a_password_are_reported() -> None:
     assert weak() == []
     assert weak(http_endpoint="unix:/run/hraftd") == []
     for endpoint in ("tcp:1", "tcp:1:interface=10.0.0.1", "tcp6:1:interface=\\:\\:"):
@@ -160,8 +160,8 @@ def test_open_ports() -> None:
     assert "can reach the HTTP or the Raft port" in what
 
 
-def test_weaknesses_of_a_secure_node(directory: Path) -> None:
-    """Its ports are not open, but what is in its directory may be weak or too old."""
+def test_secure_node_reports_weak_or_outdated_credentials(directory: Path) -> None:
+    """Its ports are not reported as open."""
     assert weak(opened(directory), http_endpoint="tcp:1") == []
     (what,) = weak(opened(directory), insecure_too=True)
     assert "with --insecure-too, anyone without TLS" in what
@@ -173,8 +173,7 @@ def test_weaknesses_of_a_secure_node(directory: Path) -> None:
     assert any("http.pem expired" in what for what in weak(opened(directory)))
 
 
-def test_reminders() -> None:
-    """They are logged at the start, and again each day."""
+def test_weaknesses_are_logged_at_startup_and_then_daily() -> None:
     clock = MemoryReactorClock()
     service = reminders(clock, lambda: ["the port is open"])
     with capturedLogs() as events:
@@ -185,8 +184,9 @@ def test_reminders() -> None:
     assert clock.getDelayedCalls() == []
 
 
-def test_failed_handshakes(directory: Path) -> None:
-    """A client without TLS is told what to do, and logged, but not for ever."""
+def test_client_without_tls_gets_advice_and_a_throttled_log_line(
+    directory: Path,
+) -> None:
     clock = MemoryReactorClock()
     site: Any = Factory.forProtocol(Protocol)
     site.answer_to_plain = b"ask with https://"
@@ -202,5 +202,5 @@ def test_failed_handshakes(directory: Path) -> None:
     lines = [str(formatEvent(event)) for event in events]
     assert len(lines) == 5
     assert lines[0] == (
-        "TLS failed with the client at 192.168.1.1: it speaks without TLS"
+        "TLS failed with the client at 192.168.1.1: it connected without TLS"
     )
