@@ -1,4 +1,4 @@
-"""Ordinary nodes have nothing of the laboratory."""
+"""Ordinary nodes contain no laboratory code."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.project.test_layers import CODE, modules
 _LABORATORY = "hraftd.lab"
 
 
-def test_a_node_does_not_import_it() -> None:
-    """Neither for what an ordinary node is made of, nor for its command line."""
+def test_ordinary_node_does_not_import_the_lab() -> None:
+    """Neither the node's components nor its command line import it."""
     program = (
         "import sys, hraftd.__main__, hraftd.cli.tap, hraftd.cli.run_node\n"
         "import hraftd.web.site\n"
@@ -27,22 +27,21 @@ def test_a_node_does_not_import_it() -> None:
     assert not [name for name in loaded if name.startswith(_LABORATORY)]
 
 
-def test_only_the_child_imports_its_part() -> None:
-    """Whoever harms wires is reached through the process of ``hraftd dev`` alone."""
+def test_fault_injection_is_reachable_only_through_hraftd_dev() -> None:
     users = {
         name
         for name in CODE
         for one in modules()[name].imports
         if one.name.startswith("hraftd.lab.node")
-        # The simulator says the same beside its arrows.
+        # The simulator uses the same labels on its arrows.
         and not one.name.startswith("hraftd.lab.node.labels")
         and not name.startswith("hraftd.lab.node")
     }
     assert users == set()
 
 
-def test_nodes_serve_no_file_of_it() -> None:
-    """A page of a node cannot load what only works here."""
+def test_nodes_do_not_serve_the_labs_scripts() -> None:
+    """A node's page must not load scripts that work only in the laboratory."""
     harmful = {
         name for name, path in FILES.items() if "act.wires" in path.read_text("utf-8")
     }

@@ -49,7 +49,9 @@ def test_slow_disk_delays_a_save() -> None:
     ],
     ids=["healed", "released", "slowed"],
 )
-def test_change_applies_to_a_hung_save(remedy: Callable[[Disk], None]) -> None:
+def test_changing_the_disk_state_unblocks_a_hung_save(
+    remedy: Callable[[Disk], None],
+) -> None:
     disk = Disk()
     disk.change(DiskState.HUNG)
     with ThreadPoolExecutor(1) as pool:

@@ -1,4 +1,4 @@
-"""Reports of several nodes become one story."""
+"""Merging the reports of several nodes into one timeline."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from hraftd.lab.event_merger import HELD_BACK, EventMerger
 VOTE = {"from": "a", "to": "b", "what": "vote", "term": 2, "words": "vote?"}
 
 
-def test_both_sides_of_a_message() -> None:
-    """Sender and receiver report in any order, and become one event with both times."""
+def test_send_and_receive_reports_merge_into_one_event() -> None:
+    """The reports may arrive in either order, and the event has both times."""
     moments = EventMerger()
     moments.add({"kind": "arrived", "at": 12.0, **VOTE})
     moments.add({"kind": "role", "at": 11.0, "node": "c"})
     moments.add({"kind": "sent", "at": 10.0, **VOTE})
-    # They may not be complete yet.
+    # Recent events may not be complete yet.
     assert moments.take(12.0) == []
     role, message = moments.take(12.0 + HELD_BACK)
     assert role["kind"] == "role"
@@ -21,8 +21,7 @@ def test_both_sides_of_a_message() -> None:
     assert moments.past() == [role, message]
 
 
-def test_a_message_that_never_arrived() -> None:
-    """The next one like it is not taken for that, and one that is lost says so."""
+def test_lost_message_is_marked_and_not_matched_with_a_later_one() -> None:
     moments = EventMerger()
     first, second = ({**VOTE, "words": words} for words in ("vote?", "+1"))
     moments.add({"kind": "sent", "at": 1.0, **first})
@@ -36,8 +35,7 @@ def test_a_message_that_never_arrived() -> None:
     assert [one.get("lost", False) for one in found] == [False, False, True]
 
 
-def test_it_does_not_grow() -> None:
-    """Heartbeats do not push out what has happened to processes."""
+def test_history_is_bounded_and_heartbeats_do_not_evict_process_events() -> None:
     moments = EventMerger()
     moments.add({"kind": "process", "at": 0.0, "node": "a", "state": "down"})
     for at in range(5_000):

@@ -1,4 +1,4 @@
-"""Wires that one can cut and slow down."""
+"""Links between nodes that can be cut or slowed down."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class TestWires(SynchronousTestCase):
         self.sent = 0
 
     def carry(self, answer: Deferred[str] | None = None) -> Deferred[str]:
-        """Send a request that is answered at once, or with that."""
+        """Send a request whose response is ``answer``, or is immediate by default."""
 
         def send() -> Deferred[str]:
             self.sent += 1
@@ -34,12 +34,10 @@ class TestWires(SynchronousTestCase):
 
         return self.wires.carry("b", send, 2.0, ConnectionError("silence"))
 
-    def test_whole(self) -> None:
-        """It makes no difference."""
+    def test_healthy_link_adds_no_delay(self) -> None:
         assert self.successResultOf(self.carry()) == "yes"
 
-    def test_slow(self) -> None:
-        """It takes as much longer each way."""
+    def test_slow_link_adds_the_same_delay_in_both_directions(self) -> None:
         self.wires.change("b", Wire.SLOW)
         answer = self.carry()
         self.assertNoResult(answer)
@@ -50,8 +48,7 @@ class TestWires(SynchronousTestCase):
         self.clock.advance(SLOW_SECONDS)
         assert self.successResultOf(answer) == "yes"
 
-    def test_cut(self) -> None:
-        """Nothing is sent, and nothing is heard until the timeout."""
+    def test_cut_link_sends_nothing_and_times_out(self) -> None:
         self.wires.change("b", Wire.CUT)
         answer = self.carry()
         self.clock.advance(1.9)
@@ -62,8 +59,8 @@ class TestWires(SynchronousTestCase):
         assert self.sent == 0
         assert not self.wires.seems_open("b")
 
-    def test_cut_before_the_answer(self) -> None:
-        """The answer is lost too; when the wire is mended, the sender may try again."""
+    def test_cutting_a_link_drops_the_response_in_flight(self) -> None:
+        """Once the link is restored, the sender may retry."""
         coming: Deferred[str] = Deferred()
         answer = self.carry(coming)
         self.wires.change("b", Wire.CUT)
@@ -75,8 +72,8 @@ class TestWires(SynchronousTestCase):
         assert self.clock.getDelayedCalls() == []
 
 
-def test_a_wire_is_cut_before_the_node_has_wires() -> None:
-    """A node that starts again is told at once which wires are cut."""
+def test_link_can_be_cut_before_the_node_has_finished_starting() -> None:
+    """A restarted node is told immediately which links are cut."""
 
     class Reactor(Clock):
         def callFromThread(self, change: Callable[..., object], *what: object) -> None:
@@ -90,8 +87,7 @@ def test_a_wire_is_cut_before_the_node_has_wires() -> None:
     assert wires["b"] is Wire.CUT
 
 
-def test_a_parent_that_does_not_read() -> None:
-    """A node goes on, however much it has to tell."""
+def test_node_does_not_block_when_its_parent_stops_reading_reports() -> None:
     out, into = os.pipe()
     reports = Reports(into)
 
@@ -106,7 +102,7 @@ def test_a_parent_that_does_not_read() -> None:
     os.close(out)
 
 
-def test_round_trips_are_judged_without_slow_motion() -> None:
+def test_round_trip_times_are_corrected_for_slow_motion() -> None:
     """Otherwise every leader in slow motion would ask for a longer election timeout."""
     clock, bench = Clock(), Instrumentation(Mock(Reports))
     bench.connect(clock).times = 20

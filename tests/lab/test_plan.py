@@ -1,4 +1,4 @@
-"""Which nodes ``hraftd dev`` starts, and at which ports."""
+"""Which nodes ``hraftd dev`` starts, and on which ports."""
 
 from __future__ import annotations
 
@@ -22,15 +22,14 @@ def all_free(port: int) -> bool:
 
 
 def refusal(wanted: DevOptions, *taken: int) -> CommandError:
-    """Return why there is no such cluster."""
+    """Return the error with which these options are refused."""
     with pytest.raises(CommandError) as stopped:
         choose(wanted, lambda port: port not in taken)
     assert "\n" not in stopped.value.line
     return stopped.value
 
 
-def test_the_usual_ports() -> None:
-    """Three nodes at the documented ports, with command lines that a node takes."""
+def test_default_plan_is_three_nodes_on_the_documented_ports() -> None:
     plan = choose(DevOptions(), all_free)
     places = plan.places()
     assert [place.http for place in places] == [
@@ -41,8 +40,8 @@ def test_the_usual_ports() -> None:
     assert [place.raft_port for place in places] == [12000, 12001, 12002]
 
 
-def test_command_lines(tmp_path: Path) -> None:
-    """A node takes them: the first begins a cluster, the others join it."""
+def test_first_node_bootstraps_and_the_others_join_it(tmp_path: Path) -> None:
+    """The generated command lines must be valid for a node."""
     first, *others = Plan().places()
     for place in (first, *others):
         options = Options()
@@ -54,23 +53,20 @@ def test_command_lines(tmp_path: Path) -> None:
         assert options.settings.join == (() if place == first else (first.http,))
 
 
-def test_what_was_asked_for() -> None:
-    """Another number of nodes, at other ports."""
+def test_node_count_and_base_port_can_be_chosen() -> None:
     places = choose(DevOptions(nodes=5, port=20_000), all_free).places()
     assert [place.http_port for place in places] == list(range(20_000, 20_005))
 
 
 @pytest.mark.parametrize("taken", [11000, 11002, 12001])
-def test_taken_ports(taken: int) -> None:
-    """Each port that is needed is looked at, and the one that is taken is named."""
+def test_any_required_port_that_is_in_use_is_named_in_the_error(taken: int) -> None:
     stop = refusal(DevOptions(), taken)
     assert stop.status == FAILED
     assert f"port {taken} is taken" in stop.line
     assert "--free-ports" in stop.line
 
 
-def test_free_ports() -> None:
-    """The next that are all free are taken; if there are none at all, that is said."""
+def test_free_ports_option_picks_the_next_free_range_or_fails() -> None:
     busy = {11000, 12011}
     assert (
         choose(DevOptions(free_ports=True), lambda port: port not in busy).port == 11020
@@ -78,8 +74,7 @@ def test_free_ports() -> None:
     assert "--port" in refusal(DevOptions(free_ports=True), *range(11000, 13000)).line
 
 
-def test_real_ports() -> None:
-    """Where somebody listens is not free, and where nobody does is."""
+def test_port_is_free_only_if_nothing_listens_on_it() -> None:
     with closing(socket.socket()) as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
@@ -88,8 +83,8 @@ def test_real_ports() -> None:
     assert is_free(port)
 
 
-def test_a_directory_remembers(tmp_path: Path) -> None:
-    """A cluster that is kept comes back as it was, whatever ports are free by then."""
+def test_data_directory_remembers_the_node_count_and_ports(tmp_path: Path) -> None:
+    """The cluster restarts as it was, whichever ports are free by then."""
     directory = tmp_path / "new" / "data"
     plan = choose(
         DevOptions(nodes=1, free_ports=True, data_dir=directory),
@@ -111,8 +106,9 @@ def test_a_directory_remembers(tmp_path: Path) -> None:
     )
 
 
-def test_directories_that_are_none(tmp_path: Path) -> None:
-    """What is somebody else's stays untouched; what cannot be read is said."""
+def test_foreign_or_unreadable_directory_is_refused_and_left_untouched(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "node0").mkdir()
     assert "is not empty" in refusal(DevOptions(data_dir=tmp_path)).line
     assert [path.name for path in tmp_path.iterdir()] == ["node0"]
@@ -130,16 +126,14 @@ def test_directories_that_are_none(tmp_path: Path) -> None:
         "[" * 10_000,
     ],
 )
-def test_damaged_notes(tmp_path: Path, note: str) -> None:
-    """A note that is not one is named, and nothing is started."""
+def test_damaged_plan_file_is_named_in_the_error(tmp_path: Path, note: str) -> None:
     (tmp_path / NOTE).write_text(note)
     assert str(tmp_path / NOTE) in refusal(DevOptions(data_dir=tmp_path)).line
-    # What is said to write there instead is one.
+    # The replacement that the error suggests is valid.
     text = refusal(DevOptions(data_dir=tmp_path)).line
     assert Plan(**json.loads(text[text.index("{") :])) == Plan()
 
 
-def test_no_place_is_made_for_what_cannot_start(tmp_path: Path) -> None:
-    """A port that is taken leaves no directory behind."""
+def test_no_directory_is_created_when_a_port_is_in_use(tmp_path: Path) -> None:
     refusal(DevOptions(data_dir=tmp_path / "new"), 11000)
     assert list(tmp_path.iterdir()) == []

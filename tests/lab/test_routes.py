@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 
 
 class Laboratory:
-    """A running ``hraftd dev``, and requests to its page's server."""
+    """A running ``hraftd dev``, and a client for its web server."""
 
     def __init__(self, *options: str) -> None:
         self.dev = Process("dev", "--port", str(free_base()), *options)
@@ -38,7 +38,7 @@ class Laboratory:
     def ask(
         self, method: str, path: str, content: object = None, **headers: str
     ) -> tuple[int, Any]:
-        """Make a request. A path without a slash in front stands behind the secret."""
+        """Make a request. A relative path is appended to the secret prefix."""
         target = path if path.startswith("/") else self.url.path + path
         body = None if content is None else json.dumps(content)
         assert self.url.port is not None
@@ -49,7 +49,7 @@ class Laboratory:
             return answer.status, json.loads(answer.read() or "null")
 
     def status(self) -> dict[str, Any]:
-        """Return what the page is told of the cluster."""
+        """Return the cluster status that the page receives."""
         assert self.url.port is not None
         http = HTTPConnection("127.0.0.1", self.url.port, timeout=DEADLINE)
         with closing(http):
@@ -68,7 +68,7 @@ class Laboratory:
         return str(self.member(name)["state"])
 
     def end(self) -> str:
-        """Stop it with Ctrl-C, and return everything that it has printed."""
+        """Stop the process with Ctrl-C, and return everything that it printed."""
         self.dev.ctrl_c()
         self.dev.ended()
         output = self.dev.text
@@ -78,7 +78,7 @@ class Laboratory:
 
 @pytest.fixture(scope="module")
 def laboratory() -> Iterator[Laboratory]:
-    """Start one for all tests."""
+    """Start one laboratory for all tests."""
     laboratory = Laboratory()
     yield laboratory
     laboratory.end()
@@ -92,8 +92,9 @@ def laboratory() -> Iterator[Laboratory]:
         *(("POST", path) for path in ("txn", "nodes/node0/txn")),
     ],
 )
-def test_strangers(laboratory: Laboratory, method: str, path: str) -> None:
-    """Without the secret, or for a page of another site, there is nothing."""
+def test_requests_without_the_secret_or_from_another_origin_are_refused(
+    laboratory: Laboratory, method: str, path: str
+) -> None:
     ask = laboratory.ask
     assert ask(method, f"/{path}", {})[0] == 403
     assert ask(method, f"/wrong/{path}", {})[0] == 403
@@ -101,8 +102,7 @@ def test_strangers(laboratory: Laboratory, method: str, path: str) -> None:
     assert ask(method, path, {}, Origin="http://elsewhere.test")[0] == 403
 
 
-def test_wrong_requests(laboratory: Laboratory) -> None:
-    """Each gets a sentence."""
+def test_invalid_requests_get_an_error_message(laboratory: Laboratory) -> None:
     for path, content, status in (
         ("process", [], 400),
         ("process", {"node": "node0"}, 400),
@@ -121,8 +121,8 @@ def test_wrong_requests(laboratory: Laboratory) -> None:
         assert (found, len(answer["error"]) > 5) == (status, True), (path, content)
 
 
-def test_a_node_has_no_such_routes(laboratory: Laboratory) -> None:
-    """Not even one that belongs to a laboratory: only the parent process does."""
+def test_nodes_do_not_serve_the_lab_routes(laboratory: Laboratory) -> None:
+    """Only the parent process serves them, even for nodes in a laboratory."""
     [http] = re.findall(r"node0  http://(\S+)", laboratory.dev.text)
     for path in ("/process", "/wires", "/disk", "/nodes/node0/txn", "/page/ring.js"):
         with closing(HTTPConnection(http, timeout=DEADLINE)) as connection:
@@ -130,8 +130,10 @@ def test_a_node_has_no_such_routes(laboratory: Laboratory) -> None:
             assert connection.getresponse().status in (404, 405), path
 
 
-def test_processes(laboratory: Laboratory) -> None:
-    """Kill, start again with the same data, pause, go on; all of them, too."""
+def test_nodes_can_be_killed_restarted_paused_and_resumed(
+    laboratory: Laboratory,
+) -> None:
+    """A restarted node keeps its data. All nodes can also be changed at once."""
 
     def change(name: str, state: str) -> None:
         wanted = {"node": name, "state": state}
@@ -150,10 +152,10 @@ def test_processes(laboratory: Laboratory) -> None:
     _, answer = laboratory.ask("POST", "txn?forward", read)
     assert answer["results"][0]["value"] == "v"
     if sys.platform == "win32":
-        # A process cannot stand still there.
+        # A process cannot be paused on Windows.
         return
     change("node1", "still")
-    # A browser that does not wait for the answer of a node is no fault.
+    # It is not an error if the browser disconnects before the node responds.
     assert laboratory.url.port is not None
     with closing(HTTPConnection("127.0.0.1", laboratory.url.port)) as browser:
         browser.request("POST", f"{laboratory.url.path}nodes/node1/txn", "{}")
@@ -204,8 +206,7 @@ def test_node_with_hung_disk_can_be_killed_healed_and_stopped() -> None:
         assert complaint not in output
 
 
-def test_all_ends_with_the_parent() -> None:
-    """Even if that is killed while a node stands still."""
+def test_killing_the_parent_stops_all_nodes_even_a_paused_one() -> None:
     laboratory = Laboratory("--nodes", "2")
     pids = pids_of(laboratory.dev)
     if sys.platform != "win32":
@@ -215,8 +216,7 @@ def test_all_ends_with_the_parent() -> None:
     until(lambda: not any(map(is_running, pids.values())), "all ended")
 
 
-def test_secure() -> None:
-    """``--secure`` prints what one has to type, and the page can write there."""
+def test_secure_lab_prints_usage_and_its_page_can_write() -> None:
     laboratory = Laboratory("--nodes", "1", "--secure", "--no-browser")
     try:
         write = {"then": [{"set": "k", "value": "v"}]}
