@@ -1,4 +1,4 @@
-"""The fixture ``hraftd_client``, in suites that pytest runs in another process."""
+"""The ``hraftd_client`` fixture, tested by running pytest in another process."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_each_test_has_its_own_store(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_an_unused_plugin_imports_nothing_and_warns_of_nothing(tmp_path: Path) -> None:
-    """It is found by its entry point, even if hraftd was imported before pytest ran."""
+    """The entry point finds the plugin, even if hraftd was imported before pytest."""
     suite = """
 import sys
 
@@ -117,7 +117,7 @@ def test_modules():
 
 
 @pytest.mark.slow
-def test_xdist_twisted_asyncio_and_the_command(tmp_path: Path) -> None:
+def test_fixture_works_with_xdist_twisted_asyncio_and_the_cli(tmp_path: Path) -> None:
     suite = """
 import asyncio, subprocess, sys
 import pytest, pytest_twisted
@@ -169,7 +169,7 @@ def test_a_node_that_cannot_start_fails_with_the_reason(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_killed_host_is_replaced() -> None:
+def test_a_killed_host_process_is_replaced() -> None:
     nodes = Controller([str(ROOT)])
     try:
         nodes.start_node()
@@ -186,7 +186,7 @@ def test_a_killed_host_is_replaced() -> None:
 
 @pytest.mark.slow
 @needs_pythonpath
-def test_a_host_that_hangs_is_reported(tmp_path: Path, monkeypatch: Any) -> None:
+def test_a_hanging_host_process_is_reported(tmp_path: Path, monkeypatch: Any) -> None:
     (tmp_path / "hraftd.py").write_text("input(); input()")
     monkeypatch.setattr(controller, "_RESPONSE_TIMEOUT", 0.1)
     with pytest.raises(HostError, match=r"did not respond within 0\.1 s"):
