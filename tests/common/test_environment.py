@@ -23,14 +23,14 @@ def warnings(has_endpoints=False, **environment):
         ("HRAFTD_SECURE_DIR", "HRAFTD_SECURE"),
     ],
 )
-def test_near_miss(name, meant):
+def test_misnamed_variable_causes_a_warning_with_a_suggestion(name, meant):
     assert warnings(**{name: "11001"}) == [
         f"{name} in the environment is ignored; did you mean {meant}?"
     ]
     assert warnings(**{name: ""}) == []
 
 
-def test_variables_of_kubernetes_cause_no_warning():
+def test_kubernetes_service_variables_cause_no_warning():
     assert not warnings(
         HRAFTD_PORT="tcp://10.0.0.1:11000",
         HRAFTD_PORT_11000_TCP_PORT="11000",
@@ -38,12 +38,12 @@ def test_variables_of_kubernetes_cause_no_warning():
     )
 
 
-def test_a_nodes_address_causes_no_warning_if_the_cluster_is_named():
+def test_haddr_variable_causes_no_warning_if_endpoints_are_given():
     assert not warnings(HRAFTD_HADDR="a:1", HRAFTD_ENDPOINT="b:2")
     assert not warnings(has_endpoints=True, HRAFTD_HADDR="a:1")
 
 
-def test_the_plural_wins():
+def test_hraftd_endpoints_takes_precedence_over_the_singular():
     both = {"HRAFTD_ENDPOINT": "a:1", "HRAFTD_ENDPOINTS": "b:2"}
     assert endpoints_variable(both) == "HRAFTD_ENDPOINTS"
     [warning] = warnings(**both)

@@ -1,4 +1,4 @@
-"""How often mistakes of callers are logged."""
+"""Rate limits for log lines about callers' errors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hraftd.common.log_throttle import MAX_TOPICS, PAUSE_SECONDS, LogThrottle
 
 
 class Log:
-    """The lines that the limits let through."""
+    """The lines that the throttle lets through."""
 
     def __init__(self) -> None:
         self.clock = Clock()
@@ -16,7 +16,7 @@ class Log:
         self.lines: list[str] = []
 
     def mistake(self, who: str = "a", kind: str = "x", first: int = 5) -> None:
-        """Log one mistake, if the limits allow it."""
+        """Log one error, if the throttle allows it."""
         self.limits.log(
             who,
             kind,
@@ -25,13 +25,12 @@ class Log:
         )
 
     def read(self) -> list[str]:
-        """Return the lines since this was asked last."""
+        """Return the lines logged since the last call."""
         lines, self.lines = self.lines, []
         return lines
 
 
-def test_once_a_minute() -> None:
-    """Then one a minute says how many were left out since the one before."""
+def test_repeated_error_is_logged_once_a_minute_with_a_suppressed_count() -> None:
     log = Log()
     for _ in range(600):
         log.mistake()
@@ -42,8 +41,7 @@ def test_once_a_minute() -> None:
     assert lines[6:] == ["a x (59 more like it were not logged)"] * 8
 
 
-def test_quiet_for_long() -> None:
-    """After a long pause there are as many lines as at first."""
+def test_burst_allowance_is_restored_after_a_quiet_period() -> None:
     log = Log()
     for _ in range(5):
         log.mistake()
@@ -54,7 +52,7 @@ def test_quiet_for_long() -> None:
     assert log.read() == ["a x"] * 5
 
 
-def test_once_a_day() -> None:
+def test_throttle_interval_can_be_a_whole_day() -> None:
     log = Log()
     log.limits = LogThrottle(log.clock, pause=86_400.0)
     for _ in range(49):
@@ -64,8 +62,7 @@ def test_once_a_day() -> None:
     assert log.read() == ["a x", f"a x (23{more}", f"a x (23{more}"]
 
 
-def test_topics() -> None:
-    """Another host, or another mistake, has lines of its own."""
+def test_each_host_and_kind_of_error_is_throttled_separately() -> None:
     log = Log()
     for who, kind in (("a", "x"), ("b", "x"), ("a", "y")):
         for _ in range(9):
@@ -73,8 +70,7 @@ def test_topics() -> None:
     assert log.read() == ["a x", "b x", "a y"]
 
 
-def test_many_callers() -> None:
-    """However many hosts there are, lines and memory have a limit."""
+def test_lines_and_memory_are_bounded_for_any_number_of_hosts() -> None:
     log = Log()
     for number in range(5_000):
         log.mistake(f"host{number}", first=1)
@@ -84,8 +80,7 @@ def test_many_callers() -> None:
     assert len(log.limits._topics) <= MAX_TOPICS + 1
 
 
-def test_old_topics_make_room() -> None:
-    """Topics without a mistake for a minute make room for new ones; the others stay."""
+def test_only_topics_idle_for_a_minute_are_evicted() -> None:
     log = Log()
     for number in range(MAX_TOPICS):
         log.mistake(f"host{number}", first=1)

@@ -1,4 +1,4 @@
-"""Durations, truth values and whole numbers as people write them."""
+"""Parsing durations, booleans and integers as people write them."""
 
 from __future__ import annotations
 
@@ -28,8 +28,9 @@ from hraftd.common.parsing import parse_duration, parse_truth, parse_whole
         ("0", "0"),
     ],
 )
-def test_duration(text: str, seconds: str) -> None:
-    """A number without a unit is in seconds; the result is exact."""
+def test_duration_is_parsed_exactly_and_defaults_to_seconds(
+    text: str, seconds: str
+) -> None:
     assert parse_duration(text) == Decimal(seconds)
 
 
@@ -50,15 +51,15 @@ def test_duration(text: str, seconds: str) -> None:
         "1S",
     ],
 )
-def test_no_duration(text: str) -> None:
-    """The error repeats what was written, and shows how to write it."""
+def test_invalid_duration_error_quotes_the_input_and_gives_an_example(
+    text: str,
+) -> None:
     with pytest.raises(ValueError, match="is not a duration, such as") as raised:
         parse_duration(text)
     assert repr(text) in str(raised.value)
 
 
-def test_long_text() -> None:
-    """An error does not repeat a text of any length."""
+def test_long_input_is_truncated_in_the_error() -> None:
     for function in (parse_duration, parse_truth, parse_whole):
         with pytest.raises(ValueError, match="999") as raised:
             function("9" * 10_000)
@@ -66,20 +67,17 @@ def test_long_text() -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "true", "True", "YES", "on", " yes\n"])
-def test_yes(text: str) -> None:
-    """There are several words for yes, in any case."""
+def test_words_for_true_are_accepted_in_any_case(text: str) -> None:
     assert parse_truth(text) is True
 
 
 @pytest.mark.parametrize("text", ["0", "false", "FALSE", "no", "off"])
-def test_no(text: str) -> None:
-    """There are several words for no, in any case."""
+def test_words_for_false_are_accepted_in_any_case(text: str) -> None:
     assert parse_truth(text) is False
 
 
 @pytest.mark.parametrize("text", ["", "2", "maybe", "tru"])
-def test_neither(text: str) -> None:
-    """All other words are an error, and so is no word."""
+def test_unknown_or_empty_boolean_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="neither true nor false"):
         parse_truth(text)
 
@@ -95,13 +93,13 @@ def test_neither(text: str) -> None:
         ("9" * 18, None),
     ],
 )
-def test_whole(text: str, number: int | None) -> None:
-    """A whole number may be written with decimals or an exponent, and stays exact."""
+def test_integer_may_be_written_with_a_decimal_point_or_an_exponent(
+    text: str, number: int | None
+) -> None:
     assert parse_whole(text) == (int(text) if number is None else number)
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1.5", "1e-1", "1k", "1_000", "\u00b2"])
-def test_not_whole(text: str) -> None:
-    """All else is an error."""
+def test_negative_fractional_or_malformed_integer_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a whole number"):
         parse_whole(text)

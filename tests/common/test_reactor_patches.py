@@ -1,4 +1,4 @@
-"""Sockets with fewer steps than Twisted's: all bytes arrive, in their order."""
+"""Shortcuts in Twisted's socket handling must still deliver all bytes in order."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Watched(Clock):
 
 
 class Line:
-    """A transport of Twisted on a real socket; the test plays the reactor."""
+    """A Twisted transport on a real socket; the test plays the reactor."""
 
     def __init__(self, protocol: Protocol) -> None:
         self.reactor = Watched()
@@ -58,7 +58,7 @@ class Line:
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 14)
         self.transport = Connection(mine, protocol, self.reactor)
         self.transport.connected = True
-        # Of a listening port's connections, and all they log.
+        # A listening port would set this on its connections, for their log lines.
         self.transport.logstr = "test"
         self.received = b""
 
@@ -68,17 +68,17 @@ class Line:
 
     @property
     def reads(self) -> bool:
-        """Whether the transport takes what comes in."""
+        """Whether the transport is reading."""
         return self.transport in self.reactor.readers
 
     @property
     def buffered(self) -> int:
-        """How many bytes wait outside of the socket."""
+        """The number of bytes waiting in the transport's buffer."""
         transport = self.transport
         return len(transport.dataBuffer) - transport.offset + transport._tempDataLen
 
     def read(self) -> bytes:
-        """Let the client take all that is in the socket."""
+        """Read everything in the socket at the client's end."""
         came = b""
         while True:
             try:
@@ -92,7 +92,7 @@ class Line:
         return came
 
     def drain(self) -> bytes:
-        """Let the client take everything that there is, until nothing waits."""
+        """Read at the client's end until the transport has nothing left to send."""
         for _ in range(100_000):
             self.read()
             if not self.waits:
@@ -112,20 +112,18 @@ def line() -> Iterator[Line]:
     line.close()
 
 
-def test_what_fits_leaves_at_once(line: Line) -> None:
-    """Bytes that fit into the socket are sent before the reactor does anything."""
+def test_data_that_fits_the_socket_is_sent_without_the_reactor(line: Line) -> None:
     send_at_once(line.transport, b"answer")
     assert line.read() == b"answer"
     assert not line.waits
 
 
-def test_what_does_not_fit_follows(line: Line) -> None:
-    """The rest is sent when there is room, and later bytes after it."""
+def test_data_that_does_not_fit_the_socket_is_sent_later_in_order(line: Line) -> None:
     much = b"".join(b"%08d" % number for number in range(1 << 16))
     send_at_once(line.transport, much)
     assert line.waits
     assert 0 < len(line.read()) < len(much)
-    # There is room now, but others were first.
+    # The socket has space now, but the earlier bytes must go first.
     send_at_once(line.transport, b"end")
     assert not line.read()
     assert line.drain() == much + b"end"
@@ -133,8 +131,8 @@ def test_what_does_not_fit_follows(line: Line) -> None:
     assert line.read() == b"!"
 
 
-def test_very_much_is_left_to_the_transport(line: Line) -> None:
-    """What is far larger than a socket's buffer is not copied to send a part of it."""
+def test_very_large_write_is_left_to_the_transport(line: Line) -> None:
+    """Copying it just to send a small part would be wasteful."""
     much = b"x" * (1 << 20) + b"y"
     send_at_once(line.transport, much)
     assert line.waits
@@ -142,16 +140,14 @@ def test_very_much_is_left_to_the_transport(line: Line) -> None:
     assert line.drain() == much
 
 
-def test_nothing_leaves_past_what_was_written(line: Line) -> None:
-    """Bytes that the transport has in its buffer are sent first."""
+def test_direct_send_does_not_overtake_buffered_data(line: Line) -> None:
     line.transport.write(b"1")
     send_at_once(line.transport, b"2")
     assert line.read() == b""
     assert line.drain() == b"12"
 
 
-def test_no_room_at_all(line: Line) -> None:
-    """A socket that takes nothing is no error."""
+def test_full_socket_buffer_is_not_an_error(line: Line) -> None:
     while line.transport.writeSomeData(b"x" * 1000):
         pass
     send_at_once(line.transport, b"end")
@@ -159,10 +155,9 @@ def test_no_room_at_all(line: Line) -> None:
     assert line.drain().endswith(b"xend")
 
 
-def test_client_has_gone(line: Line) -> None:
-    """If the client is gone, the transport writes, and so the reactor notices."""
+def test_write_to_a_closed_peer_is_left_for_the_reactor_to_notice(line: Line) -> None:
     line.client.close()
-    # A TCP connection, as Windows has here, takes the first bytes all the same.
+    # On Windows this is a TCP connection, which still accepts the first bytes.
     while not line.waits:
         send_at_once(line.transport, b"answer")
     assert isinstance(line.transport.doWrite(), Exception)
@@ -170,8 +165,7 @@ def test_client_has_gone(line: Line) -> None:
     send_at_once(line.transport, b"answer")
 
 
-def test_any_other_transport(line: Line) -> None:
-    """Any other transport, such as one with TLS, writes everything itself."""
+def test_other_transports_such_as_tls_use_their_own_write(line: Line) -> None:
     other = StringTransport()
     send_at_once(other, b"answer")
     assert other.value() == b"answer"
@@ -184,7 +178,7 @@ def test_any_other_transport(line: Line) -> None:
 
 
 class Receiver(Protocol):
-    """Keeps what it receives, and why it ends."""
+    """Records the data that it receives, and why the connection ended."""
 
     def __init__(self) -> None:
         self.received = b""
@@ -192,7 +186,7 @@ class Receiver(Protocol):
         self.then: Callable[[], object] = lambda: None
 
     def dataReceived(self, data: bytes) -> None:
-        """Keep it, and do what the test wants done then."""
+        """Record the data, and run the test's callback."""
         self.received += data
         self.then()
 
@@ -202,7 +196,7 @@ class Receiver(Protocol):
 
 @pytest.fixture
 def reactor() -> Iterator[Any]:
-    """Make a reactor that the test runs, and close its connections."""
+    """Create a reactor for the test to run, and close its connections afterwards."""
     if sys.platform != "linux":
         pytest.skip("only Linux has epoll: run this test there")
     from twisted.internet.epollreactor import EPollReactor
@@ -225,8 +219,7 @@ def connect(reactor: Any) -> tuple[Receiver, socket.socket]:
     return receiver, client
 
 
-def test_the_last_bytes_are_read(reactor: Any) -> None:
-    """A client may send and close at once."""
+def test_data_sent_just_before_a_close_is_read(reactor: Any) -> None:
     receiver, client = connect(reactor)
     client.sendall(b"x" * 100_000)
     client.close()
@@ -236,8 +229,8 @@ def test_the_last_bytes_are_read(reactor: Any) -> None:
     assert receiver.ends == [ConnectionDone]
 
 
-def test_answers_are_sent(reactor: Any) -> None:
-    """Other events than readable data are left to Twisted."""
+def test_responses_are_still_written_by_the_patched_reactor(reactor: Any) -> None:
+    """Events other than readable data are left to Twisted."""
     receiver, client = connect(reactor)
     with client:
         receiver.transport.write(b"answer")
@@ -245,8 +238,8 @@ def test_answers_are_sent(reactor: Any) -> None:
         assert client.recv(10) == b"answer"
 
 
-def test_a_bug_ends_one_connection(reactor: Any) -> None:
-    """It is logged, and the others are read."""
+def test_exception_in_a_protocol_closes_only_its_connection(reactor: Any) -> None:
+    """The exception is logged, and the other connections are still read."""
     clients = [connect(reactor) for _ in range(3)]
     clients[1][0].then = lambda: 1 // 0
     for _, client in clients:
@@ -261,8 +254,9 @@ def test_a_bug_ends_one_connection(reactor: Any) -> None:
         client.close()
 
 
-def test_what_follows_after_others(reactor: Any) -> None:
-    """It waits only if several sockets are ready."""
+def test_follow_up_work_is_deferred_only_if_several_sockets_are_ready(
+    reactor: Any,
+) -> None:
     done: list[str] = []
     clients = [connect(reactor) for _ in range(2)]
     for receiver, client in clients:
@@ -280,8 +274,10 @@ def test_what_follows_after_others(reactor: Any) -> None:
         client.close()
 
 
-def test_calls_in_their_order(reactor: Any) -> None:
-    """Sockets are served before each call, so that the next turn has all input."""
+def test_queued_calls_run_in_order_with_sockets_polled_before_each(
+    reactor: Any,
+) -> None:
+    """Polling first ensures that the next turn sees all input."""
     done: list[str] = []
     receiver, client = connect(reactor)
     receiver.then = lambda: done.append("served")
@@ -299,8 +295,7 @@ def test_calls_in_their_order(reactor: Any) -> None:
     assert done == ["served", "result", "served", "turn"]
 
 
-def test_calls_do_not_wait(reactor: Any) -> None:
-    """The reactor wakes for them, each time, and goes on after one that fails."""
+def test_queued_calls_wake_the_reactor_even_after_one_fails(reactor: Any) -> None:
     done: list[int] = []
     for number in range(3):
         wake = Timer(0.01, reactor.callFromThread, (done.append, number))
@@ -315,8 +310,9 @@ def test_calls_do_not_wait(reactor: Any) -> None:
     assert done == [0, 1, 2, 3]
 
 
-def test_one_ends_another(reactor: Any) -> None:
-    """A connection that another one has closed in the same step is not read."""
+def test_connection_closed_earlier_in_the_same_iteration_is_not_read(
+    reactor: Any,
+) -> None:
     (one, client), (other, other_client) = connect(reactor), connect(reactor)
     reason = Failure(ConnectionLost())
     one.then = lambda: other.transport.connectionLost(reason)
@@ -329,8 +325,9 @@ def test_one_ends_another(reactor: Any) -> None:
     assert sorted([len(one.ends), len(other.ends)]) == [0, 1]
 
 
-def test_turns(reactor: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """If a step takes too long, the next begins with other nodes and the rest."""
+def test_peers_and_skipped_clients_go_first_after_a_slow_iteration(
+    reactor: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     nodes: list[Receiver] = []
     with socket.create_server(("127.0.0.1", 0)) as port:
         endpoint = TCP4ClientEndpoint(reactor, "127.0.0.1", port.getsockname()[1])
@@ -344,7 +341,7 @@ def test_turns(reactor: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = [connect(reactor) for _ in range(3)]
 
     def read() -> list[bytes]:
-        """Let all clients ask, and one step pass."""
+        """Send from every client, and run one reactor iteration."""
         for _, client in clients:
             client.send(b"x")
         reactor.doIteration(0)
@@ -361,8 +358,9 @@ def test_turns(reactor: Any, monkeypatch: pytest.MonkeyPatch) -> None:
         client.close()
 
 
-def test_other_reactors(reactor: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another reactor, or version of Twisted, goes on as it is."""
+def test_other_reactors_and_twisted_versions_are_left_unpatched(
+    reactor: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     other = SelectReactor()
     install_epoll_loop(other)
     assert "doIteration" not in vars(other)
