@@ -1,1 +1,1 @@
-"""Tests of what clients can ask of one node, whatever the protocol."""
+"""Tests of the requests that a node serves, independent of the protocol."""

@@ -1,4 +1,4 @@
-"""The byte form of a backup: only whole ones are accepted."""
+"""The backup file format: only complete, undamaged backups are accepted."""
 
 from __future__ import annotations
 
@@ -39,16 +39,16 @@ def read(*parts: bytes) -> list[bytes]:
     pieces=st.lists(st.binary(min_size=1, max_size=50), min_size=1, max_size=5),
     cuts=st.lists(st.integers(0, 400), max_size=8),
 )
-def test_every_way_of_arriving(pieces: list[bytes], cuts: list[int]) -> None:
-    """However the network cuts a backup, its pieces come out as they went in."""
+def test_backup_is_read_correctly_however_it_is_split(
+    pieces: list[bytes], cuts: list[int]
+) -> None:
     whole = backup_of(*pieces)
     ends = sorted({0, *(cut for cut in cuts if cut < len(whole)), len(whole)})
     parts = [whole[a:b] for a, b in pairwise(ends)]
     assert read(*parts) == pieces
 
 
-def test_the_header_comes_through() -> None:
-    """What a backup says of itself is there before any of its pieces."""
+def test_header_is_available_before_any_piece() -> None:
     reader = BackupReader()
     header = header_of(b"some", b"pieces")
     assert reader.feed(header.encode()) == []
@@ -56,8 +56,7 @@ def test_the_header_comes_through() -> None:
     assert not reader.is_complete
 
 
-def test_each_byte_counts() -> None:
-    """A backup with any byte changed is refused, or the same under another name."""
+def test_flipped_bit_is_detected_unless_it_is_in_the_metadata() -> None:
     whole = backup_of(b"some", b"pieces")
     refused = 0
     for position in range(len(whole)):
@@ -67,12 +66,11 @@ def test_each_byte_counts() -> None:
             assert read(bytes(changed)) == [b"some", b"pieces"]
         except BackupDamaged:
             refused += 1
-    # The name of the cluster, the index and the term are not part of the state.
+    # The cluster name, the index and the term are not part of the state.
     assert refused > len(whole) - 60
 
 
-def test_each_length_counts() -> None:
-    """A backup that breaks off anywhere is refused, as is one with more behind it."""
+def test_truncated_backup_or_trailing_data_is_rejected() -> None:
     whole = backup_of(b"some", b"pieces")
     for length in range(len(whole)):
         with pytest.raises(BackupDamaged):
@@ -100,7 +98,8 @@ def test_each_length_counts() -> None:
         (header_of(b"x").encode() + frame(b"xy"), "digest does not match"),
     ],
 )
-def test_what_is_no_backup(data: bytes, sentence: str) -> None:
-    """It is refused as soon as that is certain: nothing is waited for, or kept."""
+def test_invalid_backup_is_rejected_without_waiting_for_more_data(
+    data: bytes, sentence: str
+) -> None:
     with pytest.raises(BackupDamaged, match=sentence):
         BackupReader().feed(data)

@@ -1,4 +1,4 @@
-"""What becomes of a client's request. Each refusal is in tests/web/test_refusals.py."""
+"""How the gateway handles requests. For refusals, see tests/web/test_refusals.py."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SET = Set((("foo", "bar"),))
 
 
 class Scripted(SynchronousTestCase):
-    """Against a server whose answers the test decides."""
+    """Base class for tests against a server with scripted responses."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -51,10 +51,9 @@ class Scripted(SynchronousTestCase):
 
 
 class WriteTests(Scripted):
-    """Writes, and all that a Raft server may say to them."""
+    """Writes, and the responses that a Raft server can give to them."""
 
-    def test_applied(self) -> None:
-        """A write that is applied says at which index, and arrives as it was."""
+    def test_write_is_proposed_unchanged_and_returns_its_index(self) -> None:
         self.server.outcome = Applied(42, None)
         written = self.requests.write(SET)
         assert self.successResultOf(written) == Applied(42, None)
@@ -62,8 +61,7 @@ class WriteTests(Scripted):
         assert decode_command(command) == SET
         assert_quiet(self.clock)
 
-    def test_result_of_a_retry(self) -> None:
-        """What an earlier entry has done is told with the index of that entry."""
+    def test_retry_returns_the_result_and_index_of_the_original_write(self) -> None:
         command = Idempotent("t", Transaction((), (Get("k"),)))
         self.server.outcome = Applied(
             42, {"first": 7, "result": {"succeeded": True, "results": [["v", 3]]}}
@@ -73,23 +71,21 @@ class WriteTests(Scripted):
         [(encoded, _)] = self.server.proposed
         assert decode_command(encoded) == command
 
-    def test_timeout_is_an_option(self) -> None:
-        """The time a write gets can be set."""
+    def test_write_timeout_is_configurable(self) -> None:
         outcome = self.door(write_timeout=1.5).write(SET)
         self.clock.advance(1.5)
         assert "1.5 seconds" in self.refusal(outcome).sentence
 
 
 class ForwardTests(Scripted):
-    """What a follower passes on to the leader, and what becomes of it."""
+    """Requests that a follower forwards to the leader."""
 
     def setUp(self) -> None:
         super().setUp()
         self.requests = self.door(on_follower=OnFollower.FORWARD)
         self.server.outcome = NotLeader(LEADER)
 
-    def test_passed_on(self) -> None:
-        """The leader gets the command as it was, and as much time as is left for it."""
+    def test_write_is_forwarded_unchanged_with_its_remaining_timeout(self) -> None:
         self.server.leaders_outcome = Applied(42, False)
         outcome = self.successResultOf(self.requests.write(SET))
         assert outcome == Applied(42, False)
@@ -98,8 +94,7 @@ class ForwardTests(Scripted):
         assert seconds == 10
         assert_quiet(self.clock)
 
-    def test_many_keys(self) -> None:
-        """A write of many keys lets the reactor do something else in between."""
+    def test_write_of_many_keys_yields_to_the_reactor(self) -> None:
         command = Idempotent(
             "t", Set(tuple((str(n), "") for n in range(MANY_PARTS + 1)))
         )
@@ -116,8 +111,7 @@ class ForwardTests(Scripted):
         [(_, (request, _), _)] = self.server.asked
         assert request == ClientRequest(encode_command(command))
 
-    def test_work_for_later(self) -> None:
-        """What a write of very many keys has replaced is freed bit by bit."""
+    def test_data_replaced_by_a_huge_write_is_freed_incrementally(self) -> None:
         store = KeyValueStore()
         Gateway(self.server, store, self.clock)
         pairs = tuple((str(number), "") for number in range(5 * MANY_KEYS))
@@ -131,8 +125,8 @@ class ForwardTests(Scripted):
         assert steps > 2
         assert not store.free_garbage()
 
-    def test_room_for_the_time(self) -> None:
-        """A leader of 0.1.0 only fills in the time, so there has to be room for it."""
+    def test_forwarded_backup_piece_has_a_timestamp_placeholder(self) -> None:
+        """A 0.1.0 leader only fills in a timestamp; it does not add the field."""
         self.server.leaders_outcome = Applied(42, {"keys": 1})
         piece = BackupPiece("r", 0, b"piece")
         for command in (piece, Timestamped(0, piece)):
@@ -140,8 +134,7 @@ class ForwardTests(Scripted):
             _, (request, _), _ = self.server.asked[-1]
             assert request == ClientRequest(encode_command(Timestamped(0, piece)))
 
-    def test_done_there_but_never_seen_here(self) -> None:
-        """What the leader has done has happened, also if this node stops early."""
+    def test_write_applied_by_the_leader_succeeds_even_if_follower_stops(self) -> None:
         self.server.leaders_outcome = Applied(42, False)
         for error in (Stopped("this server is stopping"), Overloaded("too many wait")):
             seen = Deferred()
@@ -151,8 +144,7 @@ class ForwardTests(Scripted):
             seen.errback(error)
             assert self.successResultOf(outcome) == Applied(42, False)
 
-    def test_what_waited_here_has_less_time_there(self) -> None:
-        """A write that waited for a transfer has less time at the next leader."""
+    def test_time_spent_waiting_for_a_transfer_counts_toward_the_timeout(self) -> None:
         self.server.outcome = None
         outcome = self.requests.write(SET)
         self.clock.advance(4)
@@ -163,8 +155,8 @@ class ForwardTests(Scripted):
         self.clock.advance(6)
         assert self.refusal(outcome).is_unknown
 
-    def test_insists(self) -> None:
-        """What nobody has taken in is tried again while another leader is elected."""
+    def test_forwarded_write_is_retried_during_an_election(self) -> None:
+        """A retry is safe because no leader has accepted the write."""
         for outcome in (
             NotLeader(OTHER),
             NotLeader(None),
@@ -180,24 +172,23 @@ class ForwardTests(Scripted):
             assert self.successResultOf(pending) == Applied(42, None)
             assert_quiet(self.clock)
 
-    def test_never_sent_twice(self) -> None:
-        """A leader that has received a write and is silent may have carried it out."""
+    def test_write_is_not_resent_if_the_leader_may_have_received_it(self) -> None:
+        """A leader that received the write but did not respond may have applied it."""
         self.server.leaders_outcome = ConnectionError("the link broke")
         pending = self.requests.write(SET)
         self.clock.pump([0.05] * 41)
         assert self.refusal(pending).is_unknown
         assert len(self.server.asked) == 1
 
-    def test_does_not_insist_for_ever(self) -> None:
-        """After two seconds without a leader the client hears that nothing was done."""
+    def test_retries_end_after_two_seconds_without_a_leader(self) -> None:
+        """The client is told that the write had no effect."""
         self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         self.clock.pump([0.05] * 41)
         assert self.refusal(pending).code == 503
         assert_quiet(self.clock)
 
-    def test_becomes_leader_meanwhile(self) -> None:
-        """If this server is the next leader it serves the request itself."""
+    def test_follower_that_becomes_leader_serves_the_write_itself(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no leader")
         pending = self.requests.write(SET)
         self.server.outcome = Applied(42, None)
@@ -205,8 +196,7 @@ class ForwardTests(Scripted):
         assert self.successResultOf(pending) == Applied(42, None)
         assert len(self.server.asked) == 1
 
-    def test_client_goes_away_in_between(self) -> None:
-        """Then nothing is tried again."""
+    def test_cancelling_between_attempts_stops_the_retries(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         pending.cancel()
@@ -214,8 +204,7 @@ class ForwardTests(Scripted):
         assert_quiet(self.clock)
         assert len(self.server.asked) == 1
 
-    def test_client_goes_away(self) -> None:
-        """Then nobody waits for the leader any more."""
+    def test_cancelling_a_write_stops_the_wait_for_the_leader(self) -> None:
         outcome = self.requests.write(SET)
         outcome.cancel()
         self.failureResultOf(outcome, CancelledError)
@@ -223,8 +212,7 @@ class ForwardTests(Scripted):
         assert asked.called
         assert_quiet(self.clock)
 
-    def test_drain(self) -> None:
-        """A node that stops waits for what it has forwarded, and forwards no more."""
+    def test_drain_waits_for_forwarded_writes_and_forwards_no_more(self) -> None:
         written = self.requests.write(SET)
         drained = self.requests.drain(1.0)
         self.assertNoResult(drained)
@@ -235,8 +223,7 @@ class ForwardTests(Scripted):
         self.successResultOf(drained)
         assert_quiet(self.clock)
 
-    def test_drain_ends_insisting(self) -> None:
-        """What has not reached a leader yet is over at the next attempt."""
+    def test_drain_stops_retrying_writes_that_have_not_reached_a_leader(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         self.successResultOf(self.requests.drain(1.0))
@@ -246,12 +233,12 @@ class ForwardTests(Scripted):
 
 
 class ReadTests(Scripted):
-    """Reads that want more than this node can say alone."""
+    """Reads that this node cannot serve without the leader."""
 
     LINEARIZABLE = Consistency(ReadLevel.LINEARIZABLE)
 
-    def test_insists(self) -> None:
-        """A read can be tried again whatever became of it: it changes nothing."""
+    def test_read_is_retried_after_any_failure(self) -> None:
+        """Retrying a read is always safe, because it changes nothing."""
         for failure in (
             NotLeader(None),
             LeaderUnreachable("no link"),
@@ -270,7 +257,7 @@ class ReadTests(Scripted):
 
 
 class LateFailureTests(Scripted):
-    """A server whose Deferred fails although it was cancelled."""
+    """A server whose Deferred fails with its own error when it is cancelled."""
 
     def test_late_failure_is_logged(self) -> None:
         outcome = self.requests.write(SET)
@@ -282,7 +269,7 @@ class LateFailureTests(Scripted):
 
 
 class RealServerTests(SynchronousTestCase):
-    """Against a real cluster of one."""
+    """Tests against a real single-node cluster."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -290,12 +277,11 @@ class RealServerTests(SynchronousTestCase):
         self.requests = self.node.requests
 
     def do(self, outcome: object) -> object:
-        """Give the server time, and return what came of it."""
+        """Let the server run, and return the result of the request."""
         self.clock.pump([0.0, 0.025])
         return self.successResultOf(outcome)
 
-    def test_snapshot(self) -> None:
-        """A snapshot has all that was applied; a second one changes nothing."""
+    def test_snapshot_covers_all_applied_entries_and_is_idempotent(self) -> None:
         applied = self.do(self.requests.write(SET))
         taken = self.do(self.requests.take_snapshot())
         assert taken.last_index >= applied.index
@@ -304,7 +290,7 @@ class RealServerTests(SynchronousTestCase):
 
 
 class ClusterTests(SynchronousTestCase):
-    """Against three real servers, two of which follow."""
+    """Tests against three real servers: a leader and two followers."""
 
     def setUp(self) -> None:
         self.group = Group()
@@ -328,8 +314,7 @@ class ClusterTests(SynchronousTestCase):
         self.group.until(lambda: bool(pending.called))
         return self.failureResultOf(pending, Refusal).value.code
 
-    def test_forward(self) -> None:
-        """A write at a follower is passed on; every level reads it there afterwards."""
+    def test_forwarded_write_is_readable_on_the_follower_at_every_level(self) -> None:
         door = self.door("b", on_follower=OnFollower.FORWARD)
         applied = self.outcome(door.write(SET))
         assert isinstance(applied, Applied)
@@ -342,8 +327,7 @@ class ClusterTests(SynchronousTestCase):
         assert deleted.result is True
         assert self.code(self.door("b").write(SET)) == 421
 
-    def test_membership_through_a_follower(self) -> None:
-        """Members come, move and go, at any node's door."""
+    def test_membership_can_be_changed_through_a_follower(self) -> None:
         door = self.door("b", on_follower=OnFollower.FORWARD)
         newcomer = self.group.start("d")
         reader = evolve(member("d"), suffrage=Suffrage.NONVOTER)
@@ -355,7 +339,7 @@ class ClusterTests(SynchronousTestCase):
         ghost = Server("e", "e:1")
         assert self.code(door.join(ghost)) == 503
         assert self.code(door.join(Server("e", "c:12000"))) == 409
-        # Whoever is called as the leader, or as this node, moves nobody.
+        # Joining with the ID of the leader or of this node changes no address.
         for server_id in "ab":
             assert self.code(door.join(Server(server_id, "nowhere:1"))) == 409
             assert self.leader.status().configuration.get(server_id) == member(
@@ -365,8 +349,7 @@ class ClusterTests(SynchronousTestCase):
         assert self.code(door.remove("d")) == 404
         assert self.code(door.transfer("d")) == 404
 
-    def test_a_change_of_leaders_costs_no_answer(self) -> None:
-        """What arrives at a follower while leaders change waits, and is done once."""
+    def test_write_during_a_leader_change_waits_and_is_applied_once(self) -> None:
         door = self.door("b", on_follower=OnFollower.FORWARD)
         self.group.cut("a")
         pending = door.write(SET)

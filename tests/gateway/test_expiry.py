@@ -1,6 +1,6 @@
 """
-Who tells the time that keys expire by: only the leader, only if there is anything to
-expire, and never so that a key ends before its time.
+The timestamps by which keys expire. Only the leader logs them, only while some key has
+a TTL, and never in a way that makes a key expire early.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ if TYPE_CHECKING:
     from hraftd.kv.commands import Write
     from hraftd.server.raft_server import RaftServer
 
-#: A snapshot only when asked for, and then nothing of the log stays.
+#: Take snapshots only on request, and then discard the whole log.
 POLICY = SnapshotPolicy(1 << 30, 1 << 40, 0, 0)
 
-#: Seconds that the steps of time in these tests may add to anything.
+#: Tolerance, in seconds, for the coarse time steps of these tests.
 STEP = 4 * TICK
 
 
 @define(eq=False)
 class Expiring:
-    """Three servers whose keys expire; ``a`` leads."""
+    """Three servers with key expiry running; ``a`` is the leader."""
 
     group: Group = field(factory=lambda: Group(policy=POLICY))
 
@@ -57,7 +57,7 @@ class Expiring:
         return {one.server_id: one.running.expiry for one in self.group.cluster.running}
 
     def set_clock(self, name: str, ahead: float) -> None:
-        """Let a server tell the time by a clock that was set."""
+        """Give a server a clock that is offset by ``ahead`` seconds."""
         running = self.group.machines[name].running
         running.expiry.stopService()
         clock = ProcessClock(self.group.world, running.process)
@@ -72,7 +72,7 @@ class Expiring:
         self.group.ticks(round(seconds / TICK))
 
     def do(self, write: Write, name: str = "") -> float:
-        """Have the leader carry out a write; return when that was asked for."""
+        """Have the leader apply a write; return the time of the request."""
         began = self.now
         server = self.group.servers[name] if name else self.group.leader()
         done = server.propose(encode_command(Timestamped(0, write)))
@@ -88,10 +88,10 @@ class Expiring:
         return {stores[name].get(key) is not None for name in self.group.servers}
 
     def lasts(self, key: str, began: float, seconds: float = 60.0) -> float:
-        """Wait until no server has a key any more; return how long it lived."""
+        """Wait until a key is gone from every server; return how long it lived."""
         self.group.until(lambda: False in self.has(key), round(seconds / TICK))
         lived = self.now - began
-        # The others hear of it with the next heartbeat.
+        # The followers find out with the next heartbeat.
         self.group.until(lambda: self.has(key) == {False}, 8)
         return lived
 
@@ -133,7 +133,7 @@ def assert_never_back(server: RaftServer) -> None:
 
 
 class LifetimeTests(SynchronousTestCase):
-    """A key lives for its time, and hardly any longer."""
+    """A key lives for its TTL, and only slightly longer."""
 
     def setUp(self) -> None:
         self.cluster = Expiring()
@@ -144,15 +144,13 @@ class LifetimeTests(SynchronousTestCase):
         assert lived >= seconds - 1e-6
         assert lived <= seconds + late
 
-    def test_on_time(self) -> None:
-        """Short or long, a key ends everywhere when its time is over."""
+    def test_short_and_long_ttls_expire_on_time_on_every_server(self) -> None:
         for ttl in (0.001, 0.03, 0.3, 1.0, 2.5, 10.0):
             key = f"{ttl}"
             began = self.cluster.put(key, ttl)
             self.assert_lives(key, began, ttl, POLL_SECONDS + STEP)
 
-    def test_nothing_to_expire(self) -> None:
-        """Without keys that expire, nothing is written and nobody waits."""
+    def test_no_entries_or_timers_while_no_key_has_a_ttl(self) -> None:
         self.cluster.do(Set((("stays", "v"),)))
         self.cluster.put("a", 1)
         self.cluster.do(Delete("a"))
@@ -162,8 +160,7 @@ class LifetimeTests(SynchronousTestCase):
         assert self.cluster.length == length
         assert self.cluster.looks == []
 
-    def test_once_in_a_while(self) -> None:
-        """While a key is far from its end, the leader tells the time each second."""
+    def test_leader_logs_the_time_once_a_second_while_expiry_is_far_off(self) -> None:
         self.cluster.put("a", 1000)
         for name in "bc":
             self.group.servers[name].propose = None
@@ -174,8 +171,7 @@ class LifetimeTests(SynchronousTestCase):
         assert added >= 15
         assert_never_back(self.group.leader())
 
-    def test_very_many(self) -> None:
-        """If more are due than one entry removes, the next entries follow at once."""
+    def test_mass_expiry_is_spread_over_back_to_back_entries(self) -> None:
         pairs = tuple((f"{number:05}", "v") for number in range(3 * EXPIRED_AT_ONCE))
         began = self.cluster.do(Set(pairs, 2000))
         self.cluster.pass_time(1.9)
@@ -185,8 +181,7 @@ class LifetimeTests(SynchronousTestCase):
         assert self.cluster.now - began <= 2 + POLL_SECONDS + 3 * STEP
         assert self.cluster.length - length <= 4
 
-    def test_one_at_a_time(self) -> None:
-        """A leader whose entries nobody takes does not fill its log with the time."""
+    def test_isolated_leader_does_not_fill_its_log_with_timestamps(self) -> None:
         self.cluster.put("a", 1)
         self.group.cut("a")
         length = self.group.servers["a"].status().last_log_index
@@ -199,7 +194,7 @@ class LifetimeTests(SynchronousTestCase):
 
 
 class ChangeTests(SynchronousTestCase):
-    """Lifetimes go on when leaders change, servers restart, and clocks differ."""
+    """TTLs keep running across leader changes, restarts and clock skew."""
 
     def assert_lives(
         self,
@@ -213,16 +208,14 @@ class ChangeTests(SynchronousTestCase):
         assert lived >= seconds - 1e-6
         assert lived <= seconds + late
 
-    def test_leader_dies(self) -> None:
-        """The next leader lets a key end when the one before would have."""
+    def test_key_expires_on_schedule_after_the_leader_dies(self) -> None:
         cluster = Expiring()
         began = cluster.put("a", 10)
         cluster.pass_time(4)
         cluster.group.kill("a")
         self.assert_lives(cluster, "a", began, 10, 4 * POLL_SECONDS)
 
-    def test_write_waits_for_a_new_leader(self) -> None:
-        """A new leader has writes with a lifetime wait until it knows the time."""
+    def test_new_leader_holds_ttl_writes_until_it_knows_the_time(self) -> None:
         cluster = Expiring()
         cluster.put("long", 100)
         leader = cluster.group.servers["b"]
@@ -249,8 +242,7 @@ class ChangeTests(SynchronousTestCase):
         self.assert_lives(cluster, "a", cluster.now, 0.2)
         assert_never_back(leader)
 
-    def test_clocks_that_are_set(self) -> None:
-        """What the clock of a server shows that is told the time has no meaning."""
+    def test_clock_skew_between_servers_does_not_affect_expiry(self) -> None:
         cluster = Expiring()
         cluster.set_clock("b", 1e6)
         cluster.set_clock("c", -1e6)
@@ -261,8 +253,8 @@ class ChangeTests(SynchronousTestCase):
         cluster.lead("c")
         self.assert_lives(cluster, "a", began, 6, 4 * POLL_SECONDS)
 
-    def test_restored_after_a_pause(self) -> None:
-        """A restored key lives as long as it had left, also by a restore of 0.1.0."""
+    def test_restored_key_keeps_its_remaining_ttl(self) -> None:
+        """The TTL is kept even if the restore is done the way 0.1.0 does it."""
         for is_old in (False, True):
             cluster = Expiring()
             leader, store = cluster.group.leader(), cluster.group.stores["a"]
@@ -283,8 +275,7 @@ class ChangeTests(SynchronousTestCase):
             cluster.group.until(lambda: cluster.has("a") == {True})  # noqa: B023
             self.assert_lives(cluster, "a", restored_at, 5, 4 * POLL_SECONDS)
 
-    def test_all_restart(self) -> None:
-        """While no server runs no time passes; then keys live on for what was left."""
+    def test_ttls_are_paused_while_all_servers_are_down(self) -> None:
         cluster = Expiring()
         cluster.put("a", 10)
         cluster.pass_time(4)
@@ -304,10 +295,10 @@ class ChangeTests(SynchronousTestCase):
     ("leads", "is_established_leader", "now"),
     [(False, False, 5000), (True, False, 5000), (True, True, 9000)],
 )
-def test_told_an_earlier_time(
+def test_only_an_established_leader_trusts_its_clock_over_the_log(
     leads: bool, is_established_leader: bool, now: int
 ) -> None:
-    """Only a leader that knows what the one before has told goes by its own clock."""
+    """Only such a leader has seen every timestamp of its predecessor."""
     clock, store = Clock(), KeyValueStore()
     server = SimpleNamespace(
         leads=leads,
@@ -324,7 +315,7 @@ def test_told_an_earlier_time(
 
 
 class RefusalTests(SynchronousTestCase):
-    """What keeps the time from being told for a while, and what ends it."""
+    """Failures that delay a timestamp entry, and stopping the service."""
 
     def setUp(self) -> None:
         self.cluster = Expiring()
@@ -335,7 +326,7 @@ class RefusalTests(SynchronousTestCase):
         self.addCleanup(globalLogPublisher.removeObserver, self.logged.append)
 
     def refuse(self, *errors: Exception) -> list[float]:
-        """Let the leader refuse with these; return when it was asked."""
+        """Make the leader refuse with these errors; return the proposal times."""
         asked: list[float] = []
         server = self.group.servers["a"]
         really, waiting = server.propose, [*errors]
@@ -354,8 +345,7 @@ class RefusalTests(SynchronousTestCase):
             if one["log_level"] in (LogLevel.critical, LogLevel.error)
         ]
 
-    def test_refused(self) -> None:
-        """What a server refuses for a moment is tried again after a pause."""
+    def test_refused_timestamp_is_retried_after_a_backoff(self) -> None:
         asked = self.refuse(Overloaded(), NotLeader(None), Overloaded())
         self.cluster.pass_time(3)
         assert self.cluster.has("a") == {False}
@@ -363,16 +353,14 @@ class RefusalTests(SynchronousTestCase):
         assert min(pauses) >= POLL_SECONDS - 1e-6
         assert self.failures() == []
 
-    def test_unforeseen(self) -> None:
-        """What nobody foresaw is logged, and tried again."""
+    def test_unexpected_error_is_logged_and_retried(self) -> None:
         self.refuse(RuntimeError("surprise"))
         self.cluster.pass_time(3)
         assert self.cluster.has("a") == {False}
         assert len(self.failures()) == 1
         assert len(self.flushLoggedErrors(RuntimeError)) == 1
 
-    def test_stop(self) -> None:
-        """Stopped, it proposes nothing more, and leaves no timer behind."""
+    def test_stopped_service_proposes_nothing_and_leaves_no_timer(self) -> None:
         asked = self.refuse()
         before = self.cluster.looks
         for expiry in self.cluster.expiries.values():
@@ -383,8 +371,8 @@ class RefusalTests(SynchronousTestCase):
         assert asked == []
         assert self.cluster.has("a") == {True}
 
-    def test_waits_for_the_one_before(self) -> None:
-        """What is told meanwhile is no reason to propose again."""
+    def test_only_one_timestamp_proposal_is_in_flight_at_a_time(self) -> None:
+        """A timestamp applied in the meantime does not trigger another proposal."""
         pending: list[Deferred[object]] = []
 
         def propose(_: bytes) -> Deferred[object]:
@@ -402,8 +390,7 @@ class RefusalTests(SynchronousTestCase):
         self.cluster.pass_time(1)
         assert len(pending) == 2
 
-    def test_stop_while_it_proposes(self) -> None:
-        """An answer that comes after it was stopped changes nothing."""
+    def test_result_that_arrives_after_stopping_is_ignored(self) -> None:
         pending: Deferred[object] = Deferred()
         server = self.group.servers["a"]
         server.propose = lambda _: pending

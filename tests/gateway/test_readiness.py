@@ -1,4 +1,4 @@
-"""When a node is ready for requests, and when it should be started again."""
+"""Readiness and liveness: when a node can serve, and when it needs a restart."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class ReadinessTests(SynchronousTestCase):
-    """Real servers, and what they say."""
+    """The readiness and liveness that real servers report."""
 
     def setUp(self) -> None:
         self.group = Group()
@@ -50,14 +50,12 @@ class ReadinessTests(SynchronousTestCase):
             return True
         return False
 
-    def test_leader_and_follower(self) -> None:
-        """Both are ready while they hear of each other."""
+    def test_connected_leader_and_follower_are_ready(self) -> None:
         follower = self.group.join("node1")
         assert self.ask(self.leader) is None
         assert self.ask(follower) is None
 
-    def test_newcomer(self) -> None:
-        """Who has not joined, or catches up, is alive, but not ready until it votes."""
+    def test_joining_node_is_alive_but_not_ready_until_it_is_a_voter(self) -> None:
         storage = self.group.disk("node1")
         newcomer = self.group.start("node1")
         self.group.ticks(4)
@@ -79,8 +77,8 @@ class ReadinessTests(SynchronousTestCase):
         self.group.until(lambda: newcomer.status().role == "follower")
         assert self.ask(newcomer) is None
 
-    def test_removed(self) -> None:
-        """Who was removed gets no requests; to start it again would not help."""
+    def test_removed_node_is_alive_but_not_ready(self) -> None:
+        """It should get no requests, but restarting it would not help."""
         follower = self.group.join("node1")
         removed = self.leader.remove_server("node1")
         self.group.until(lambda: bool(removed.called))
@@ -88,8 +86,7 @@ class ReadinessTests(SynchronousTestCase):
         assert "this node was removed from the cluster" in self.ask(follower)
         assert not self.dead(follower)
 
-    def test_without_a_leader(self) -> None:
-        """A voter that misses its leader is alive, and not ready."""
+    def test_voter_without_a_leader_is_alive_but_not_ready(self) -> None:
         follower = self.group.join("node1")
         self.group.cut("node0")
         self.group.until(lambda: follower.status().leader is None)
@@ -100,7 +97,7 @@ class ReadinessTests(SynchronousTestCase):
         self.group.ticks(20)
         assert self.ask(follower) is None
 
-    def test_a_leader_that_is_cut_off(self) -> None:
+    def test_isolated_leader_is_not_ready(self) -> None:
         self.group.join("node1")
         self.group.join("node2")
         self.group.cut("node0")
@@ -109,8 +106,7 @@ class ReadinessTests(SynchronousTestCase):
         self.group.until(lambda: bool(asked.called))
         self.failureResultOf(asked, Refusal)
 
-    def test_a_node_that_is_behind(self) -> None:
-        """A node that was away is ready when it has applied what it missed."""
+    def test_lagging_node_is_ready_once_it_has_caught_up(self) -> None:
         follower = self.group.join("node1")
         self.group.join("node2")
         self.group.holds = lambda message: (
@@ -127,8 +123,8 @@ class ReadinessTests(SynchronousTestCase):
         self.group.ticks(8)
         assert self.ask(follower) is None
 
-    def test_a_node_whose_disk_hangs(self) -> None:
-        """It is neither ready nor healthy until the sync ends."""
+    def test_node_is_not_ready_while_its_disk_is_hung(self) -> None:
+        """It recovers when the sync finishes."""
         follower = self.group.join("node1")
         self.group.join("node2")
         self.group.disk("node1").hold()
@@ -141,14 +137,13 @@ class ReadinessTests(SynchronousTestCase):
         self.group.ticks(8)
         assert self.ask(follower) is None
 
-    def test_stopping(self) -> None:
+    def test_stopping_node_is_not_ready(self) -> None:
         """As soon as a node begins to stop, requests should go elsewhere."""
         self.leader.drain(1.0)
         assert self.ask(self.leader) == "this node is stopping"
         assert not self.dead(self.leader)
 
-    def test_stopping_meanwhile(self) -> None:
-        """Also when it begins to, while a question is under way."""
+    def test_check_in_progress_fails_when_the_node_begins_to_stop(self) -> None:
         self.group.join("node1")
         asked = self.readiness(self.leader).until_ready()
         assert not asked.called
@@ -157,8 +152,7 @@ class ReadinessTests(SynchronousTestCase):
         refusal = self.failureResultOf(asked, Refusal).value
         assert refusal.sentence == "this node is stopping"
 
-    def test_failed(self) -> None:
-        """A node whose disk has failed is neither alive nor ready."""
+    def test_node_with_a_failed_disk_is_neither_ready_nor_alive(self) -> None:
         assert not self.dead(self.leader)
         disk = self.group.disk("node0")
         disk.hold()
@@ -168,8 +162,7 @@ class ReadinessTests(SynchronousTestCase):
         assert self.dead(self.leader)
         assert "has failed" in self.ask(self.leader)
 
-    def test_nobody_waits_any_more(self) -> None:
-        """A question that is given up leaves nothing behind."""
+    def test_cancelled_check_leaves_nothing_behind(self) -> None:
         follower = self.group.join("node1")
         self.group.holds = lambda message: isinstance(message.request, ReadIndex)
         asked = self.begin(follower)

@@ -1,4 +1,4 @@
-"""Fresh reads that share a question to the leader."""
+"""Read batching: concurrent reads share one confirmation request to the leader."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.servers import Group
 
 @define
 class Turns:
-    """In place of a server: takes a turn when the test says so."""
+    """A fake server that takes a turn only when the test tells it to."""
 
     calls: list = field(factory=list)
     batch_gap: float | None = None
@@ -32,7 +32,7 @@ class Turns:
 
 
 class ReadGroupTests(SynchronousTestCase):
-    """A group, and a test that answers its questions."""
+    """A read batcher whose confirmation requests are answered by the test."""
 
     def setUp(self) -> None:
         self.turns, self.clock = Turns(), Clock()
@@ -52,11 +52,11 @@ class ReadGroupTests(SynchronousTestCase):
         return question
 
     def add(self, count: int) -> list[Deferred]:
-        """Let so many reads wait."""
+        """Queue ``count`` reads."""
         return [self.group.wait().as_deferred() for _ in range(count)]
 
     def test_each_read_has_its_own_timeout(self) -> None:
-        """The time for which it has waited for the question before counts too."""
+        """Time spent waiting for the previous request counts too."""
         [first] = self.add(1)
         self.turns.take()
         self.clock.advance(4)
@@ -69,7 +69,7 @@ class ReadGroupTests(SynchronousTestCase):
         self.failureResultOf(second, Refusal)
         assert [question.called for question in self.questions] == [True, True]
 
-    def test_questions_to_a_distant_leader_are_only_a_gap_apart(self) -> None:
+    def test_requests_to_a_distant_leader_overlap_after_the_batch_gap(self) -> None:
         self.turns.batch_gap = 0.002
         [first] = self.add(1)
         self.turns.take()
@@ -83,7 +83,7 @@ class ReadGroupTests(SynchronousTestCase):
         for read in second:
             self.successResultOf(read)
 
-    def test_questions_in_flight_are_limited(self) -> None:
+    def test_number_of_requests_in_flight_is_limited(self) -> None:
         self.turns.batch_gap = 0.0
         for _ in range(MAX_QUESTIONS + 5):
             self.add(1)
@@ -93,8 +93,7 @@ class ReadGroupTests(SynchronousTestCase):
         self.turns.take()
         assert len(self.questions) == MAX_QUESTIONS + 1
 
-    def test_one_question_at_a_time(self) -> None:
-        """Reads that come while a question is in flight share the next one."""
+    def test_reads_that_arrive_during_a_request_share_the_next_one(self) -> None:
         first = self.add(3)
         assert not self.questions
         self.turns.take()
@@ -113,8 +112,7 @@ class ReadGroupTests(SynchronousTestCase):
         self.turns.take()
         assert len(self.questions) == 2
 
-    def test_a_failure_is_for_those_who_shared_it(self) -> None:
-        """The others have another question."""
+    def test_failed_request_affects_only_the_reads_in_its_batch(self) -> None:
         first = self.add(2)
         self.turns.take()
         [second] = self.add(1)
@@ -125,8 +123,8 @@ class ReadGroupTests(SynchronousTestCase):
         self.questions[1].callback(None)
         self.successResultOf(second)
 
-    def test_clients_go_away(self) -> None:
-        """When the last one has gone its question is cancelled, or not even asked."""
+    def test_request_is_dropped_when_all_of_its_reads_are_cancelled(self) -> None:
+        """It is cancelled if it is in flight, and otherwise never sent."""
         [gone] = self.add(1)
         gone.cancel()
         self.failureResultOf(gone, CancelledError)
@@ -147,8 +145,7 @@ class ReadGroupTests(SynchronousTestCase):
 
 
 class FollowerTests(SynchronousTestCase):
-    def test_one_request_to_the_leader(self) -> None:
-        """However many clients read at the same moment, the leader is asked once."""
+    def test_concurrent_reads_send_one_request_to_the_leader(self) -> None:
         group = Group()
         group.first("a")
         follower = group.join("b")

@@ -1,4 +1,4 @@
-"""New commands wait until every member knows them, and then old servers stay out."""
+"""New commands wait until all members support them; then old servers are kept out."""
 
 from __future__ import annotations
 
@@ -60,13 +60,13 @@ class GateTests(Cluster):
             assert len({outcome.index for outcome in self.finish()}) == 1
         assert self.required() == [1, 1, 1]
 
-    def test_the_leader_overrules_a_follower(self) -> None:
+    def test_leader_overrules_a_follower_that_batches_too_early(self) -> None:
         """The clients do not notice."""
         self.seen["a"]["c"] = 3
         assert self.entries_for_two_deletes(at="b") == 2
         assert self.required() == [1, 1, 1]
 
-    def test_a_member_counts_from_the_moment_it_is_in_the_log(self) -> None:
+    def test_new_member_counts_as_soon_as_it_is_in_the_log(self) -> None:
         self.group.join("d")
         assert self.entries_for_two_deletes() == 2
 
@@ -80,8 +80,8 @@ class GateTests(Cluster):
         assert self.group.stores["a"].version == 1
         assert self.gates["a"].required == 4
 
-    def test_the_requirement_outlives_snapshots_and_restarts(self) -> None:
-        """So a member that is down no longer keeps the others from batching."""
+    def test_required_version_survives_snapshots_and_restarts(self) -> None:
+        """As a result, a member that is down no longer prevents batching."""
         self.entries_for_two_deletes()
         self.group.ticks(8)
         self.successResultOf(
@@ -106,8 +106,8 @@ class GateTests(Cluster):
         putting = restoring(None).put(self.new_backup())
         return self.group.settled(Deferred.fromCoroutine(putting))
 
-    def test_a_new_backup_is_not_restored_among_old_members(self) -> None:
-        """They would refuse its pieces while the others took them."""
+    def test_new_backup_format_is_refused_while_a_member_is_old(self) -> None:
+        """Old members would reject its pieces while the others accepted them."""
         self.seen["a"]["c"] = 3
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
         assert (refusal.code, refusal.sentence) == (
@@ -118,8 +118,8 @@ class GateTests(Cluster):
         self.successResultOf(self.begin_restore())
         assert self.required() == [4, 4, 4]
 
-    def test_a_new_backup_from_an_old_leader_changes_nothing(self) -> None:
-        """That leader knows no gate, so the piece is in the log and all refuse it."""
+    def test_new_backup_format_proposed_by_an_old_leader_changes_nothing(self) -> None:
+        """An old leader has no gate, so the piece is logged and all nodes reject it."""
         before = list(self.group.stores["b"].snapshot())
         piece = BackupPiece("name", 0, self.new_backup())
         applied = self.group.settled(self.requests["a"].write(piece))
