@@ -1,4 +1,4 @@
-"""Certificates that hraftd would never make, of an authority of one's own."""
+"""A custom certificate authority, for certificates that hraftd never issues."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BOTH = (*SERVER, *CLIENT)
 
 
 def pem_of(key: Any) -> bytes:
-    """Return a private key in the form that OpenSSL has written for decades."""
+    """Return a private key in OpenSSL's traditional PEM format."""
     return key.private_bytes(
         Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()
     )
@@ -34,9 +34,9 @@ def pem_of(key: Any) -> bytes:
 
 class Authority:
     """
-    An authority, perhaps one between another one and its certificates.
+    A root or intermediate certificate authority.
 
-    :ivar pem: its certificate.
+    :ivar pem: the authority's own certificate.
     """
 
     def __init__(self, name: str = "own", by: Authority | None = None) -> None:

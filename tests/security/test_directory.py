@@ -1,4 +1,4 @@
-"""The directory of a secure cluster: made, read, and taken while a node runs."""
+"""The directory of a secure cluster: creating, reading and reloading it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ posix = pytest.mark.skipif(os.name != "posix", reason="modes are a matter of POS
 
 
 class Reactor(Clock):
-    """A clock whose threads do their work at once."""
+    """A clock whose thread pool runs its work synchronously."""
 
     def getThreadPool(self) -> Reactor:
         return self
@@ -71,15 +71,14 @@ def node(directory: Path) -> NodeSecurity:
 
 
 def poll(node: NodeSecurity) -> list[str]:
-    """Have the node look twice; return what it has logged."""
+    """Let the node poll twice, and return what it logged."""
     with capturedLogs() as events:
         node._reactor.pump([POLL_SECONDS] * 2)
     return [str(formatEvent(event)) for event in events]
 
 
 @posix
-def test_what_is_made(directory: Path) -> None:
-    """The secrets are for the owner alone, and the administrator can ask at once."""
+def test_new_directory_has_private_secrets_and_a_usable_admin(directory: Path) -> None:
     assert directory.stat().st_mode & 0o777 == 0o700
     modes = {path.name: path.stat().st_mode & 0o777 for path in directory.iterdir()}
     assert modes == {
@@ -94,8 +93,7 @@ def test_what_is_made(directory: Path) -> None:
     assert (directory / "admin.password").read_text().strip() not in repr(access)
 
 
-def test_programs_follow_the_files(directory: Path) -> None:
-    """A client uses a new file at once, but none that is still being copied."""
+def test_client_picks_up_new_files_but_not_partly_copied_ones(directory: Path) -> None:
     latest = of_administrator(directory)
     before = latest()
     assert latest() is before
@@ -107,8 +105,8 @@ def test_programs_follow_the_files(directory: Path) -> None:
 
 
 @posix
-def test_what_others_must_not(directory: Path) -> None:
-    """A secret that others can read, or a file that they can change, is refused."""
+def test_files_with_unsafe_permissions_are_refused(directory: Path) -> None:
+    """Others must not be able to read a secret or to change any file."""
     for name, mode in (("ca.key", 0o644), ("admin.password", 0o604), ("users", 0o606)):
         before = (directory / name).stat().st_mode
         (directory / name).chmod(mode)
@@ -123,8 +121,8 @@ def test_what_others_must_not(directory: Path) -> None:
 
 
 @posix
-def test_users_stay_the_nodes_file(directory: Path) -> None:
-    """The file keeps its owner and mode, as the node may not run as root."""
+def test_users_file_keeps_its_owner_and_mode_when_edited(directory: Path) -> None:
+    """The node needs this because it may not be running as root."""
     path = directory / "users"
     path.chmod(0o640)
     if os.geteuid() == 0:
@@ -139,15 +137,14 @@ def test_users_stay_the_nodes_file(directory: Path) -> None:
     }
 
 
-def test_anyone_has_one_line(directory: Path) -> None:
-    """Whoever gives anyone other rights takes the earlier ones away."""
+def test_new_anonymous_rights_replace_the_old_ones(directory: Path) -> None:
     add_user(directory, ANYONE, ["write"])
     add_user(directory, ANYONE, ["read:public/"])
     assert [user.rights for user in listed_users(directory)] == [("read:public/",)]
 
 
-def test_a_file_that_was_cut_short(directory: Path, node: NodeSecurity) -> None:
-    """A shorter prefix would be a wider right, so nobody uses such a file."""
+def test_truncated_users_file_is_rejected(directory: Path, node: NodeSecurity) -> None:
+    """A truncated prefix would grant wider rights than intended."""
     add_user(directory, "till", ["write:shops/berlin/till41/"])
     path = directory / "users"
     whole = path.read_text()
@@ -169,8 +166,9 @@ def test_a_file_that_was_cut_short(directory: Path, node: NodeSecurity) -> None:
     assert path.read_text() == whole[:-9]
 
 
-def test_what_is_missing(directory: Path, tmp_path: Path) -> None:
-    """Whoever lacks a file hears which one, and how to make it."""
+def test_error_names_the_missing_file_and_how_to_create_it(
+    directory: Path, tmp_path: Path
+) -> None:
     with pytest.raises(SecurityError, match="hraftd secure"):
         read_directory(tmp_path)
     with pytest.raises(SecurityError, match="cannot read"):
@@ -188,8 +186,7 @@ def test_what_is_missing(directory: Path, tmp_path: Path) -> None:
     of_administrator(directory)
 
 
-def test_damaged_files(directory: Path) -> None:
-    """Each file that a node cannot use is named."""
+def test_error_names_the_damaged_file(directory: Path) -> None:
     for name in ("ca.pem", "ca.key", "users"):
         whole = (directory / name).read_bytes()
         for damaged in (b"", b"x", b"\xff\xfe", whole[: len(whole) // 2]):
@@ -200,8 +197,9 @@ def test_damaged_files(directory: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_damaged_certificate(directory: Path) -> None:
-    """Whichever byte is wrong, the error names the file."""
+def test_error_names_the_certificate_file_whichever_byte_is_damaged(
+    directory: Path,
+) -> None:
     path = directory / "ca.pem"
     der = ssl.PEM_cert_to_DER_cert(path.read_text())
     for position in range(len(der)):
@@ -213,16 +211,17 @@ def test_a_damaged_certificate(directory: Path) -> None:
             assert "ca.pem" in str(error)  # noqa: PT017
 
 
-def test_comments_in_any_language(directory: Path) -> None:
-    """As in the list of authorities that many systems have."""
+def test_certificate_file_may_have_non_ascii_comments(directory: Path) -> None:
+    """The CA bundles of many systems contain such comments."""
     path = directory / "ca.pem"
     path.write_bytes("# Főtanúsítvány\n".encode() + path.read_bytes())
     of_user(path)
     Credentials.of(read_directory(directory), [])
 
 
-def test_a_new_user_is_known_soon(directory: Path, node: NodeSecurity) -> None:
-    """A node takes changes while it runs, and tells those who remember users."""
+def test_running_node_picks_up_a_new_user_and_notifies_listeners(
+    directory: Path, node: NodeSecurity
+) -> None:
     node.startService()
     told: list[int] = []
     node.on_change(lambda: told.append(1))
@@ -242,8 +241,9 @@ def test_a_new_user_is_known_soon(directory: Path, node: NodeSecurity) -> None:
     assert node._reactor.getDelayedCalls() == []
 
 
-def test_a_wrong_change(directory: Path, node: NodeSecurity) -> None:
-    """The node goes on with what it had, and says so once in the log."""
+def test_invalid_change_is_ignored_and_logged_once(
+    directory: Path, node: NodeSecurity
+) -> None:
     node.startService()
     before = node.current
     (directory / "users").write_text("app\n")
@@ -260,8 +260,9 @@ def test_a_wrong_change(directory: Path, node: NodeSecurity) -> None:
     assert len(poll(node)) == 1, "it was right in between"
 
 
-def test_a_short_password(directory: Path, node: NodeSecurity) -> None:
-    """A node takes no new one, but all other changes."""
+def test_short_new_password_is_ignored_but_other_changes_apply(
+    directory: Path, node: NodeSecurity
+) -> None:
     node.startService()
     authorization = node.current.access.authorization
     (directory / "admin.password").write_text("admin\n")
@@ -280,10 +281,9 @@ def test_a_short_password(directory: Path, node: NodeSecurity) -> None:
 @pytest.mark.parametrize(
     "trouble", ["no key", "damaged", pytest.param("readable", marks=posix), "expired"]
 )
-def test_users_do_without_certificates(
+def test_user_removal_takes_effect_despite_broken_certificates(
     directory: Path, node: NodeSecurity, monkeypatch: Any, trouble: str
 ) -> None:
-    """Whoever was removed is gone, whatever is wrong with the certificates."""
     password = add_user(directory, "app", ["read"])
     assert password is not None
     node.startService()
@@ -307,10 +307,10 @@ def test_users_do_without_certificates(
     assert node.outdated != ""
 
 
-def test_an_expired_certificate_of_the_http_port(
+def test_node_certificate_is_used_if_the_http_certificate_expired(
     directory: Path, monkeypatch: Any
 ) -> None:
-    """The node starts with its own in its place, and takes a new one when it comes."""
+    """The node still starts, and picks up a new certificate when one appears."""
     pem = Credentials.of(read_directory(directory), []).certificates.of_node.pem
     (directory / "http.pem").touch(0o600)
     (directory / "http.pem").write_bytes(pem)
@@ -326,8 +326,9 @@ def test_an_expired_certificate_of_the_http_port(
     assert node.outdated == ""
 
 
-def test_a_listener_that_fails(directory: Path, node: NodeSecurity) -> None:
-    """Its error is logged, and the node takes later changes too."""
+def test_failing_listener_is_logged_and_does_not_block_later_changes(
+    directory: Path, node: NodeSecurity
+) -> None:
     node.startService()
     told: list[float] = []
     node.on_change(lambda: told.append(1 / len(told)))
@@ -336,8 +337,9 @@ def test_a_listener_that_fails(directory: Path, node: NodeSecurity) -> None:
         assert len(poll(node)) == 2
 
 
-def test_its_own_certificate_is_renewed(node: NodeSecurity, monkeypatch: Any) -> None:
-    """After half of its validity the node makes another one."""
+def test_node_renews_its_certificate_halfway_through_its_validity(
+    node: NodeSecurity, monkeypatch: Any
+) -> None:
     node.startService()
     before = node.current.certificates.of_node
     assert poll(node) == []
@@ -346,8 +348,9 @@ def test_its_own_certificate_is_renewed(node: NodeSecurity, monkeypatch: Any) ->
     assert node.current.certificates.of_node != before
 
 
-def test_a_clock_that_was_ahead(directory: Path, monkeypatch: Any) -> None:
-    """What a node makes then is valid also when its clock is right again."""
+def test_certificate_stays_valid_after_a_fast_clock_is_corrected(
+    directory: Path, monkeypatch: Any
+) -> None:
 
     class Ahead(datetime):
         @classmethod
@@ -362,8 +365,10 @@ def test_a_clock_that_was_ahead(directory: Path, monkeypatch: Any) -> None:
     assert not made.is_old
 
 
-def test_the_last_certificate_of_an_authority(monkeypatch: Any) -> None:
-    """Another one would end no later, so the node does not make it again and again."""
+def test_certificate_that_expires_with_its_authority_is_not_renewed(
+    monkeypatch: Any,
+) -> None:
+    """A new certificate would expire no later, so renewal would repeat endlessly."""
     made = certificates.new_certificate(*certificates.new_authority(), [])
     assert made.renewal is not None
     assert not made.is_old
@@ -373,16 +378,16 @@ def test_the_last_certificate_of_an_authority(monkeypatch: Any) -> None:
     assert not made.is_old
 
 
-def test_a_certificate_that_ends_soon(node: NodeSecurity, monkeypatch: Any) -> None:
-    """Its administrator hears of it a month before."""
+def test_node_warns_a_month_before_a_certificate_expires(
+    node: NodeSecurity, monkeypatch: Any
+) -> None:
     assert list(node.weaknesses) == []
     monkeypatch.setattr(certificates.Certificate, "seconds_left", 5 * 86_400.0)
     (what,) = node.weaknesses
     assert "expires in 5 days" in what
 
 
-def test_an_unfired_deferred_is_no_trouble(directory: Path) -> None:
-    """A disk that hangs does not stop the node from stopping."""
+def test_hung_disk_does_not_prevent_the_node_from_stopping(directory: Path) -> None:
     reactor = Reactor()
     node = NodeSecurity(directory, [], reactor)
     reactor.callInThreadWithCallback = lambda *_: Deferred()  # type: ignore[method-assign]

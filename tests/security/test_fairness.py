@@ -1,4 +1,4 @@
-"""Slow work, which takes turns with all other work, and connections that close."""
+"""Time slicing of slow work, and closing connections immediately."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.security.test_tls import CA, Server, pause
 
 
 class Port:
-    """A port at which each piece of work takes so many seconds."""
+    """A port where each piece of work takes ``seconds``."""
 
     def __init__(self, seconds: float = 0.001) -> None:
         self.seconds = seconds
@@ -24,7 +24,7 @@ class Port:
         self.done: list[int] = []
 
     def step(self) -> None:
-        """Make the calls that are due, and not those that they ask for."""
+        """Run the calls that are due, but not the calls that they schedule."""
         due, self.clock.calls = self.clock.calls, []
         for call in due:
             call.func()
@@ -35,7 +35,7 @@ class Port:
         self.done.append(number)
 
     def offer(self, number: int, *, first: bool = False) -> None:
-        """Do a piece of work now, or when it is its turn."""
+        """Do a piece of work now, or queue it for its turn."""
         if self.time_slicer.has_time():
             self.work(number)
             self.time_slicer.done()
@@ -45,8 +45,7 @@ class Port:
             )
 
 
-def test_turns() -> None:
-    """After two milliseconds others have their turn, and the rest keeps its order."""
+def test_work_yields_after_two_milliseconds_and_keeps_its_order() -> None:
     port = Port()
     for number in range(7):
         port.offer(number)
@@ -61,8 +60,7 @@ def test_turns() -> None:
     assert not port.clock.getDelayedCalls()
 
 
-def test_long_work() -> None:
-    """If one piece takes longer than a turn, others have their turn after each."""
+def test_work_longer_than_a_time_slice_yields_after_each_piece() -> None:
     port = Port(0.005)
     for number in range(3):
         port.offer(number)
@@ -80,8 +78,8 @@ def test_long_work() -> None:
     assert port.done == [0, 1, 2, 3, 4]
 
 
-def test_without_a_crowd() -> None:
-    """Who comes when others have had as much time does not wait."""
+def test_work_does_not_wait_under_light_load() -> None:
+    """Work runs at once if other tasks have already had an equal share of time."""
     port = Port()
     for number in range(6):
         port.offer(number)
@@ -90,8 +88,7 @@ def test_without_a_crowd() -> None:
     assert port.done == [0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5]
 
 
-def test_work_that_fails() -> None:
-    """It ends its own connection, and others have their turn."""
+def test_failing_work_closes_only_its_own_connection() -> None:
     port = Port()
     bad = StringTransport()
     port.time_slicer.add(lambda: 1 // 0, bad)
@@ -105,8 +102,10 @@ def test_work_that_fails() -> None:
 
 @pytest.mark.parametrize("context", [None, contexts.for_clients(CA)])
 @ensureDeferred
-async def test_the_descriptor_is_free(context: object) -> None:
-    """Whether the client speaks TLS or not, and only once."""
+async def test_forced_close_frees_the_file_descriptor_immediately(
+    context: object,
+) -> None:
+    """The connection is closed only once, with or without TLS."""
     server = Server(accepts_plain=True)
     await server.listen()
     client = await server.connect(context)

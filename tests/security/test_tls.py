@@ -1,4 +1,4 @@
-"""TLS between a connection and its protocol, over real sockets."""
+"""The TLS layer between a transport and its protocol, over real sockets."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CERTIFICATE = new_certificate(CA, KEY, ["localhost", "127.0.0.1"]).pem
 
 
 class Talk(Protocol):
-    """Keeps what it hears, and answers with a function of it."""
+    """A protocol that records the bytes it receives."""
 
     def __init__(self) -> None:
         self.heard = b""
@@ -37,7 +37,7 @@ class Talk(Protocol):
         self.over: Deferred = Deferred()
 
     def dataReceived(self, data: bytes) -> None:
-        """Wake who waits for so many bytes."""
+        """Fire the waiting Deferred once enough bytes have arrived."""
         self.heard += data
         if self.waiting is not None and len(self.heard) >= self.waiting[0]:
             (_, heard), self.waiting = self.waiting, None
@@ -82,7 +82,7 @@ class Server:
         self.port = await endpoint.listen(self.factory)
 
     async def connect(self, context: Any = None, name: str = "localhost") -> Talk:
-        """Connect a client; without a context, one without TLS."""
+        """Connect a client, which uses TLS only if a context is given."""
         endpoint: Any = TCP4ClientEndpoint(
             reactor, "127.0.0.1", self.port.getHost().port
         )
@@ -103,22 +103,21 @@ class Server:
 
 
 async def connected() -> tuple[Server, Talk]:
-    """Return a server and a client, which speak TLS."""
+    """Return a server and a client that are connected over TLS."""
     server = Server()
     await server.listen()
     return server, await server.connect(contexts.for_clients(CA))
 
 
 async def pause() -> None:
-    """Let the reactor do what is due."""
+    """Let the reactor run the calls that are due."""
     paused: Deferred = Deferred()
     reactor.callLater(0, paused.callback, None)
     await paused
 
 
 @ensureDeferred
-async def test_there_and_back() -> None:
-    """Large and small data arrive whole, and both ends notice the end."""
+async def test_data_of_any_size_round_trips_and_both_ends_see_the_close() -> None:
     server, client = await connected()
     for size in (1, 16_384, 16_385, 3_000_000):
         data = bytes(range(256)) * (size // 256 + 1)
@@ -139,8 +138,7 @@ async def test_there_and_back() -> None:
 
 
 @ensureDeferred
-async def test_what_is_written_before_the_end_arrives() -> None:
-    """Closing sends what was written, also while a producer is registered."""
+async def test_closing_flushes_written_data_even_with_a_producer() -> None:
 
     @implementer(IPushProducer)
     class Producer:
@@ -164,8 +162,9 @@ async def test_what_is_written_before_the_end_arrives() -> None:
 
 
 @ensureDeferred
-async def test_answers_that_wait_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They arrive before whatever is written after them, and before the end."""
+async def test_batched_responses_are_sent_before_later_writes_and_the_close(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     waiting: list[Any] = []
     monkeypatch.setattr(
         "hraftd.common.reactor_patches._serving",
@@ -191,8 +190,7 @@ async def test_answers_that_wait_for_others(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @ensureDeferred
-async def test_who_is_not_known() -> None:
-    """A client refuses another authority, and another name."""
+async def test_client_rejects_an_unknown_authority_or_a_wrong_host_name() -> None:
     other, _ = new_authority()
     server = Server()
     await server.listen()
@@ -209,8 +207,7 @@ async def test_who_is_not_known() -> None:
 
 
 @ensureDeferred
-async def test_without_tls() -> None:
-    """Who speaks without TLS is told so, or served, as the server wants."""
+async def test_plaintext_client_is_refused_or_served_as_configured() -> None:
     server = Server(answer_to_plain=b"ask with TLS")
     await server.listen()
     client = await server.connect()
@@ -234,8 +231,7 @@ async def test_without_tls() -> None:
 
 
 @ensureDeferred
-async def test_only_nodes() -> None:
-    """A peer needs a certificate of the authority that says it is a node."""
+async def test_peer_needs_a_node_certificate_from_the_cluster_authority() -> None:
     server = Server(owner=NODE_NAME)
     await server.listen()
     node = await server.connect(contexts.for_peers_out(CERTIFICATE, CA), NODE_NAME)
@@ -254,8 +250,8 @@ async def test_only_nodes() -> None:
 
 
 @ensureDeferred
-async def test_a_goodbye_is_answered() -> None:
-    """Some clients wait for that before they close the connection."""
+async def test_close_notify_is_acknowledged() -> None:
+    """Some clients wait for the reply before they close the connection."""
     server = Server()
     await server.listen()
     port = server.port.getHost().port
@@ -273,8 +269,7 @@ async def test_a_goodbye_is_answered() -> None:
 
 
 @ensureDeferred
-async def test_records_in_pieces() -> None:
-    """Everything is heard once its record is complete, wherever TCP has cut it."""
+async def test_fragmented_record_is_delivered_once_it_is_complete() -> None:
     server, client = await connected()
     client.transport.write(b"x")
     await server.made[0].hear(1)
@@ -292,8 +287,8 @@ async def test_records_in_pieces() -> None:
 
 
 @ensureDeferred
-async def test_an_answer_after_an_error() -> None:
-    """A client that has sent something else than TLS gets no answer."""
+async def test_no_response_is_sent_after_a_tls_error() -> None:
+    """The error here is a client that sends data that is not TLS."""
     server, client = await connected()
     client.transport.write(b"question")
     await server.made[0].hear(8)
@@ -306,11 +301,13 @@ async def test_an_answer_after_an_error() -> None:
 
 @pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01", b"GET", None, "example.com"])
 @ensureDeferred
-async def test_nothing_stays_in_memory(sent: bytes | str | None) -> None:
+async def test_closed_connection_is_freed_without_the_garbage_collector(
+    sent: bytes | str | None,
+) -> None:
     """
-    The memory of a connection is free when that ends, however far it has come.
+    A connection's memory is freed when it closes, at any stage.
 
-    A node looks for reference cycles so seldom that they would fill its memory.
+    A node collects reference cycles so rarely that they would fill its memory.
     """
     server = Server()
     await server.listen()
@@ -336,14 +333,13 @@ async def test_nothing_stays_in_memory(sent: bytes | str | None) -> None:
     await server.made.pop().over.addTimeout(10, reactor)
     for _ in range(100):
         await pause()
-    # Without the search for cycles, which the tests turn off.
+    # No cycle collection has run: the tests disable it.
     assert [layer() for layer in layers] == [None] * len(layers)
     await server.close()
 
 
 @ensureDeferred
-async def test_a_protocol_that_stays_in_memory() -> None:
-    """It keeps nothing of TLS when its connection has ended."""
+async def test_protocol_holds_no_tls_state_after_the_connection_closes() -> None:
     server, client = await connected()
     client.transport.write(b"question")
     await server.made[0].hear(8)

@@ -1,4 +1,4 @@
-"""Users, their passwords, and what each may do."""
+"""Users, their passwords and their rights."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def users(*lines: str, admin: tuple[str, ...] = ()) -> Users:
     return Users.parse("".join(f"{line}\n" for line in lines), admin)
 
 
-def test_a_user_by_name_and_password() -> None:
-    """Curl -u, a token alone, and a token without a name all lead to the same user."""
+def test_basic_auth_and_tokens_identify_the_same_user() -> None:
+    """The forms are ``curl -u``, a bare token, and a token with an empty name."""
     password = new_password()
     known = users(user_line("app", password, ["write:app/"]))
     for header in (
@@ -34,8 +34,7 @@ def test_a_user_by_name_and_password() -> None:
         assert (user.name, user.is_known) == ("app", True)
 
 
-def test_who_is_nobody() -> None:
-    """A wrong password, another's name, and what is no such header name no user."""
+def test_wrong_or_malformed_credentials_match_no_user() -> None:
     password = new_password()
     known = users(user_line("app", password, []), user_line("web", new_password(), []))
     for header in (
@@ -53,8 +52,7 @@ def test_who_is_nobody() -> None:
         assert known.find(header) is None, header
 
 
-def test_permissions() -> None:
-    """Who may write may read; a prefix covers what begins with it, and nothing else."""
+def test_write_implies_read_and_rights_are_limited_to_their_prefix() -> None:
     line = user_line("app", "x", ["write:app/", "read:conf/ä b"])
     user = users(line).find(b"Bearer x")
     assert user is not None
@@ -69,8 +67,7 @@ def test_permissions() -> None:
     assert not user.is_admin
 
 
-def test_everything() -> None:
-    """Without a prefix a right is for all keys; the administrator may do everything."""
+def test_admin_and_rights_without_a_prefix_cover_all_keys() -> None:
     known = users(user_line("web", "x", ["read"]), admin=("old", "new"))
     web = known.find(b"Bearer x")
     assert web is not None
@@ -86,8 +83,7 @@ def test_everything() -> None:
         )
 
 
-def test_anyone() -> None:
-    """Requests without a user may do nothing, unless the file says otherwise."""
+def test_anonymous_requests_have_no_rights_unless_granted() -> None:
     nobody = users().find(None)
     assert nobody is not None
     assert not nobody.is_known
@@ -99,8 +95,8 @@ def test_anyone() -> None:
     assert not anyone.may_read("x")
 
 
-def test_two_passwords() -> None:
-    """A name may have two lines, so that a password can be replaced without a gap."""
+def test_user_can_have_two_passwords() -> None:
+    """A password can then be rotated without downtime."""
     known = users(user_line("app", "x", ["read"]), user_line("app", "y", ["read"]))
     assert known.find(b"Bearer x") == known.find(b"Bearer y") != None  # noqa: E711
 
@@ -119,16 +115,17 @@ def test_two_passwords() -> None:
         (f"app {'0' * 64} admin", "not a right"),
     ],
 )
-def test_wrong_lines(line: str, reason: str) -> None:
-    """The error names the line and what is wrong, and repeats no digest."""
+def test_invalid_line_is_reported_without_revealing_its_digest(
+    line: str, reason: str
+) -> None:
+    """The error gives the line number and the problem."""
     with pytest.raises(SecurityError, match=reason) as caught:
         users("# comment", "", line)
     assert "line 3" in str(caught.value)
     assert "0000" not in str(caught.value)
 
 
-def test_what_a_line_cannot_be_made_of() -> None:
-    """Whoever adds a user hears at once what cannot work."""
+def test_adding_a_user_with_invalid_fields_fails_immediately() -> None:
     for name, password, rights in (
         ("admin", "x", []),
         ("a b", "x", []),
