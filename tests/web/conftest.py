@@ -8,5 +8,5 @@ from hraftd.web.site import HttpSite
 
 if os.environ.get("HRAFTD_FAST_LANE") == "0":
     HttpSite.__init__.__kwdefaults__["fast_lane"] = False
-    # It tests the fast lane itself.
+    # This module tests the fast lane itself.
     collect_ignore = ["test_fast_lane.py"]

@@ -1,7 +1,4 @@
-"""
-A secure cluster in memory: two nodes that know the same users, one of them without the
-fast lane.
-"""
+"""Two secure in-memory nodes with the same users; only one has the fast lane."""
 
 from __future__ import annotations
 
@@ -27,12 +24,12 @@ if TYPE_CHECKING:
 
 _DATE = re.compile(rb"\r\nDate: [^\r]*\r\n")
 
-#: The password of each user is its name, with this at the end.
+#: Each user's password is the user name followed by this suffix.
 SECRET = "_password"
 
 
 class Directory:
-    """The users of a cluster, whose directory can change."""
+    """A fake security directory whose users the test can change."""
 
     def __init__(self, *, insecure_too: bool = False, **rights: str) -> None:
         self.insecure_too = insecure_too
@@ -56,7 +53,7 @@ class Directory:
 
 
 class Connection:
-    """A connection to one site, with TLS unless it is plain."""
+    """A connection to one site, which uses TLS unless ``is_plain`` is set."""
 
     def __init__(self, node: OneNode, is_plain: bool = False) -> None:
         self.node = node
@@ -65,7 +62,7 @@ class Connection:
             directlyProvides(self.transport, ISSLTransport, providedBy(self.transport))
 
     def send(self, data: bytes) -> bytes:
-        """Send bytes, and return what has come back since the last time."""
+        """Send bytes, and return what the node writes in response."""
         self.transport.clear()
         self.channel.dataReceived(data)
         self.node.clock.pump([0.025] * 5)
@@ -76,7 +73,7 @@ class Connection:
 
 
 class SecureNodes:
-    """Two equal nodes, with and without the fast lane."""
+    """Two identical nodes, one with the fast lane and one without."""
 
     def __init__(
         self,
@@ -114,15 +111,15 @@ class SecureNodes:
         is_plain: bool = False,
     ) -> Answer:
         """
-        Send a request to both, and return the answer, which has to be the same.
+        Send a request to both nodes, and return their identical response.
 
-        :param user: as ``NAME`` for its right password, or ``NAME:PASSWORD``.
+        :param user: ``NAME`` to use the correct password, or ``NAME:PASSWORD``.
         """
         data = request(line, user, body, *headers)
         fast, slow = self.connect(is_plain=is_plain)
         written = fast.send(data)
         assert written == slow.send(data)
-        # The second time the fast lane knows header and answer.
+        # The second time, the fast lane has the headers and the response cached.
         if not fast.transport.disconnecting:
             again = fast.send(data)
             assert again == slow.send(data)

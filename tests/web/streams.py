@@ -1,4 +1,4 @@
-"""A client that watches keys, over a connection in memory."""
+"""A client that watches keys over an in-memory connection."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Event:
 
 
 def parse(text: str) -> list[Event]:
-    """Read whole blocks as the HTML standard has it, and as hraftd writes them."""
+    """Parse complete blocks, as the HTML standard defines and hraftd writes them."""
     events = []
     *blocks, rest = text.split("\n\n")
     assert rest == "", f"half an event: {rest!r}"
@@ -54,14 +54,14 @@ def parse(text: str) -> list[Event]:
 
 
 class _Transport(StringTransport):
-    """A transport that allows to unregister its producer twice, as real ones do."""
+    """A transport that, like a real one, lets its producer be unregistered twice."""
 
     def unregisterProducer(self) -> None:
         self.producer = None
 
 
 class Stream:
-    """One request for changes, and all that was answered."""
+    """A watch request and everything received in response."""
 
     def __init__(
         self, site: HttpSite, path: str = "/watch", *headers: str, method: str = "GET"
@@ -119,7 +119,7 @@ class Stream:
 
     @property
     def body(self) -> bytes:
-        """All of an answer that has ended, though its length was not said before."""
+        """The complete body of a finished chunked response."""
         body, is_over = self._read()
         assert is_over
         return body
@@ -142,7 +142,7 @@ class Stream:
 
     @property
     def place(self) -> int:
-        """The index after which the client would continue."""
+        """The index after which the client would resume."""
         return [event.id for event in self.received if event.id is not None][-1]
 
     def pause(self) -> None:

@@ -1,6 +1,6 @@
 """
-Writes, listings and tokens over HTTP at any node of a cluster of three; and after a
-leader has gone, a snapshot has come, or all were restarted.
+Writes, listings and idempotency keys over HTTP on any node of a three-node cluster,
+including after a failover, a snapshot installation or a full restart.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
     from hraftd.server.raft_server import RaftServer
 
-#: A snapshot only when asked for, and then nothing of the log stays.
+#: Take snapshots only on request, and then discard the whole log.
 POLICY = SnapshotPolicy(1 << 30, 1 << 40, 0, 0)
 
 
 @define(eq=False)
 class Cluster:
-    """Three nodes with their HTTP sites; ``a`` leads."""
+    """Three nodes with their HTTP sites; ``a`` is the leader."""
 
     group: Group = field(factory=lambda: Group(policy=POLICY))
     fast_lane: bool = True
@@ -61,7 +61,7 @@ class Cluster:
             return bool(answer.called)
 
         self.group.until(answered, 800)
-        # Followers hear of it with the next heartbeat.
+        # The followers find out with the next heartbeat.
         self.group.ticks(8)
         assert isinstance(answer.result, Answer), answer.result
         return answer.result
@@ -70,13 +70,13 @@ class Cluster:
         return self.wait(self.start(*request))
 
     def found(self, key: str) -> set[int]:
-        """Return what each node that is there answers of a key."""
+        """Return the status codes with which the running nodes respond for a key."""
         self.group.ticks(2)
         names = [*self.group.servers]
         return {self.ask(name, "GET", f"/key/{key}").code for name in names}
 
     def ends(self, key: str, began: float) -> float:
-        """Wait until no node has a key any more; return how long it lived at each."""
+        """Wait until a key is gone from every node; return how long it lived."""
         stores, servers = self.group.stores, self.group.servers
         self.group.until(
             lambda: all(stores[name].get(key) is None for name in servers), 4000
@@ -91,7 +91,7 @@ class Cluster:
         return self.group.leader()
 
     def be_level(self) -> None:
-        """Wait until all have applied the same."""
+        """Wait until all nodes have applied the same entries."""
 
         def places() -> set[tuple[int, int]]:
             every = [server.status() for server in self.group.servers.values()]
@@ -116,7 +116,7 @@ class Cluster:
         self.serve(name)
 
 
-#: Every kind of write, with what has to be there before.
+#: Every kind of write, in an order that sets up the keys each one needs.
 WRITES: list[tuple[object, ...]] = [
     ("POST", "/key", b'{"a": "1", "b": "2"}'),
     ("PUT", "/key/a", b"2"),
@@ -144,7 +144,7 @@ WRITES: list[tuple[object, ...]] = [
 ]
 
 
-#: Each way to set a key ``t`` for five seconds.
+#: Every way to set the key ``t`` with a TTL of five seconds.
 BRIEF: list[tuple[object, ...]] = [
     ("PUT", "/key/t?ttl=5&forward", b"v"),
     ("PUT", "/key/t?ttl=5&forward", b"v", {"If-None-Match": "*"}),
@@ -160,8 +160,7 @@ BRIEF: list[tuple[object, ...]] = [
 
 
 class AnywhereTests(SynchronousTestCase):
-    def test_lifetimes(self) -> None:
-        """A key is on all nodes for that long, and then on none."""
+    def test_key_with_a_ttl_exists_on_all_nodes_until_it_expires(self) -> None:
         cluster = Cluster()
         for number, request in enumerate(BRIEF):
             began = cluster.group.clock.seconds()
@@ -173,8 +172,7 @@ class AnywhereTests(SynchronousTestCase):
             assert cluster.ask("b", "GET", "/key?level=linearizable").json["keys"] == []
         cluster.be_level()
 
-    def test_forwarded(self) -> None:
-        """Passed on, each kind of write is answered as the leader answers."""
+    def test_forwarded_writes_get_the_same_responses_as_on_the_leader(self) -> None:
         leader, follower = Cluster(), Cluster()
         codes = []
         for method, path, *rest in WRITES:
@@ -187,8 +185,7 @@ class AnywhereTests(SynchronousTestCase):
         leader.be_level()
         follower.be_level()
 
-    def test_written_where_it_was_answered(self) -> None:
-        """A client that writes through a follower can read its write there."""
+    def test_client_reads_its_own_write_on_the_forwarding_follower(self) -> None:
         cluster = Cluster()
         seen: list[str | None] = []
 
@@ -223,8 +220,7 @@ class AnywhereTests(SynchronousTestCase):
         values = [one["value"] for one in answer.json["results"]]
         assert values == ["\x00" * (1 << 20)] * 7
 
-    def test_listing(self) -> None:
-        """A page is the same everywhere, at each level, and so is an ETag."""
+    def test_listing_and_etag_are_the_same_on_every_node_and_level(self) -> None:
         cluster = Cluster()
         first = cluster.ask("a", "POST", "/key", b'{"a/2": "x", "a/1": "y", "b": ""}')
         cluster.ask("a", "PUT", "/key/a/2", b"z")
@@ -242,14 +238,13 @@ class AnywhereTests(SynchronousTestCase):
                 }
             tag = {"If-None-Match": f'"{index + 1}"'}
             assert cluster.ask(name, "GET", "/key/a/2", None, tag).code == 304
-        # Each of these makes an entry.
+        # Each of these requests appends a log entry.
         for name in "abc":
             answer = cluster.ask(name, "GET", "/key?level=strong&limit=1&after=a/1")
             assert [one["key"] for one in answer.json["keys"]] == ["a/2"]
             assert answer.json["more"] is True
 
-    def test_a_listing_waits_for_its_level(self) -> None:
-        """A node that cannot be sure that its state is fresh refuses to list keys."""
+    def test_listing_is_refused_if_its_read_level_cannot_be_met(self) -> None:
         cluster = Cluster()
         cluster.ask("a", "PUT", "/key/a", b"1")
         cluster.group.cut(*"bc")
@@ -267,14 +262,14 @@ class ExactlyOnceTests(SynchronousTestCase):
         self.group = self.cluster.group
 
     def counted(self) -> set[int]:
-        """Return at which indexes the counter was last changed, as the nodes tell."""
+        """Return the indexes at which the nodes last saw the counter change."""
         found = {self.group.stores[name].get("counter") for name in self.group.servers}
         return {one.index for one in found if one is not None}
 
-    def test_answer_that_was_lost(self) -> None:
+    def test_retry_after_a_lost_response_is_applied_once(self) -> None:
         """
-        Fluree 1839, jetcd 0.8.2: the leader did it, its answer was lost on the way
-        to the follower that had passed it on, and the client asks again elsewhere.
+        Fluree 1839, jetcd 0.8.2: the leader applies the write, its response to the
+        forwarding follower is lost, and the client retries on another node.
         """
         self.group.holds = lambda message: isinstance(message.response, Applied)
         headers = {"Idempotency-Key": "t"}
@@ -297,8 +292,8 @@ class ExactlyOnceTests(SynchronousTestCase):
     def test_leader_that_lost_it(self) -> None:
         """
         Openraft 2096: a leader that was cut off before it could replicate the write
-        says that the outcome is unknown. The retry does it, once; and the old entry
-        is never applied beside it.
+        reports an unknown outcome. The retry is applied once, and the original entry is
+        never applied.
         """
         self.group.cut("a")
         headers = {"Idempotency-Key": "t"}
@@ -316,13 +311,13 @@ class ExactlyOnceTests(SynchronousTestCase):
             assert (again.code, again.body) == (200, first.body)
         assert self.counted() == {first.json["index"]}
 
-    def test_leader_that_had_replicated_it(self) -> None:
+    def test_write_replicated_by_a_deposed_leader_is_not_applied_twice(self) -> None:
         """
-        Openraft 2096: the leader steps down between replicating and answering; the
-        next one commits the entry, and the retry is told so.
+        Openraft 2096: the leader steps down between replicating and responding. The
+        next leader commits the entry, and the retry gets that entry's result.
         """
         headers = {"Idempotency-Key": "t"}
-        # What the others answer does not arrive, so the leader commits nothing.
+        # The followers' responses never arrive, so the leader commits nothing.
         index = self.group.servers["a"].status().last_log_index + 1
         disks = [self.group.disk(name) for name in "bc"]
         for disk in disks:
@@ -341,6 +336,6 @@ class ExactlyOnceTests(SynchronousTestCase):
         self.cluster.be_level()
         again = self.cluster.ask("a", "PUT", "/key/counter?forward", b"1", headers)
         assert (again.code, again.json) == (200, {"index": index})
-        # It may have been told before it was cut off for good; never another index.
+        # The old leader may have learned the result in time, but never another index.
         assert answer.code == 504 or answer.json == {"index": index}
         assert self.counted() == {index}

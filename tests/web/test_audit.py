@@ -1,4 +1,4 @@
-"""The audit log: which requests have a line there, and what it says."""
+"""The audit log: which requests are logged, and what their lines contain."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.web.secure import SECRET, Connection, Directory, request
 
 
 class Audited:
-    """A node with one member and an audit log, which is kept as text."""
+    """A single-node cluster whose audit log is kept in memory."""
 
     def __init__(self, *, is_secure: bool = False) -> None:
         self.text: list[str] = []
@@ -31,7 +31,7 @@ class Audited:
         )
 
     def send(self, data: bytes) -> list[dict[str, Any]]:
-        """Return the lines after these bytes, and the end of their connection."""
+        """Send bytes, close the connection, and return the new audit lines."""
         self.text.clear()
         connection = Connection(self.node)
         connection.send(data)
@@ -39,7 +39,7 @@ class Audited:
         return [json.loads(text) for text in self.text]
 
     def ask(self, line: str, *more: Any) -> dict[str, Any]:
-        """Return the only line after a request, as :func:`request` takes it."""
+        """Send a request built by :func:`request`; return its only audit line."""
         [found] = self.send(request(line, *more))
         return found
 
@@ -54,8 +54,7 @@ def secure() -> Audited:
     return Audited(is_secure=True)
 
 
-def test_a_write(plain: Audited) -> None:
-    """All that a line has, without the time."""
+def test_write_is_logged_with_all_fields(plain: Audited) -> None:
     found = plain.ask("PUT /key/a%2Fb?ttl=5", None, "value")
     assert found.pop("index") > 0
     assert found == {
@@ -68,7 +67,7 @@ def test_a_write(plain: Audited) -> None:
     }
 
 
-def test_a_write_through_a_proxy() -> None:
+def test_write_through_a_trusted_proxy_logs_the_client_address() -> None:
     audited = Audited()
     audited.node.site.trusted_proxies = [parse_proxy("192.168.1.1")]
     found = audited.ask("PUT /key/a", None, "1", "X-Forwarded-For: 192.0.2.1")
@@ -96,7 +95,7 @@ _IF = '{"if": [{"key": "a", "exists": %s}], "then": [{"set": "b", "value": "1"}]
         ("PUT /nothing", "", (), (None, "refused", 404)),
     ],
 )
-def test_outcomes(
+def test_line_records_the_keys_outcome_and_status(
     plain: Audited, line: str, body: str, headers: tuple[str, ...], expected: object
 ) -> None:
     found = plain.ask(line, None, body, *headers)
@@ -104,8 +103,8 @@ def test_outcomes(
     assert (found["index"] is None) == (found["status"] != 200)
 
 
-def test_administrative_acts(plain: Audited) -> None:
-    """Their lines name the node, also when it is in the body."""
+def test_admin_requests_are_logged_with_the_node_they_affect(plain: Audited) -> None:
+    """The node is logged even if the request names it only in the body."""
     newcomer = '{"id": "new", "addr": "localhost:1"}'
     for line, body, node in (
         ("DELETE /nodes/nobody", "", "nobody"),
@@ -120,8 +119,7 @@ def test_administrative_acts(plain: Audited) -> None:
         assert found["keys"] is None
 
 
-def test_a_client_that_does_not_wait(plain: Audited) -> None:
-    """Nobody knows yet what becomes of its write."""
+def test_outcome_is_logged_as_unknown_if_the_client_disconnects(plain: Audited) -> None:
     connection = Connection(plain.node)
     plain.text.clear()
     connection.channel.dataReceived(request("PUT /key/x", None, "1"))
@@ -130,13 +128,13 @@ def test_a_client_that_does_not_wait(plain: Audited) -> None:
     assert (found["outcome"], found["status"]) == ("unknown", None)
 
 
-def test_reads_have_no_lines(plain: Audited) -> None:
+def test_reads_are_not_logged(plain: Audited) -> None:
     for line in ("GET /key/x", "GET /key", "HEAD /key/x", "GET /status", "GET /no"):
         assert plain.send(request(line)) == []
 
 
-def test_users_and_refusals(secure: Audited) -> None:
-    """Whoever is refused has a line, for reads too; an unknown password has no user."""
+def test_denied_requests_are_logged_including_reads(secure: Audited) -> None:
+    """The line for an unknown password has no user."""
     for line, user, name, outcome in (
         ("PUT /key/app/x", "app", "app", ("done", 200)),
         ("GET /key/other", "app", "app", ("refused", 403)),
@@ -152,8 +150,7 @@ def test_users_and_refusals(secure: Audited) -> None:
     assert secure.send(request("GET /key/app/x", "app")) == []
 
 
-def test_nothing_secret(secure: Audited) -> None:
-    """However a password, a token or a value comes, it is in no line."""
+def test_passwords_tokens_and_values_are_never_logged(secure: Audited) -> None:
     secret = f"app{SECRET}"
     head = f"Host: x\r\nContent-Length: 9000000\r\nIdempotency-Key: {secret}\r\n\r\n"
     for line in (
@@ -166,13 +163,13 @@ def test_nothing_secret(secure: Audited) -> None:
             data = request(line, user, secret, f"Idempotency-Key: {secret}")
             assert len(secure.send(data)) == 1
             assert secret not in "".join(secure.text)
-        # Refused before the body has come.
+        # This request is refused before its body has arrived.
         secure.send(f"{line} HTTP/1.1\r\n{head}{secret}".encode())
         assert secret not in "".join(secure.text)
 
 
-def test_text_stays_text(plain: Audited) -> None:
-    """No key ends a line or reaches a terminal, and each line is valid JSON."""
+def test_control_characters_in_keys_are_escaped(plain: Audited) -> None:
+    """A key cannot end a line or control a terminal; each line is valid JSON."""
     key = 'a\n{"user": "admin"}\r\x1b[2J\u2028\u202e"\\é'
     for line, body in (
         ("POST /key", json.dumps({key: "1"})),
@@ -182,13 +179,12 @@ def test_text_stays_text(plain: Audited) -> None:
         [text] = plain.text
         assert text.isascii()
         assert text.isprintable()
-    # Half of a surrogate pair is in no key, and would make the line invalid.
+    # A lone surrogate cannot be part of a key, and would make the line invalid.
     assert plain.ask("PUT /key/%ED%A0%80", None, "1")["keys"] == [r"\xed\xa0\x80"]
     assert plain.ask("POST /key", None, r'{"\ud800": "1"}')["keys"] is None
 
 
-def test_many_keys(plain: Audited) -> None:
-    """A line has as many as fit, and the number of the others."""
+def test_long_key_list_is_truncated_with_a_count_of_the_rest(plain: Audited) -> None:
     pairs = {f"key{number}": "" for number in range(2000)}
     found = plain.ask("POST /key", None, json.dumps(pairs))
     assert found["keys"] == list(pairs)[: len(found["keys"])]
@@ -198,8 +194,7 @@ def test_many_keys(plain: Audited) -> None:
     assert plain.ask("POST /key", None, json.dumps({longest: ""}))["keys"] == [longest]
 
 
-def test_long_lines(plain: Audited) -> None:
-    """None is so long that the writer would cut it in the middle."""
+def test_lines_stay_short_enough_not_to_be_cut_by_the_writer(plain: Audited) -> None:
     for key in ("%01" * 1024, "%FF" * 2000, "%F0%9F%98%80" * 500, "x" * 6190):
         plain.ask(f"{'X' * 5000} /key/{key}")
         assert len(plain.text[0]) < MAX_LENGTH
@@ -207,6 +202,6 @@ def test_long_lines(plain: Audited) -> None:
     assert len(plain.text[0]) < MAX_LENGTH
 
 
-def test_metric(plain: Audited) -> None:
+def test_missing_lines_are_exposed_as_a_metric(plain: Audited) -> None:
     _, text = plain.node.site.metrics.exposition("")
     assert b"\nhraftd_audit_lines_missing_total 3.0\n" in text

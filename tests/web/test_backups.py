@@ -21,12 +21,12 @@ from tests.web.test_anywhere import Cluster
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: Of letters that nothing makes shorter; in pieces of 256 KiB that is more than one.
+#: Random data, so it does not compress; the backup needs several 256 KiB pieces.
 VALUE = Random(1).randbytes(150_000).hex()
 
 
 def filled() -> Cluster:
-    """Return a cluster that holds more than one piece."""
+    """Return a cluster whose backup has more than one piece."""
     cluster = Cluster()
     for key in "abc":
         assert cluster.ask("a", "PUT", f"/key/{key}", VALUE.encode()).code == 200
@@ -42,8 +42,7 @@ def values(cluster: Cluster, name: str) -> dict[str, str]:
 
 
 class BackupTests(SynchronousTestCase):
-    def test_anywhere(self) -> None:
-        """Each node serves a complete backup of all that it has applied."""
+    def test_every_node_serves_a_complete_backup(self) -> None:
         cluster = filled()
         for name in "abc":
             answer = cluster.ask(name, "GET", "/backup")
@@ -60,8 +59,7 @@ class BackupTests(SynchronousTestCase):
             expected = f'attachment; filename="hraftd-{header.index}.backup"'
             assert answer.headers["Content-Disposition"] == expected
 
-    def test_fresh_or_not_at_all(self) -> None:
-        """``level`` means the same as for a read."""
+    def test_backup_honours_the_read_level(self) -> None:
         cluster = filled()
         cluster.group.cut(*"bc")
         assert cluster.ask("c", "GET", "/backup").code == 200
@@ -70,8 +68,7 @@ class BackupTests(SynchronousTestCase):
         assert cluster.ask("c", "GET", "/backup?level=best").code == 400
         assert cluster.ask("c", "GET", "/backup?of=all").code == 400
 
-    def test_a_snapshot_that_had_begun_before(self) -> None:
-        """A backup has all writes before its request, even then."""
+    def test_backup_is_current_even_if_an_older_snapshot_is_in_progress(self) -> None:
         cluster = filled()
         disk = cluster.group.disk("a")
         disk.hold("snapshot")
@@ -108,8 +105,7 @@ class SlowClientTests(SynchronousTestCase):
     def received(self) -> int:
         return len(self.transport.value())
 
-    def test_nothing_is_piled_up(self) -> None:
-        """Data that the client does not read yet stays on the disk, not in memory."""
+    def test_unread_backup_data_is_not_buffered_in_memory(self) -> None:
         whole = 6 * len(VALUE)
         before = self.received()
         assert before < whole / 2
@@ -124,15 +120,14 @@ class SlowClientTests(SynchronousTestCase):
         assert self.received() > whole
         assert not self.transport.disconnecting
 
-    def test_a_client_that_takes_nothing(self) -> None:
-        """It is disconnected, so that the snapshot can be deleted."""
+    def test_stalled_client_is_disconnected(self) -> None:
+        """The snapshot can then be deleted."""
         self.clock.advance(STALLED_SECONDS - 1.5)
         assert not self.transport.disconnecting
         self.clock.advance(1.5)
         assert self.transport.disconnecting
 
-    def test_no_other_snapshot_meanwhile(self) -> None:
-        """The snapshot of a backup is replaced only after the client has gone."""
+    def test_snapshot_is_not_replaced_during_a_download(self) -> None:
         self.node.server.propose(encode_command(Delete("a")))
         self.clock.pump([0.025] * 4)
         refused = self.node.server.take_snapshot()
@@ -155,8 +150,8 @@ class RestoreTests(SynchronousTestCase):
             "brief": "x",
         }
 
-    def test_everywhere_the_same(self) -> None:
-        """All nodes hold what is in the backup, with the same index, and no more."""
+    def test_restore_replaces_the_state_on_every_node(self) -> None:
+        """All nodes hold exactly the keys of the backup, with the same index."""
         answer = self.cluster.ask("a", "POST", "/restore", self.backup)
         assert (answer.code, answer.json["keys"]) == (200, 4)
         index = self.cluster.ask("a", "GET", "/key").json["index"]
@@ -164,12 +159,11 @@ class RestoreTests(SynchronousTestCase):
         for name in "abc":
             assert self.restored(name)
         self.cluster.be_level()
-        # What was to expire in the other cluster expires in this one.
+        # Keys that had a TTL in the source cluster expire in this one too.
         self.cluster.group.ticks(10)
         assert self.cluster.group.stores["b"].deadlines == 1
 
-    def test_at_a_follower(self) -> None:
-        """A follower names the leader, or forwards the backup in pieces."""
+    def test_follower_names_the_leader_or_forwards_the_restore(self) -> None:
         answer = self.cluster.ask("b", "POST", "/restore", self.backup)
         assert (answer.code, answer.json["leader"]["id"]) == (421, "a")
         answer = self.cluster.ask("b", "POST", "/restore?redirect", self.backup)
@@ -179,7 +173,7 @@ class RestoreTests(SynchronousTestCase):
         assert answer.code == 200
         assert self.restored("c")
 
-    def test_the_leader_goes_in_the_middle(self) -> None:
+    def test_forwarded_restore_survives_a_leader_change(self) -> None:
         put, numbers = RestoreUpload.put, []
 
         async def put_and_cut_off(restoring: RestoreUpload, piece: bytes) -> object:
@@ -196,8 +190,8 @@ class RestoreTests(SynchronousTestCase):
         assert self.restored("b")
         assert self.restored("c")
 
-    def test_damaged_backups(self) -> None:
-        """A damaged backup changes nothing, and the error says what is damaged."""
+    def test_damaged_backup_is_rejected_and_changes_nothing(self) -> None:
+        """The error says what is damaged."""
         middle = len(self.backup) // 2
         damaged = bytearray(self.backup)
         damaged[middle] ^= 1
@@ -216,14 +210,14 @@ class RestoreTests(SynchronousTestCase):
         for name in "abc":
             assert values(self.cluster, name) == {"other": "1"}
 
-    def test_a_client_that_goes_in_the_middle(self) -> None:
+    def test_interrupted_restore_changes_nothing(self) -> None:
         clock = Clock()
         node = OneNode(clock)
         channel, transport = connect(node.site)
         head = b"POST /restore HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
         channel.dataReceived(head % len(self.backup))
         channel.dataReceived(self.backup[:-1])
-        # More pieces than are taken at a time: the sender is to wait.
+        # More pieces have arrived than are accepted at once, so the sender is paused.
         assert transport.producerState == "paused"
         clock.pump([0.025] * 40)
         assert transport.producerState == "producing"

@@ -1,4 +1,4 @@
-"""Reading bodies: an invalid one is refused, and nothing is set."""
+"""Parsing request bodies: an invalid body is refused, and nothing is set."""
 
 from __future__ import annotations
 
@@ -77,8 +77,8 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_refused(case: str) -> None:
-    """What is not one object of strings, each key once, is a 400 in a sentence."""
+def test_invalid_body_is_refused_with_400_and_a_reason(case: str) -> None:
+    """A valid body is a single object with unique keys and string values."""
     body, part = REFUSED[case]
     with pytest.raises(Refusal) as refused:
         pairs(body, LIMITS)
@@ -88,8 +88,7 @@ def test_refused(case: str) -> None:
 
 
 @pytest.mark.parametrize("opening", [b"[", b'{"a":', b'{"a":['])
-def test_deep_nesting(opening: bytes) -> None:
-    """A body with a million nested lists neither ends the process nor causes a 500."""
+def test_deeply_nested_body_is_refused_without_crashing(opening: bytes) -> None:
     with pytest.raises(Refusal, match=r"nested|not one JSON") as refused:
         pairs(opening * (LARGE_BYTES // len(opening)), LIMITS)
     assert refused.value.code == 400
@@ -98,32 +97,33 @@ def test_deep_nesting(opening: bytes) -> None:
     assert refused.value.code == 400
 
 
-def test_long_number() -> None:
-    """A number with a million digits is not converted, which would take long."""
+def test_huge_number_is_refused_without_being_converted() -> None:
+    """Converting a million digits would take a long time."""
     begun = time.process_time()
     with pytest.raises(Refusal, match="not a string"):
         pairs(b'{"a": ' + b"9" * 1_000_000 + b"}", LIMITS)
     assert time.process_time() - begun < 1
 
 
-def test_long_names_are_not_repeated_at_length() -> None:
+def test_long_key_is_truncated_in_the_error_message() -> None:
     with pytest.raises(Refusal) as refused:
         pairs(json.dumps({"a" * 100_000: 1}).encode(), LIMITS)
     assert len(refused.value.sentence) < 200
 
 
-def test_accepted() -> None:
-    """Spaces around it, escapes, and any text in any order are fine."""
+def test_whitespace_escapes_and_unicode_are_accepted() -> None:
     body = b' \n{"b": "\\ud83d\\uddddx", "a": "", "\\u0000": "\xc3\xa9\\n"}\r\n'
     assert pairs(body, LIMITS) == (("b", "\U0001f5ddx"), ("a", ""), ("\0", "é\n"))
 
 
-def test_object_without_limits() -> None:
+def test_json_object_does_not_apply_key_limits() -> None:
     assert json_object(b'{"": "x"}') == {"": "x"}
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_refused_if_large(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_body_is_also_refused_by_the_large_body_parser(
+    case: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for module in (bodies, documents):
         monkeypatch.setattr(module, "LARGE_BYTES", 0)
     with pytest.raises(Refusal) as refused:
@@ -132,7 +132,7 @@ def test_refused_if_large(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "\n" not in refused.value.sentence
 
 
-#: Bodies of 8 MiB that take Python's own module for JSON seconds.
+#: 8 MiB bodies that take the standard ``json`` module seconds to parse.
 SLOW = {
     "numbers": (b'{"a": [' + b"0.1, " * 1_600_000 + b"1]}", 400),
     "too many pairs": (b"{" + b'"a": "", ' * 900_000 + b'"b": ""}', 413),
@@ -153,10 +153,9 @@ SLOW = {
 
 @pytest.mark.parametrize("case", SLOW)
 @pytest.mark.parametrize("read", [pairs_in_steps, transaction_in_steps])
-def test_refused_soon(
+def test_pathological_body_is_refused_without_blocking_other_requests(
     case: str, read: Callable[[bytes, Limits], Generator[None, None, object]]
 ) -> None:
-    """No refused body keeps other requests waiting, however it was made."""
     body, code = SLOW[case]
     longest = []
     for _ in range(5):
@@ -171,7 +170,7 @@ def test_refused_soon(
         times.append(time.process_time())
         assert times[-1] - times[0] < 2
         longest.append(max(after - before for before, after in pairwise(times)))
-        # A machine that does nothing else needs 30 ms.
+        # This takes 30 ms on an idle machine.
         if longest[-1] < 0.1:
             break
     assert longest[-1] < 0.1, longest
@@ -182,7 +181,9 @@ def test_refused_soon(
 @given(
     st.dictionaries(st.text(max_size=5), st.text(max_size=5), min_size=1), st.booleans()
 )
-def test_large_bodies_are_read_alike(expected: dict[str, str], escape: bool) -> None:
+def test_small_and_large_body_parsers_agree(
+    expected: dict[str, str], escape: bool
+) -> None:
     body = json.dumps(expected, ensure_ascii=escape).encode()
     with pytest.MonkeyPatch.context() as patch:
         for large_bytes in (0, LARGE_BYTES):
@@ -196,8 +197,10 @@ def test_large_bodies_are_read_alike(expected: dict[str, str], escape: bool) -> 
 
 
 @pytest.mark.parametrize("large_bytes", [0, LARGE_BYTES])
-def test_byte_order_mark(large_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Notepad and PowerShell write one before the body."""
+def test_byte_order_mark_is_ignored(
+    large_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Notepad and PowerShell write one at the start of a file."""
     for module in (bodies, documents):
         monkeypatch.setattr(module, "LARGE_BYTES", large_bytes)
     mark = b"\xef\xbb\xbf"
@@ -209,21 +212,21 @@ def test_byte_order_mark(large_bytes: int, monkeypatch: pytest.MonkeyPatch) -> N
         assert newcomer(mark + b'{"id": "a", "addr": "x:1"}').id == "a"
 
 
-def test_quotes_that_a_shell_has_removed() -> None:
-    """The error shows what has arrived from cmd.exe, and names the usual cause."""
+def test_error_explains_quotes_stripped_by_the_shell() -> None:
+    """The error shows what arrived from cmd.exe, and names the usual cause."""
     with pytest.raises(Refusal, match=r"with \"'{foo:\"; the shell removed"):
         pairs(b"'{foo:", LIMITS)
 
 
-def test_raw_value() -> None:
-    """The body of a ``PUT`` is any text."""
+def test_raw_value_must_be_utf8() -> None:
+    """The body of a ``PUT`` may be any text."""
     with pytest.raises(Refusal, match="the value is not UTF-8") as refused:
         raw_value(b"\xff", "a", LIMITS)
     assert refused.value.code == 400
 
 
-def test_too_many_pairs() -> None:
-    """A body with too many pairs is refused, as reading it would block the reactor."""
+def test_body_with_too_many_pairs_is_refused() -> None:
+    """Parsing it would block the reactor."""
     body = json.dumps({str(number): "" for number in range(4)}).encode()
     assert len(pairs(body, Limits(max_pairs=4))) == 4
     with pytest.raises(Refusal, match="at most 3 keys, not 4") as refused:
@@ -239,19 +242,19 @@ def test_too_many_pairs() -> None:
         (b', "voter": false', Suffrage.NONVOTER),
     ],
 )
-def test_newcomer(voter: bytes, suffrage: Suffrage) -> None:
+def test_join_body_defaults_to_a_voter(voter: bytes, suffrage: Suffrage) -> None:
     body = b'{"id": "a", "addr": "x:1"%b}' % voter
     assert newcomer(body) == Server("a", "x:1", "", suffrage)
 
 
 @pytest.mark.parametrize("voter", [b"0", b"null", b'"false"', b"[]", b'""', b"{}"])
-def test_a_truth_value_is_one(voter: bytes) -> None:
+def test_voter_field_must_be_a_boolean(voter: bytes) -> None:
     with pytest.raises(Refusal, match="'voter' is not true or false") as refused:
         newcomer(b'{"id": "a", "addr": "x:1", "voter": %b}' % voter)
     assert refused.value.code == 400
 
 
-def test_a_truth_value_twice() -> None:
+def test_duplicate_voter_field_is_refused() -> None:
     with pytest.raises(Refusal, match="'voter' twice"):
         newcomer(b'{"voter": true, "id": "a", "addr": "x:1", "voter": false}')
 
@@ -260,8 +263,9 @@ def test_a_truth_value_twice() -> None:
     ("body", "expected"),
     [(b"", None), (b" \r\n", None), (b"{}", None), (b'{"id": "node1"}', "node1")],
 )
-def test_successor(body: bytes, expected: str | None) -> None:
-    """The body names the next leader; without a name the choice is free."""
+def test_transfer_body_optionally_names_the_next_leader(
+    body: bytes, expected: str | None
+) -> None:
     assert successor(body) == expected
 
 
@@ -273,13 +277,13 @@ def test_successor(body: bytes, expected: str | None) -> None:
         *(b'{"id": "a"} x', b'{"id": "a", "id": "b"}'),
     ],
 )
-def test_no_successor(body: bytes) -> None:
+def test_invalid_transfer_body_is_refused(body: bytes) -> None:
     with pytest.raises(Refusal) as refused:
         successor(body)
     assert refused.value.code == 400
 
 
-def test_nothing() -> None:
+def test_route_without_a_body_accepts_only_an_empty_one() -> None:
     nothing(b"")
     nothing(b"{}")
     for body in (b'{"a": "b"}', b"[]", b"x"):
@@ -288,7 +292,7 @@ def test_nothing() -> None:
         assert refused.value.code == 400
 
 
-#: Pieces of which right and wrong bodies are made.
+#: Fragments from which valid and invalid bodies are built.
 _PIECES = [
     '"',
     '"a"',
@@ -323,8 +327,7 @@ _PIECES = [
 @example('{"a": "b", "c"}')
 @example('{"abcd": "x"}')
 @example('{"a": "abcdef"}')
-def test_plain_pairs(text: str) -> None:
-    """The shortcut finds the same pairs, or the same error, as the careful way."""
+def test_fast_path_gives_the_same_pairs_or_error_as_the_full_parser(text: str) -> None:
     limits = Limits(max_key_bytes=3, max_value_bytes=5, max_pairs=3)
 
     def outcome() -> object:

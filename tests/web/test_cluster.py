@@ -1,4 +1,4 @@
-"""The routes for the cluster: state, members, leader, snapshots; and unknown paths."""
+"""The cluster routes (status, members, leader, snapshots), and unknown paths."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAMED = {"id": LEADER.id, "http": LEADER.http, "raft": LEADER.raft}
 
 
 class AgainstScript(SynchronousTestCase):
-    """A server whose answers the test decides."""
+    """Base class for tests against a server with scripted responses."""
 
     def setUp(self) -> None:
         self.server = ScriptedServer()
@@ -30,7 +30,7 @@ class AgainstScript(SynchronousTestCase):
 
 
 class StatusTests(AgainstScript):
-    def test_status(self) -> None:
+    def test_status_describes_the_node_its_leader_and_the_members(self) -> None:
         self.server.leader = LEADER
         learner = evolve(OTHER, suffrage=Suffrage.LEARNER)
         self.server.configuration = Configuration((ME, LEADER, learner))
@@ -89,13 +89,13 @@ class StatusTests(AgainstScript):
             "weaknesses": [],
         }
 
-    def test_without_leader(self) -> None:
+    def test_status_without_a_leader_lists_all_members_as_followers(self) -> None:
         self.server.leader = None
         status = self.ask("GET", "/status").json
         assert status["leader"] is None
         assert [one["id"] for one in status["followers"]] == ["node0", "node1", "node2"]
 
-    def test_outside_of_any_cluster(self) -> None:
+    def test_status_of_a_node_outside_any_cluster_has_no_members(self) -> None:
         self.server.leader = self.server.cluster_id = None
         self.server.configuration = Configuration()
         status = self.ask("GET", "/status").json
@@ -105,15 +105,15 @@ class StatusTests(AgainstScript):
 
 
 class JoinTests(AgainstScript):
-    def test_joined(self) -> None:
+    def test_join_adds_the_node_and_returns_the_index(self) -> None:
         self.server.outcome = 12
         answer = self.ask("POST", "/join", JOIN)
         assert (answer.code, answer.json) == (200, {"index": 12, "id": "node2"})
         [(newcomer, _)] = self.server.newcomers
         assert newcomer == OTHER
 
-    def test_http_is_optional(self) -> None:
-        """The two fields of the original are enough; an empty ``http`` means none."""
+    def test_http_address_is_optional_when_joining(self) -> None:
+        """The original hraftd's two fields suffice; an empty ``http`` means none."""
         self.server.outcome = 12
         for more in ({}, {"http": ""}):
             content = {"id": "node2", "addr": "localhost:12002", **more}
@@ -121,7 +121,7 @@ class JoinTests(AgainstScript):
             newcomer, _ = self.server.newcomers.pop()
             assert newcomer == evolve(OTHER, http="")
 
-    def test_malformed(self) -> None:
+    def test_malformed_join_request_is_refused(self) -> None:
         for content in (
             b"",
             b"[]",
@@ -152,8 +152,8 @@ class JoinTests(AgainstScript):
             assert answer.json["error"]
         assert self.server.newcomers == []
 
-    def test_localhost_of_another_machine(self) -> None:
-        """Another machine cannot name itself as localhost; its own name works."""
+    def test_remote_node_cannot_join_with_a_localhost_address(self) -> None:
+        """It can join under its own host name."""
         elsewhere = IPv4Address("TCP", "192.0.2.7", 50000)
         self.patch(Request, "getClientAddress", lambda _: elsewhere)
         self.server.outcome = 12
@@ -168,7 +168,7 @@ class JoinTests(AgainstScript):
 
 
 class NodesTests(AgainstScript):
-    def test_nodes(self) -> None:
+    def test_nodes_route_lists_the_members_and_the_leader(self) -> None:
         self.server.leader = LEADER
         nonvoter = evolve(OTHER, suffrage=Suffrage.NONVOTER)
         self.server.configuration = Configuration((ME, LEADER, nonvoter))
@@ -188,11 +188,11 @@ class NodesTests(AgainstScript):
             "waits_for": None,
             "reachable": True,
         }
-        # It has no link to itself, and needs none.
+        # A node has no link to itself, and does not need one.
         assert (me["id"], me["reachable"]) == ("node0", True)
         assert (other["suffrage"], other["reachable"]) == ("nonvoter", False)
 
-    def test_without_leader(self) -> None:
+    def test_nodes_route_is_empty_without_members_or_a_leader(self) -> None:
         self.server.leader = None
         self.server.configuration = Configuration()
         assert self.ask("GET", "/nodes").json == {
@@ -205,7 +205,7 @@ class NodesTests(AgainstScript):
 
 
 class RemovalTests(AgainstScript):
-    def test_removed(self) -> None:
+    def test_removing_a_node_returns_its_id_and_the_index(self) -> None:
         self.server.outcome = 15
         for server_id, path in (
             ("node2", "node2"),
@@ -216,7 +216,7 @@ class RemovalTests(AgainstScript):
             assert (answer.code, answer.json) == (200, {"index": 15, "id": server_id})
             assert self.server.asked.pop()[:2] == ("remove_server", (server_id,))
 
-    def test_forced(self) -> None:
+    def test_force_parameter_is_passed_to_the_removal(self) -> None:
         self.server.outcome = 15
         for query, forced in (
             ("force", True),
@@ -229,27 +229,27 @@ class RemovalTests(AgainstScript):
 
 
 class LeaderTests(AgainstScript):
-    def test_leader(self) -> None:
+    def test_leader_route_returns_the_leader_and_its_term(self) -> None:
         self.server.leader = LEADER
         answer = self.ask("GET", "/leader")
         assert (answer.code, answer.json) == (200, {"leader": NAMED, "term": 3})
         assert self.ask("HEAD", "/leader").code == 200
         assert self.ask("GET", "/leader?id=node1").code == 400
 
-    def test_no_leader(self) -> None:
+    def test_leader_route_returns_503_without_a_leader(self) -> None:
         self.server.leader = None
         answer = self.ask("GET", "/leader")
         assert answer.code == 503
         assert "Retry-After" in answer.headers
 
-    def test_transfer(self) -> None:
+    def test_leadership_is_transferred_to_the_named_node(self) -> None:
         self.server.outcome = 4
         answer = self.ask("POST", "/leader", {"id": "node1"})
         assert (answer.code, answer.json) == (200, {"leader": NAMED, "term": 4})
         assert self.server.asked.pop()[:2] == ("transfer_leadership", ("node1",))
 
-    def test_transfer_to_the_best(self) -> None:
-        """Without an id the leader chooses, and this node may not know whom yet."""
+    def test_transfer_without_an_id_lets_the_leader_choose(self) -> None:
+        """The responding node may not know yet which successor was chosen."""
         for body in (None, b"", b"{}"):
             self.server.leader, self.server.outcome = LEADER, 3
             answer = self.ask("POST", "/leader", body)
@@ -260,7 +260,7 @@ class LeaderTests(AgainstScript):
 
 
 class SnapshotTests(AgainstScript):
-    def test_taken(self) -> None:
+    def test_snapshot_route_returns_the_index_term_and_size(self) -> None:
         configuration = self.server.configuration
         self.server.outcome = Snapshot(9, 3, configuration, 1234, b"digest")
         for body in (None, b"{}"):
@@ -270,8 +270,7 @@ class SnapshotTests(AgainstScript):
 
 
 class RoutingTests(AgainstScript):
-    def test_unknown_paths(self) -> None:
-        """404 for any path that is no route, with any method; nothing is half there."""
+    def test_unknown_path_returns_404_for_any_method(self) -> None:
         for path in (
             *("//", "/favicon.ico", "/keys", "/status/x", "/join/x", "/Key"),
             *("/nodes/", "/nodess", "/leader/", "/leader/x", "/snapshot/x"),

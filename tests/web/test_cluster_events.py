@@ -1,4 +1,4 @@
-"""What the pages of a cluster are told when its members come and go."""
+"""The events that a node's web page receives as members come and go."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.web.test_anywhere import Cluster
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    """Start three nodes that find each other's HTTP APIs; ``a`` leads."""
+    """Start three nodes that can reach each other over HTTP; ``a`` is the leader."""
     cluster = Cluster()
     monkeypatch.setattr(
         "hraftd.client.connections.Connections",
@@ -51,8 +51,8 @@ def story(page: Stream) -> list[str]:
     ]
 
 
-def test_a_follower_asks_the_leader(cluster: Cluster) -> None:
-    """Its page shows all logs; if the leader is not reached, they are not known."""
+def test_follower_gets_the_log_positions_from_the_leader(cluster: Cluster) -> None:
+    """Its page shows every member's log, or unknown if the leader is unreachable."""
     page = Stream(cluster.network.sites["b:11000"], "/events")
     assert last_of(page)["c"]["last"] is None
     pass_time(cluster, 1.0)
@@ -66,13 +66,13 @@ def test_a_follower_asks_the_leader(cluster: Cluster) -> None:
     assert last_of(page)["b"]["last"] == index
 
 
-def test_after_a_refusal() -> None:
-    """An open page goes on when the nodes have new passwords."""
+def test_leader_report_reconnects_after_its_password_is_refused() -> None:
+    """An open page keeps working after the nodes get new passwords."""
     member = {"id": "b", "match_index": 1, "last_contact_ms": 2}
     answers = [{"error": "this needs a user"}, {"nodes": [member], "leader": "a"}]
 
     class Connection:
-        """Gets one answer with the credentials of its time."""
+        """Gets one response, using the credentials current when it was opened."""
 
         def __init__(self) -> None:
             self._reply = SimpleNamespace(content=answers.pop(0))
@@ -92,8 +92,9 @@ def test_after_a_refusal() -> None:
     assert answers == []
 
 
-def test_the_leader_dies(cluster: Cluster) -> None:
-    """An open page and one that is opened later tell the same story."""
+def test_open_and_new_pages_show_the_same_history_of_a_failover(
+    cluster: Cluster,
+) -> None:
     page = Stream(cluster.network.sites["b:11000"], "/events")
     before = len(story(page))
     cluster.group.kill("a")
@@ -107,8 +108,8 @@ def test_the_leader_dies(cluster: Cluster) -> None:
     assert last_of(later)["a"]["state"] == "lost"
 
 
-def test_while_no_page_is_open(cluster: Cluster) -> None:
-    """A member that was away for a while is in the story; a removed node tells none."""
+def test_member_outage_is_recorded_while_no_page_is_open(cluster: Cluster) -> None:
+    """A removed node does not go on recording such events."""
     pass_time(cluster, 2.0)
     cluster.group.kill("c")
     pass_time(cluster, 2.0)
@@ -125,8 +126,8 @@ def test_while_no_page_is_open(cluster: Cluster) -> None:
     )
 
 
-def test_no_write_looks_for_pages(cluster: Cluster) -> None:
-    """A write compares its keys with nothing if nobody watches keys."""
+def test_open_page_adds_no_prefix_matching_to_writes(cluster: Cluster) -> None:
+    """A write's keys are matched against prefixes only if a client watches keys."""
     site = cluster.network.sites["a:11000"]
     prefixes = cluster.group.stores["a"].history.prefixes
     page, watcher = Stream(site, "/events"), Stream(site, "/watch")
@@ -137,7 +138,7 @@ def test_no_write_looks_for_pages(cluster: Cluster) -> None:
     assert prefixes.lengths == []
 
 
-def test_the_past_is_limited(cluster: Cluster) -> None:
+def test_event_history_is_bounded(cluster: Cluster) -> None:
     server = cluster.group.servers["b"]
     timeline = Timeline(server, cluster.group.clock)
     silences = ({"c": 5.0}, {})
@@ -150,8 +151,8 @@ def test_the_past_is_limited(cluster: Cluster) -> None:
     assert times == sorted(times)
 
 
-def test_a_slow_page(cluster: Cluster) -> None:
-    """A page that does not read misses reports, but no change, until it is dropped."""
+def test_slow_page_misses_status_reports_but_not_changes(cluster: Cluster) -> None:
+    """A page that keeps failing to read is eventually disconnected."""
     page = Stream(cluster.network.sites["b:11000"], "/events")
     page.pause()
     count = len(told(page))

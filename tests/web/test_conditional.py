@@ -1,4 +1,4 @@
-"""``PUT``, conditions, transactions and tokens over HTTP, at a leader."""
+"""``PUT``, preconditions, transactions and idempotency keys on a leader."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 
 class PutTests(AgainstOneNode):
     def put(self, path: str, body: bytes, **headers: str) -> Answer:
-        """Put a value there; underscores in names of headers are dashes."""
+        """PUT a value. Underscores in header names become dashes."""
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         return self.ask("PUT", path, body, named)
 
-    def test_put(self) -> None:
+    def test_put_stores_the_body_verbatim_and_returns_an_etag(self) -> None:
         for value in ('{"foo": "bar"}', "", "x", "é\n\x00", "[1"):
             answer = self.put("/key/a/b", value.encode())
             index = answer.json["index"]
@@ -26,7 +26,7 @@ class PutTests(AgainstOneNode):
             assert self.node.store.get("a/b") == Versioned(value, index)
             assert self.ask("GET", "/key/a/b").json == {"a/b": value}
 
-    def test_entity_tag(self) -> None:
+    def test_etag_is_the_index_of_the_last_write_to_the_key(self) -> None:
         index = self.set(a="1", b="1").json["index"]
         self.set(b="2")
         for method in ("GET", "HEAD"):
@@ -34,7 +34,7 @@ class PutTests(AgainstOneNode):
             assert self.ask(method, "/key/b").headers["ETag"] == f'"{index + 1}"'
             assert "ETag" not in self.ask(method, "/key/c").headers
 
-    def test_if_match(self) -> None:
+    def test_put_with_a_stale_if_match_fails_with_412(self) -> None:
         tag = self.put("/key/a", b"1").headers["ETag"]
         answer = self.put("/key/a", b"2", If_Match=tag)
         assert answer.code == 200
@@ -51,8 +51,8 @@ class PutTests(AgainstOneNode):
         assert self.put("/key/a", b"5", If_Match="*").code == 200
         assert self.ask("GET", "/key/a").json == {"a": "5"}
 
-    def test_if_match_without_the_key(self) -> None:
-        """A missing key matches no tag, and the answer says that it is missing."""
+    def test_if_match_fails_for_a_missing_key(self) -> None:
+        """The response says that the key is missing."""
         for tag in ("*", '"7"', '"other"'):
             answer = self.put("/key/a", b"1", If_Match=tag)
             assert answer.code == 412
@@ -61,8 +61,7 @@ class PutTests(AgainstOneNode):
             assert "ETag" not in answer.headers
         assert len(self.node.store) == 0
 
-    def test_if_none_match(self) -> None:
-        """``*`` creates a key, but never replaces its value."""
+    def test_if_none_match_star_creates_but_never_overwrites(self) -> None:
         first = self.put("/key/a", b"1", If_None_Match="*")
         assert first.code == 200
         answer = self.put("/key/a", b"2", If_None_Match="*")
@@ -72,8 +71,7 @@ class PutTests(AgainstOneNode):
         assert self.put("/key/a", b"2", If_None_Match='"1"').code == 200
         assert self.put("/key/b", b"1", If_None_Match=tag).code == 200
 
-    def test_not_modified(self) -> None:
-        """``GET`` with If-None-Match, as long as nothing has changed."""
+    def test_get_with_if_none_match_returns_304_while_unchanged(self) -> None:
         tag = self.put("/key/a", b"1").headers["ETag"]
         for value in (tag, "*", f"W/{tag}", f'"1", {tag}'):
             for method in ("GET", "HEAD"):
@@ -89,15 +87,14 @@ class PutTests(AgainstOneNode):
         assert self.ask("GET", "/key/b", None, {"If-None-Match": "*"}).code == 404
         assert self.ask("GET", "/key/b", None, {"If-None-Match": "x"}).code == 400
 
-    def test_connection_goes_on_behind_a_304(self) -> None:
-        """A 304 ends where it ends: the next answer on that connection is whole."""
+    def test_connection_is_reusable_after_a_304(self) -> None:
         tag = self.put("/key/a", b"1").headers["ETag"]
         for _ in range(3):
             pending = self.browser.start("GET", "/key/a", None, {"If-None-Match": tag})
             assert self.successResultOf(pending).code == 304
             assert self.ask("GET", "/key/a").json == {"a": "1"}
 
-    def test_get_if_match(self) -> None:
+    def test_get_with_a_stale_if_match_fails_with_412(self) -> None:
         tag = self.put("/key/a", b"1").headers["ETag"]
         assert self.ask("GET", "/key/a", None, {"If-Match": tag}).code == 200
         self.put("/key/a", b"2")
@@ -105,8 +102,7 @@ class PutTests(AgainstOneNode):
         assert (answer.code, answer.json["value"]) == (412, "2")
         assert self.ask("GET", "/key/b", None, {"If-Match": "*"}).code == 412
 
-    def test_only_for_one_key(self) -> None:
-        """All other routes refuse preconditions, and do nothing."""
+    def test_preconditions_are_refused_except_on_single_key_routes(self) -> None:
         self.set(a="1")
         before = self.node.server.status().last_log_index
         for method, path in (
@@ -125,8 +121,8 @@ class TokenTests(AgainstOneNode):
     def once(self, method: str, path: str, body: bytes | None, token: str) -> Answer:
         return self.ask(method, path, body, {"Idempotency-Key": token})
 
-    def test_retries(self) -> None:
-        """Each kind is answered as the first time, and does nothing (jetcd 0.8.2)."""
+    def test_retried_write_gets_the_first_response_and_has_no_effect(self) -> None:
+        """Every kind of write is checked (jetcd 0.8.2)."""
         self.set(a="0")
         for token, request in enumerate(
             [
@@ -147,8 +143,7 @@ class TokenTests(AgainstOneNode):
             assert self.node.store.get("a") == Versioned("other", others)
             self.ask("DELETE", "/key/a") if token == 4 else None
 
-    def test_failed_precondition(self) -> None:
-        """A retry gets the first 412 again, with the value of that time."""
+    def test_retry_gets_the_original_412_and_value(self) -> None:
         self.set(a="1")
         headers = {"If-None-Match": "*", "Idempotency-Key": "t"}
         first = self.ask("PUT", "/key/a", b"2", headers)
@@ -167,7 +162,7 @@ class ListingTests(AgainstOneNode):
         assert answer.json["index"] == self.node.server.status().last_applied
         return [one["key"] for one in answer.json["keys"]], answer.json["more"]
 
-    def test_prefix_and_after(self) -> None:
+    def test_listing_is_filtered_by_prefix_and_after(self) -> None:
         self.set(**{"a": "", "a/1": "", "a/2": "", "a/\U0010ffff": "", "b": ""})
         assert self.listed("?prefix=a/") == (["a/1", "a/2", "a/\U0010ffff"], False)
         assert self.listed("?prefix=a%2F&after=a%2F1")[0] == ["a/2", "a/\U0010ffff"]
@@ -178,8 +173,7 @@ class ListingTests(AgainstOneNode):
         assert self.listed("?prefix=&after=")[0][0] == "a"
         assert self.listed("?after=a/2")[0] == ["a/\U0010ffff", "b"]
 
-    def test_large_values(self) -> None:
-        """A page of large values has fewer keys than it may."""
+    def test_page_of_large_values_has_fewer_keys_than_the_limit(self) -> None:
         for key in "abc":
             self.set(**{key: "x" * 600_000})
         assert self.listed() == (["a", "b"], True)

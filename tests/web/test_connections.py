@@ -1,4 +1,4 @@
-"""A limited number of connections: idle ones make room, busy ones stay."""
+"""The connection limit: idle connections are evicted, and busy ones are kept."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Crowd:
         )
 
     def connect(self) -> StringTransport | None:
-        """Open a connection a second later; ``None`` if the node refuses it."""
+        """Open a connection one second later; return ``None`` if it is refused."""
         self.clock.advance(1)
         channel = self.site.buildProtocol(None)
         if channel is None:
@@ -47,8 +47,8 @@ class Crowd:
         return transport
 
 
-def test_the_longest_idle_makes_room() -> None:
-    """One that was used lately stays, whichever lane has served it."""
+def test_longest_idle_connection_is_evicted_first() -> None:
+    """A recently used connection is kept, whichever lane served it."""
     crowd = Crowd()
     clients = [crowd.connect() for _ in range(LIMIT)]
     crowd.clock.advance(1)
@@ -61,8 +61,8 @@ def test_the_longest_idle_makes_room() -> None:
     assert len(crowd.site.channels) == LIMIT
 
 
-def test_requests_in_progress_stay() -> None:
-    """If nobody is idle, new clients are refused, and one log line tells how many."""
+def test_new_clients_are_refused_while_all_connections_are_busy() -> None:
+    """A single log line reports how many were refused."""
     events: list[dict[str, object]] = []
     crowd = Crowd()
     clients = [crowd.connect() for _ in range(LIMIT)]
@@ -83,7 +83,7 @@ def test_requests_in_progress_stay() -> None:
     assert not any(client.disconnecting for client in clients)
 
 
-def test_never_more_than_allowed() -> None:
+def test_connection_count_never_exceeds_the_limit() -> None:
     crowd = Crowd()
     clients = [crowd.connect() for _ in range(100)]
     assert len(crowd.site.channels) == LIMIT
@@ -92,8 +92,7 @@ def test_never_more_than_allowed() -> None:
     )
 
 
-def test_watchers_leave_room_for_others() -> None:
-    """They take three quarters of the connections at most."""
+def test_watchers_may_use_at_most_three_quarters_of_the_connections() -> None:
     crowd = Crowd()
     clients = [crowd.connect() for _ in range(LIMIT)]
     for client in clients:

@@ -1,4 +1,4 @@
-"""What all answers have in common, whichever route, status or lane they come from."""
+"""What all responses have in common, whatever their route, status or lane."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.web import Answer, OneNode, connect, received
 
 TAGGED = b'If-None-Match: "3"'
 
-#: The status, the request line, and perhaps a header.
+#: The expected status, the request line and a header.
 REQUESTS = [
     (200, b"GET /key/foo", b"Accept: */*"),
     (200, b"GET /key/foo", b"X-Not-For-The-Fast-Lane: 1"),
@@ -51,14 +51,14 @@ def exchange(node: OneNode, data: bytes) -> bytes:
 def ask(node: OneNode, data: bytes) -> Answer:
     written = exchange(node, data)
     if data.startswith(b"HEAD"):
-        # It has the length of an answer to GET, but nothing behind the header.
+        # The response has the Content-Length of a GET response, but no body.
         assert written.endswith(b"\r\n\r\n")
     [answer] = received(written)
     return answer
 
 
-def test_head_has_the_headers_of_get() -> None:
-    """``HEAD`` has all headers that ``GET`` has, also where that is a stream."""
+def test_head_has_the_same_headers_as_get() -> None:
+    """The headers match even where ``GET`` returns a stream."""
     node = OneNode(Clock())
     for path in (
         b"/key",
@@ -79,14 +79,15 @@ def test_head_has_the_headers_of_get() -> None:
             lines = head.split(b"\r\n")
             headers.append({line for line in lines if not line.startswith(b"Date")})
         if path == b"/metrics":
-            # The figures differ from one moment to the next, and so may their length.
+            # The metrics change from one moment to the next, and so may their length.
             headers = [{line.split(b":")[0] for line in lines} for lines in headers]
         assert headers[0] == headers[1], path
 
 
 @pytest.mark.parametrize(("code", "line", "header"), REQUESTS)
-def test_every_answer(code: int, line: bytes, header: bytes) -> None:
-    """Caches must ask again before they use any answer, and each ends its last line."""
+def test_every_response_is_no_cache_and_ends_with_a_newline(
+    code: int, line: bytes, header: bytes
+) -> None:
     node = OneNode(Clock())
     written = ask(
         node,

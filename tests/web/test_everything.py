@@ -1,9 +1,9 @@
 """
-All that can be done with keys, at every node of a cluster of three: as it is at first,
-and after a leader has died, all have started again from snapshots, or one was sent one.
+Every key operation on every node of a three-node cluster: when it is new, after a
+failover, after a restart from snapshots, and after a snapshot installation.
 
-With the fast lane and without. What only one of these has to do with is tested at more
-length elsewhere; here it is seen that none of them makes any difference.
+Each case runs with and without the fast lane. The individual features are tested in
+more depth elsewhere; this module checks that none of these events affects them.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def restart_from_snapshots(cluster: Cluster) -> None:
 
 
 def installed_snapshot(cluster: Cluster) -> None:
-    """Let one that was away get a snapshot, and lead."""
+    """Make a node that was cut off install a snapshot and become the leader."""
     cluster.group.cut("c")
     assert cluster.ask("a", "PUT", "/key/meanwhile", b"1").code == 200
     for name in "ab":
@@ -72,14 +72,14 @@ class Node:
         body: bytes | None = None,
         headers: dict[str, str] | None = None,
     ) -> Answer:
-        """Change something; have it passed on if this node does not lead."""
+        """Send a write, with forwarding if this node is not the leader."""
         if self.name != self.leader:
             path += "&forward" if "?" in path else "?forward"
         return self.cluster.ask(self.name, method, path, body, headers)
 
 
 def see_what_was(node: Node, first: Answer) -> None:
-    """Find what was written before, of the same version, and see it not done again."""
+    """Check that an earlier write kept its version, and that a retry has no effect."""
     index = first.json["index"]
     answer = node.get("/key/kept")
     assert (answer.json, answer.headers["ETag"]) == ({"kept": "1"}, f'"{index}"')
@@ -155,10 +155,9 @@ def see_the_cluster(node: Node) -> None:
 @pytest.mark.parametrize(
     "happens", [nothing, failover, restart, restart_from_snapshots, installed_snapshot]
 )
-def test_everywhere_and_afterwards(
+def test_all_operations_work_on_every_node_after_any_disruption(
     happens: Callable[[Cluster], None], fast_lane: bool
 ) -> None:
-    """Each node that is there does everything, whatever has happened."""
     cluster = Cluster(fast_lane=fast_lane)
     first = cluster.ask("b", "PUT", "/key/kept?forward", b"1", TOKEN)
     assert first.code == 200
@@ -166,8 +165,8 @@ def test_everywhere_and_afterwards(
     assert cluster.ask("b", "PUT", "/key/brief?ttl=30&forward", b"1").code == 200
     happens(cluster)
     assert cluster.found("brief") == {200}
-    # What passes until somebody leads is lost, and what has passed since the time was
-    # told last.
+    # Neither the time without a leader nor the time since the last timestamp entry
+    # counts towards the TTL.
     assert 30 - 1e-6 <= cluster.ends("brief", began) < 35
     for name in list(cluster.group.servers):
         node = Node(cluster, name)

@@ -1,8 +1,8 @@
 """
 Which requests take the fast lane, and how it behaves on a connection.
 
-That it answers what twisted.web would is shown in :mod:`tests.web.test_lanes`; here,
-that it is there at all, where it should be and nowhere else.
+:mod:`tests.web.test_lanes` shows that it responds exactly as twisted.web does. This
+module checks that it is used for the intended requests and for no others.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from tests.web.test_channel import GET, SET, STATUS, Wire, post
 
 
 class Visitor:
-    """A connection to a site, and how many requests on it twisted.web has seen."""
+    """A connection that counts how many of its requests reach twisted.web."""
 
     def __init__(self, site: HttpSite) -> None:
         self.seen = 0
@@ -66,7 +66,7 @@ FAST = [
     b"GET /key/foo?level=weak HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/foo?level=strong HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/foo?level=auto HTTP/1.1\r\nHost: x\r\n\r\n",
-    # As curl, wrk and Python's requests write them.
+    # Requests as sent by curl, wrk and Python's requests.
     b"GET /key/foo HTTP/1.1\r\nHost: localhost:11000\r\nUser-Agent: curl/8.5.0\r\n"
     b"Accept: */*\r\n\r\n",
     post(
@@ -77,7 +77,7 @@ FAST = [
     ),
     b"GET /key/foo HTTP/1.1\r\nHost: localhost:11000\r\nUser-Agent: requests/2\r\n"
     b"Accept-Encoding: gzip, deflate\r\nAccept: */*\r\nConnection: keep-alive\r\n\r\n",
-    # As the clients of hraftd write them.
+    # Requests as sent by hraftd's own clients.
     b"PUT /key/foo HTTP/1.1\r\nContent-Length: 3\r\nIdempotency-Key: 0a1b\r\n"
     b"Host: localhost:11000\r\n\r\nbar",
     post(b'{"foo": "bar"}', b"Idempotency-Key: 0a1b"),
@@ -91,7 +91,7 @@ FAST = [
     post(b'{"then": [{"get": "foo"}]}').replace(b"/key", b"/txn"),
 ]
 
-#: One for each reason; :mod:`tests.web.test_reading` has more.
+#: One request per reason to fall back; :mod:`tests.web.test_reading` has more.
 OTHERS = [
     STATUS,
     post(b"[]"),
@@ -111,8 +111,7 @@ OTHERS = [
 
 
 @pytest.mark.parametrize("request_", FAST)
-def test_requests_for_the_fast_lane(request_: bytes) -> None:
-    """The requests that the fast lane is for never reach twisted.web."""
+def test_eligible_requests_never_reach_twisted_web(request_: bytes) -> None:
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
     for _ in range(3):
@@ -123,8 +122,8 @@ def test_requests_for_the_fast_lane(request_: bytes) -> None:
 
 
 @pytest.mark.parametrize("request_", OTHERS)
-def test_others_do_not(request_: bytes) -> None:
-    """All others reach twisted.web, also on the same connection, between fast ones."""
+def test_other_requests_fall_back_to_twisted_web(request_: bytes) -> None:
+    """They fall back even between fast requests on the same connection."""
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
     visitor.ask(GET)
@@ -137,8 +136,8 @@ def test_others_do_not(request_: bytes) -> None:
 
 
 @pytest.mark.parametrize("request_", [GET, SET])
-def test_requests_in_pieces(request_: bytes) -> None:
-    """Only a head in pieces goes to twisted.web, and the next request does not."""
+def test_split_request_falls_back_only_if_its_head_is_split(request_: bytes) -> None:
+    """The following request takes the fast lane again."""
     head = request_.index(b"\r\n\r\n") + 4
     for end in range(1, len(request_)):
         clock = Clock()
@@ -150,8 +149,7 @@ def test_requests_in_pieces(request_: bytes) -> None:
         assert len(visitor.told()) == 2
 
 
-def test_reads_without_waiting_for_answers() -> None:
-    """None reaches twisted.web, wherever the bytes break off."""
+def test_pipelined_reads_stay_in_the_fast_lane_wherever_they_are_split() -> None:
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
     for end in range(1, len(GET)):
@@ -160,7 +158,7 @@ def test_reads_without_waiting_for_answers() -> None:
         visitor.ask(GET[end:] + GET)
         assert len(visitor.told()) == 2
     assert visitor.seen == 0
-    # What turns out to be for twisted.web comes there whole.
+    # A request that turns out to need twisted.web is handed over intact.
     visitor.ask(GET + b"GET /key")
     visitor.ask(b"?limit=0 HTTP/1.1\r\nHost: x\r\n\r\n" + GET)
     assert len(visitor.told()) == 3
@@ -176,7 +174,7 @@ def test_reads_without_waiting_for_answers() -> None:
     ids=["listing", "long body"],
 )
 def test_requests_for_many_keys_take_turns(heavy: bytes) -> None:
-    """A crowd of them does not hold up a read of one key, or the Raft server."""
+    """A flood of them does not delay single-key reads or the Raft server."""
     clock, store = Clock(), KeyValueStore()
     server = ScriptedServer(outcome=Applied(1, None))
 
@@ -201,7 +199,7 @@ def test_requests_for_many_keys_take_turns(heavy: bytes) -> None:
     assert reader.seen == 0
 
 
-def test_routes_are_counted_by_their_names_from_the_first_request_on() -> None:
+def test_first_request_is_already_counted_under_its_route_name() -> None:
     clock = Clock()
     site = OneNode(clock).site
     Visitor(site).ask(post(b'{"then": [{"get": "a"}]}').replace(b"/key", b"/txn"))
@@ -209,7 +207,7 @@ def test_routes_are_counted_by_their_names_from_the_first_request_on() -> None:
     assert site._traffic.tallies["/txn", "POST"].codes == {200: 1}
 
 
-def test_without_it() -> None:
+def test_fast_lane_can_be_disabled() -> None:
     clock = Clock()
     node = OneNode(clock)
     visitor = Visitor(HttpSite(node.requests, node.server, clock, fast_lane=False))
@@ -217,7 +215,7 @@ def test_without_it() -> None:
     assert visitor.seen == 2
 
 
-def test_together() -> None:
+def test_pipelined_responses_are_sent_in_one_write() -> None:
     visitor = Visitor(OneNode(Clock()).site)
     written: list[bytes] = []
     visitor.transport.write = written.append
@@ -229,7 +227,7 @@ def test_together() -> None:
 
 
 class WaitingTests(Wire):
-    """A write in the fast lane that is not answered at once."""
+    """A fast-lane write whose response is still pending."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -237,8 +235,7 @@ class WaitingTests(Wire):
         self.send(SET)
         [(_, self.write)] = self.server.proposed
 
-    def test_nothing_overtakes(self) -> None:
-        """Requests behind the write are answered after it, in either lane."""
+    def test_pipelined_requests_do_not_overtake_a_pending_write(self) -> None:
         self.send(GET)
         self.send(STATUS[:10])
         self.send(STATUS[10:] + GET + SET)
@@ -248,25 +245,25 @@ class WaitingTests(Wire):
         self.server.proposed[1][1].callback(Applied(2, None))
         assert self.codes == [200, 404, 200, 404, 200]
 
-    def test_half_a_request_behind_it(self) -> None:
+    def test_partial_request_after_a_pending_write_is_served_later(self) -> None:
         self.send(GET[:20])
         self.write.callback(Applied(1, None))
         assert self.codes == [200]
         self.send(GET[20:] + GET)
         assert self.codes == [200, 404, 404]
 
-    def test_what_is_sent_meanwhile_is_bounded(self) -> None:
-        """A client that goes on sending is not read until the answer is there."""
+    def test_input_buffered_during_a_pending_write_is_bounded(self) -> None:
+        """Reading from the client is paused until the response is ready."""
         self.send(GET * 1000)
         assert self.transport.producerState == "paused"
         self.write.callback(Applied(1, None))
         assert self.codes == [200] + [404] * 1000
         assert self.transport.producerState == "producing"
 
-    def test_client_goes_away(self) -> None:
+    def test_disconnect_during_a_write_is_counted_but_not_logged(self) -> None:
         """
-        The write counts as one without an answer, and nothing is logged, also when its
-        outcome comes.
+        The write is counted as unanswered. Nothing is logged, even when its outcome
+        arrives.
         """
         self.send(GET)
         self.lose()
@@ -277,7 +274,7 @@ class WaitingTests(Wire):
         tally = self.site._traffic.tally(b"POST", b"/key")
         assert (tally.codes, tally.is_timed) == ({None: 1}, False)
 
-    def test_stopping(self) -> None:
+    def test_pending_write_gets_its_response_during_shutdown(self) -> None:
         gone = self.site.disconnect()
         self.clock.advance(CLOSE_SECONDS / 2)
         self.write.callback(Applied(1, None))
@@ -286,8 +283,7 @@ class WaitingTests(Wire):
         self.successResultOf(gone)
         assert_quiet(self.clock)
 
-    def test_no_timeout(self) -> None:
-        """A client that waits for an answer is not idle."""
+    def test_client_waiting_for_a_response_is_not_timed_out_as_idle(self) -> None:
         self.requests = Gateway(
             self.server, KeyValueStore(), self.clock, write_timeout=10 * TIMEOUT
         )
@@ -304,7 +300,7 @@ class WaitingTests(Wire):
         self.clock.advance(1)
         assert self.transport.disconnecting
 
-    def test_duration(self) -> None:
+    def test_duration_metric_includes_the_wait_for_the_write(self) -> None:
         self.clock.advance(0.2)
         self.write.callback(Applied(1, None))
         durations = self.site._traffic.tally(b"POST", b"/key").durations
@@ -312,7 +308,7 @@ class WaitingTests(Wire):
 
 
 class TimeoutTests(Wire):
-    def test_each_answer_gives_new_time(self) -> None:
+    def test_each_response_resets_the_idle_timeout(self) -> None:
         for _ in range(5):
             self.clock.advance(TIMEOUT - 1)
             self.send(GET)
@@ -323,8 +319,7 @@ class TimeoutTests(Wire):
         self.lose()
         assert_quiet(self.clock)
 
-    def test_a_read_that_does_not_end(self) -> None:
-        """An incomplete read has one timeout, however slowly its bytes arrive."""
+    def test_trickling_bytes_do_not_extend_the_timeout_of_a_read(self) -> None:
         self.send(GET + GET[:-3])
         self.clock.advance(TIMEOUT - 1)
         self.send(GET[-3:-2])
@@ -332,8 +327,9 @@ class TimeoutTests(Wire):
         self.clock.advance(1)
         assert self.transport.disconnecting
 
-    def test_a_request_that_does_not_end(self) -> None:
-        """Requests that were answered before it do not extend its timeout."""
+    def test_incomplete_request_times_out_despite_earlier_responses(
+        self,
+    ) -> None:
         self.send(GET)
         self.clock.advance(1)
         self.send(GET + SET[:-1])
@@ -343,8 +339,7 @@ class TimeoutTests(Wire):
         self.clock.advance(1)
         assert self.transport.disconnecting
 
-    def test_nothing_is_served_behind_the_end(self) -> None:
-        """On a connection that is being closed, the fast lane serves nothing either."""
+    def test_nothing_is_served_on_a_closing_connection(self) -> None:
         self.clock.advance(TIMEOUT)
         self.channel.dataReceived(GET + SET)
         assert self.server.proposed == []
@@ -355,8 +350,8 @@ class TimeoutTests(Wire):
 
 
 class UnforeseenTests(Wire):
-    def test_answers_500(self) -> None:
-        """The log has the traceback, and the connection stays."""
+    def test_unexpected_error_returns_500_and_keeps_the_connection(self) -> None:
+        """The traceback is logged."""
         self.server.outcome = ZeroDivisionError()
         self.send(SET)
         self.server.outcome = None
@@ -371,7 +366,7 @@ class UnforeseenTests(Wire):
         tally = self.site._traffic.tally(b"POST", b"/key")
         assert tally.codes == {500: 3}
 
-    def test_answers_500_where_it_does_not_lead(self) -> None:
+    def test_unexpected_error_on_a_follower_returns_500(self) -> None:
         self.server.leads = False
         self.server.propose = lambda command: 1 / 0
         self.send(SET)
@@ -380,8 +375,7 @@ class UnforeseenTests(Wire):
 
 
 class GoneTests(Wire):
-    def test_clients_that_do_not_wait(self) -> None:
-        """Their requests are given up, and counted as not answered."""
+    def test_abandoned_requests_are_cancelled_and_counted_as_unanswered(self) -> None:
         self.server.outcome = None
         with_token = post(b'{"foo": "bar"}', b"Idempotency-Key: 0a1b")
         fresh = GET.replace(b"foo ", b"foo?level=linearizable ")
@@ -397,12 +391,14 @@ class GoneTests(Wire):
 
 @pytest.mark.parametrize("fast_lane", [True, False])
 @pytest.mark.parametrize("request_", [GET, STATUS.replace(b"status", b"key")])
-def test_who_does_not_read_is_not_answered(fast_lane: bool, request_: bytes) -> None:
+def test_responses_pause_while_a_client_does_not_read(
+    fast_lane: bool, request_: bytes
+) -> None:
     """
-    A client that sends requests on and on and takes no answer gets no more of them.
+    A client that keeps sending requests without reading gets no more responses.
 
-    What waits for it stays below two answers more than what a transport keeps before
-    it says that this is enough. When it reads, everything comes, in order.
+    The buffered data exceeds the transport's limit by less than two responses. Once the
+    client reads, all responses arrive in order.
     """
     clock = Clock()
     store = KeyValueStore()
@@ -427,15 +423,14 @@ def test_who_does_not_read_is_not_answered(fast_lane: bool, request_: bytes) -> 
     line.drain()
     assert line.reads
     assert [answer.code for answer in received(line.received)] == [200] * sent
-    # And it is served as ever.
+    # After that, the client is served as usual.
     channel.dataReceived(GET)
     assert line.drain().endswith(b'"%b"}\n' % (b"x" * 30_000))
     channel.connectionLost(Failure(ConnectionLost()))
     line.close()
 
 
-def test_answers_that_are_known() -> None:
-    """A read that comes again is answered anew whenever the key has changed since."""
+def test_cached_response_is_invalidated_when_the_key_changes() -> None:
     clock = Clock()
     node = OneNode(clock)
     visitor = Visitor(node.site)
@@ -457,7 +452,7 @@ def test_answers_that_are_known() -> None:
         visitor.ask(GET)
         [answer] = received(visitor.transport.value())
         visitor.transport.clear()
-        # Set to what it was, it has another version.
+        # Setting a key to the same value still gives it a new version.
         assert answer.json == {"foo": value.decode()}
         assert answer.headers["ETag"] == f'"{node.store.get("foo").index}"'
         assert node.store.get("foo").index > tag
@@ -468,7 +463,7 @@ def test_answers_that_are_known() -> None:
     assert sum(counted.durations.counts) == 13
 
 
-def test_known_answers_are_bounded() -> None:
+def test_response_cache_is_bounded() -> None:
     node = OneNode(Clock())
     visitor = Visitor(node.site)
     visitor.ask(GET)
@@ -487,8 +482,7 @@ def test_known_answers_are_bounded() -> None:
 @pytest.mark.parametrize(
     "text", ["", "bar", '"\\', "\n\x00\x7f", "é\u2028\U0001f600", "</"]
 )
-def test_pair_as_json(text: str) -> None:
-    """The body of a read, in both lanes, is the JSON that anybody would write."""
+def test_read_response_is_standard_json_in_both_lanes(text: str) -> None:
     node, key = OneNode(Clock()), f"k{text}"
     node.store.apply(9, set_command(key, text))
     visitor = Visitor(node.site)
@@ -497,8 +491,8 @@ def test_pair_as_json(text: str) -> None:
     assert answer.body == json.dumps({key: text}, ensure_ascii=False).encode() + b"\n"
 
 
-def test_a_new_route_is_fast_without_code_in_the_lane() -> None:
-    """It may answer at once, or with a Deferred."""
+def test_new_route_can_use_the_fast_lane_without_changes_to_it() -> None:
+    """The route may respond immediately or with a Deferred."""
     later: Deferred[bytes] = Deferred()
 
     class API:

@@ -1,4 +1,4 @@
-"""What is left of requests that are cut off."""
+"""Interrupted requests leave nothing behind in memory."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from tests.web.secure import Connection, SecureNodes, request
         request("POST /key", "app", '{"app/x": "1"}'),
     ],
 )
-def test_nothing_stays_in_memory(data: bytes) -> None:
+def test_interrupted_request_leaves_no_reference_cycle(data: bytes) -> None:
     """
-    A connection is in no reference cycle when it ends in the middle of a request.
+    A connection that closes in mid-request is not part of a reference cycle.
 
-    A node looks for cycles so seldom that they could fill its memory.
+    A node collects cycles so rarely that they could fill its memory.
     """
     node = SecureNodes(app="write:app/").nodes[0]
     connection = Connection(node)
     connection.channel.dataReceived(data)
     connection.lose()
-    # As a real transport does.
+    # Mimic a real transport.
     connection.transport.producer = None
     channel = ref(connection.channel)
     del connection.channel
     node.clock.pump([0.025] * 5)
-    # Without the search for cycles, which the tests turn off.
+    # No cycle collection has run: the tests disable it.
     assert channel() is None

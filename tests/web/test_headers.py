@@ -1,4 +1,4 @@
-"""Entity tags and tokens: what they mean, and what is refused."""
+"""Parsing entity tags and idempotency keys, and refusing invalid ones."""
 
 from __future__ import annotations
 
@@ -41,14 +41,16 @@ def with_header(name: str, *values: bytes) -> SimpleNamespace:
         ([b'"\xff"'], ()),
     ],
 )
-def test_tags(values: list[bytes], indexes: tuple[int, ...]) -> None:
+def test_entity_tags_are_parsed_into_indexes(
+    values: list[bytes], indexes: tuple[int, ...]
+) -> None:
     found = preconditions(with_header("If-Match", *values), "k")
     assert found.all == (ChangedAt("k", indexes),)
     found = preconditions(with_header("If-None-Match", *values), "k")
     assert found.all == (NotChangedAt("k", indexes),)
 
 
-def test_weak_tags() -> None:
+def test_weak_tags_count_only_for_if_none_match() -> None:
     """If-Match compares strongly, If-None-Match weakly (RFC 9110, 13.1)."""
     tags = b'W/"1", "2"'
     assert preconditions(with_header("If-Match", tags), "k").all == (
@@ -59,8 +61,8 @@ def test_weak_tags() -> None:
     )
 
 
-def test_only_weak_tags() -> None:
-    """If-Match with nothing but weak tags could never hold, and the error says why."""
+def test_if_match_with_only_weak_tags_is_refused() -> None:
+    """Such a condition could never hold, and the error says why."""
     for tags in (b'W/"47"', b'W/"1", W/"2"'):
         with pytest.raises(Refusal, match=r'send "42" instead of W/"42"') as refused:
             preconditions(with_header("If-Match", tags), "k")
@@ -69,14 +71,14 @@ def test_only_weak_tags() -> None:
 
 @pytest.mark.parametrize("name", ["If-Match", "If-None-Match"])
 @pytest.mark.parametrize("tags", [b'"*"', b'W/"*"', b'"1", "*"'])
-def test_star_in_quotes(name: str, tags: bytes) -> None:
-    """``"*"`` is refused. As a tag it would match nothing, and overwrite a lock."""
+def test_quoted_star_is_refused(name: str, tags: bytes) -> None:
+    """As a tag, ``"*"`` would match nothing, so a lock could be overwritten."""
     with pytest.raises(Refusal, match=r"takes \* without quotes") as refused:
         preconditions(with_header(name, tags), "k")
     assert refused.value.code == 400
 
 
-def test_any() -> None:
+def test_star_tests_whether_the_key_exists() -> None:
     assert preconditions(with_header("If-Match", b"*"), "k").all == (Exists("k"),)
     assert preconditions(with_header("If-None-Match", b" * "), "k").all == (
         Absent("k"),
@@ -92,7 +94,7 @@ def test_any() -> None:
         *(b'w/"1"', b'W/ "1"', b"W/1", b",", b'"a b"', b'"1";', b'"1", x', b"\xff"),
     ],
 )
-def test_malformed_tags(name: str, value: bytes) -> None:
+def test_malformed_entity_tags_are_refused(name: str, value: bytes) -> None:
     with pytest.raises(Refusal, match=f"{name} takes") as refused:
         preconditions(with_header(name, value), "k")
     assert refused.value.code == 400
@@ -100,8 +102,7 @@ def test_malformed_tags(name: str, value: bytes) -> None:
 
 @given(st.binary(max_size=30))
 @settings(deadline=None)
-def test_any_tags(value: bytes) -> None:
-    """Random bytes are either conditions or refused."""
+def test_random_if_match_header_is_either_parsed_or_refused(value: bytes) -> None:
     try:
         [condition] = preconditions(with_header("If-Match", value), "k").all
     except Refusal:
@@ -118,8 +119,9 @@ def test_any_tags(value: bytes) -> None:
         (NotChangedAt("k", (7,)), False, True),
     ],
 )
-def test_of_what_was_read(condition: Condition, of_7: bool, of_nothing: bool) -> None:
-    """Preconditions of a read mean the same as those of a write."""
+def test_preconditions_mean_the_same_for_reads_as_for_writes(
+    condition: Condition, of_7: bool, of_nothing: bool
+) -> None:
     assert are_met((condition,), Versioned("v", 7)) == of_7
     assert are_met((condition,), None) == of_nothing
     assert are_met((), None)
@@ -128,7 +130,7 @@ def test_of_what_was_read(condition: Condition, of_7: bool, of_nothing: bool) ->
 @pytest.mark.parametrize(
     "token", [b"x", b"8e03978e-40d5-43dd-bc93-6894a57f9324", b'"', b'a"b"', b"~" * 128]
 )
-def test_token(token: bytes) -> None:
+def test_valid_idempotency_key_is_accepted(token: bytes) -> None:
     assert idempotency_key(with_header("idempotency-key", token)) == token.decode()
     assert idempotency_key(with_header("X", token)) is None
 
@@ -137,8 +139,10 @@ def test_token(token: bytes) -> None:
     ("written", "token"),
     [(b'"k"', "k"), (b'"a\\"b\\\\c"', 'a"b\\c'), (b'"' + b"x" * 128 + b'"', "x" * 128)],
 )
-def test_token_in_quotes(written: bytes, token: str) -> None:
-    """The standard writes a token in quotes; it is the same one without them."""
+def test_quoted_idempotency_key_equals_the_unquoted_one(
+    written: bytes, token: str
+) -> None:
+    """The standard specifies the quoted form."""
     assert idempotency_key(with_header("Idempotency-Key", written)) == token
 
 
@@ -149,14 +153,14 @@ def test_token_in_quotes(written: bytes, token: str) -> None:
         *([b'""'], [b'"a b"'], [b'"' + b"x" * 129 + b'"']),
     ],
 )
-def test_no_token(values: list[bytes]) -> None:
-    """An invalid token is refused: without one, a retry would be applied again."""
+def test_invalid_idempotency_key_is_refused(values: list[bytes]) -> None:
+    """If it were ignored instead, a retry would be applied a second time."""
     with pytest.raises(Refusal, match="Idempotency-Key") as refused:
         idempotency_key(with_header("Idempotency-Key", *values))
     assert refused.value.code == 400
 
 
-def test_no_preconditions() -> None:
+def test_preconditions_are_refused_where_they_are_not_supported() -> None:
     no_preconditions(with_header("Accept", b"*"))
     for name in ("If-Match", "If-None-Match"):
         with pytest.raises(Refusal, match=name):

@@ -1,4 +1,4 @@
-"""The routes for keys: each row of the contract, and each error."""
+"""The key routes: every documented behaviour and every error."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.web import LEADER, ME, Answer, Browser, OneNode, ScriptedServer, ask
 
 
 class AgainstOneNode(SynchronousTestCase):
-    """A browser and a real cluster of one."""
+    """An HTTP client and a real single-node cluster."""
 
     limits = Limits()
 
@@ -50,7 +50,7 @@ class AgainstOneNode(SynchronousTestCase):
 
 
 class KeyTests(AgainstOneNode):
-    def test_post(self) -> None:
+    def test_post_responds_with_the_index_once_the_write_is_applied(self) -> None:
         pending = self.browser.start("POST", "/key", b'{"foo": "bar"}')
         self.assertNoResult(pending)
         assert len(self.node.store) == 0
@@ -59,20 +59,19 @@ class KeyTests(AgainstOneNode):
         assert answer.code == 200
         assert answer.json == {"index": self.node.store.get("foo").index}
 
-    def test_post_is_one_entry(self) -> None:
-        """All pairs of one body are one log entry: they share its index."""
+    def test_all_pairs_of_a_post_share_one_log_entry(self) -> None:
         before = self.node.server.status().last_log_index
         index = self.set(a="1", b="2", c="3").json["index"]
         assert {self.node.store.get(key).index for key in "abc"} == {index}
         assert self.node.server.status().last_log_index == before + 1
 
-    def test_unicode(self) -> None:
+    def test_unicode_keys_and_values_round_trip(self) -> None:
         self.set(**{"schlüssel 🗝": "wert ✓"})
         answer = self.ask("GET", "/key/schl%C3%BCssel%20%F0%9F%97%9D")
         assert answer.body == '{"schlüssel 🗝": "wert ✓"}\n'.encode()
 
-    def test_value_of_1_mib(self) -> None:
-        """A value may have 1 MiB of UTF-8; one byte more is a 413, and sets nothing."""
+    def test_value_is_limited_to_1_mib_of_utf8(self) -> None:
+        """One byte more gets a 413, and nothing is set."""
         value = "é" * (1 << 19)
         self.set(big=value)
         assert self.ask("GET", "/key/big").json == {"big": value}
@@ -81,14 +80,14 @@ class KeyTests(AgainstOneNode):
         assert self.node.store.get("a") is None
         assert self.node.store.get("big").value == value
 
-    def test_empty_query(self) -> None:
+    def test_empty_query_string_is_accepted(self) -> None:
         assert self.ask("POST", "/key?", b'{"a": "1"}').code == 200
 
 
 class SmallLimitsTests(AgainstOneNode):
     limits = Limits(max_key_bytes=4, max_value_bytes=8, max_body_bytes=64)
 
-    def test_limits(self) -> None:
+    def test_configured_key_value_and_body_limits_are_enforced(self) -> None:
         self.set(**{"éé": "éééé"})
         assert self.ask("PUT", "/key/abcd", "éééé".encode()).code == 200
         assert self.ask("PUT", "/key/abcd", b"123456789").code == 413
@@ -102,15 +101,14 @@ class SmallLimitsTests(AgainstOneNode):
 class LongKeyTests(AgainstOneNode):
     limits = Limits(max_key_bytes=64 * 1024)
 
-    def test_long_key_in_a_path(self) -> None:
-        """A key as long as allowed can be asked for, although it is encoded."""
+    def test_longest_allowed_key_fits_in_a_percent_encoded_path(self) -> None:
         key = "é" * (32 * 1024)
         self.set(**{key: "x"})
         assert self.ask("GET", "/key/" + "%C3%A9" * (32 * 1024)).json == {key: "x"}
 
 
-def test_malformed_is_malformed_everywhere() -> None:
-    """A follower refuses it itself, and does not name the leader."""
+def test_follower_refuses_a_malformed_request_itself() -> None:
+    """It does not refer the client to the leader."""
     server = ScriptedServer(outcome=NotLeader(LEADER))
     assert ask(server, ("POST", "/key", b"[]")).code == 400
     assert server.proposed == []
@@ -133,7 +131,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert all(method == "read_barrier" for method, _, _ in self.server.asked)
         return [assurance for _, (assurance,), _ in self.server.asked]
 
-    def test_levels(self) -> None:
+    def test_each_read_level_requests_the_matching_confirmation(self) -> None:
         for level, assurance in (
             ("weak", ReadConfirmation.NONE),
             ("linearizable", ReadConfirmation.MAJORITY),
@@ -144,7 +142,7 @@ class ReadLevelTests(SynchronousTestCase):
             assert self.assurances[-1] is assurance
         assert len(self.assurances) == 3
 
-    def test_read_is_after_the_barrier(self) -> None:
+    def test_value_is_read_after_the_read_barrier(self) -> None:
         requests = Gateway(self.server, self.store, self.clock)
         browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=linearizable")
@@ -156,8 +154,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.successResultOf(pending).json == {"foo": "new"}
         assert_quiet(self.clock)
 
-    def test_default_level(self) -> None:
-        """A node can be told which level to use; a request can ask for another one."""
+    def test_default_read_level_is_configurable_and_can_be_overridden(self) -> None:
         strict = {"read_level": ReadLevel.LINEARIZABLE}
         self.get("", **strict)
         self.get("?level=none", **strict)
@@ -165,8 +162,8 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.assurances == [ReadConfirmation.MAJORITY, ReadConfirmation.NONE]
         assert self.get("?freshness=1s", **strict).code == 400
 
-    def test_auto(self) -> None:
-        """``auto`` asks the leader at a voter, and reads the local state elsewhere."""
+    def test_auto_level_asks_the_leader_only_on_a_voter(self) -> None:
+        """Other nodes read their local state."""
         assert self.get("?level=auto").code == 200
         assert self.assurances == [ReadConfirmation.NONE]
         for suffrage in (Suffrage.NONVOTER, Suffrage.LEARNER):
@@ -177,8 +174,8 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.get("?level=auto").code == 200
         assert len(self.assurances) == 1
 
-    def test_freshness(self) -> None:
-        """503 if the state may be older; a tick counts as a whole."""
+    def test_read_returns_503_if_the_state_may_be_too_stale(self) -> None:
+        """A tick is counted in full."""
         for role, last_contact, freshness, code in (
             ("follower", 0.4, "500ms", 200),
             ("follower", 0.5, "500ms", 503),
@@ -194,7 +191,7 @@ class ReadLevelTests(SynchronousTestCase):
             assert (code == 503) == ("Retry-After" in answer.headers)
         assert self.assurances == []
 
-    def test_client_goes_away(self) -> None:
+    def test_read_barrier_is_cancelled_when_the_client_disconnects(self) -> None:
         requests = Gateway(self.server, self.store, self.clock)
         browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=strong")

@@ -1,9 +1,9 @@
 """
-The fast lane and twisted.web, side by side: whatever comes in, they answer the same.
+The fast lane and twisted.web respond identically to any input.
 
-Two equal nodes get the same bytes, split at the same places, at the same times. One has
-the fast lane and the other does without. What they write is compared byte for byte, but
-for the time in ``Date``; what they count and what they store is compared too.
+Two identical nodes, one with the fast lane and one without, receive the same bytes,
+split at the same places and at the same times. Their output is compared byte for byte,
+except for the ``Date`` header. Their metrics and stored data are compared too.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 LIMITS = Limits(max_key_bytes=20, max_value_bytes=40, max_body_bytes=300, max_pairs=3)
 
-#: What the keys of each node hold, so that there is something to read.
+#: The initial keys of each node, so that there is something to read.
 KNOWN = {"foo": "bar", "é/ü": '"\\\n\x00é\u2028\U0001f600', "a//b": "", "%": "x"}
 
 _DATE = re.compile(rb"\r\nDate: [^\r]*\r\n")
@@ -48,7 +48,7 @@ _DATE = re.compile(rb"\r\nDate: [^\r]*\r\n")
 
 @frozen
 class Step:
-    """Some bytes, and how much time passes when they have come."""
+    """Some bytes to send, and the number of ticks to wait afterwards."""
 
     data: bytes
     ticks: int
@@ -57,18 +57,18 @@ class Step:
 class Lane:
     def __init__(self, site: HttpSite, tick: Callable[[], object]) -> None:
         """
-        Connect.
+        Open a connection to the site.
 
-        :param tick: lets a moment pass for the node.
+        :param tick: advances the node's time by one tick.
         """
         self.site = site
         self.tick = tick
         self.channel, self.transport = connect(site)
-        #: How much was written after each step, and whether that was the end.
+        #: After each step: the bytes written so far, and whether the connection closed.
         self.progress: list[tuple[int, bool]] = []
 
     def take(self, step: Step) -> None:
-        # A reactor never says that nothing has arrived.
+        # A real reactor never delivers empty data.
         if step.data and not self.transport.disconnecting:
             self.channel.dataReceived(step.data)
         for _ in range(step.ticks):
@@ -94,7 +94,7 @@ class Lane:
         self.channel.connectionLost(Failure(ConnectionLost()))
 
 
-# What is sent.
+# The requests.
 
 KEYS = [
     *(b"foo", b"none", b"a//b", b"%C3%A9/%c3%BC", b"f%6fo", b"%25", b"%", b"%ff", b"/"),
@@ -134,7 +134,7 @@ HEADERS = [
     *(b"Authorization: Bearer app_password", b"authorization:Bearer  admin_password "),
     *(b"Authorization: Bearer wrong", b"Authorization: Basic !", b"Authorization:"),
 ]
-#: Idempotency keys, right and wrong; some are the same one.
+#: Valid and invalid idempotency keys; some are spellings of the same key.
 TOKENS = [
     *(b"Idempotency-Key: k", b"idempotency-key:k \t", b'Idempotency-Key: "k"'),
     *(b"Idempotency-Key: " + b"k" * 128, b"Idempotency-Key: " + b"k" * 129),
@@ -169,7 +169,7 @@ OTHERS = [
     b"\x16\x03\x01",
 ]
 
-#: What a client sends that is in its right mind.
+#: The headers of a well-behaved client.
 PLAIN = [b"Host: x", b"User-Agent: x", b"Accept: */*"]
 
 
@@ -198,7 +198,7 @@ def any_request(
     return head(b"%b%b HTTP/1.1" % (line, query), [*PLAIN, *headers, *length]) + body
 
 
-#: What routes read besides keys and values.
+#: Headers that the routes interpret.
 CONDITIONS = [
     *(b"If-Match: *", b"If-None-Match: *", b'If-Match: "1"', b'if-none-match:"1","2"'),
     *(b'If-Match: W/"1"', b"If-Match: 1", b"Idempotency-Key: k", b"Idempotency-Key: l"),
@@ -243,7 +243,7 @@ _requests = st.one_of(
 
 @st.composite
 def conversations(draw: st.DrawFn) -> list[Step]:
-    """Draw what one client sends: requests, maybe damaged, in pieces."""
+    """Draw one client's input: requests, possibly corrupted, split into pieces."""
     data = bytearray(b"".join(draw(st.lists(_requests, min_size=1, max_size=5))))
     for _ in range(draw(st.sampled_from([0, 0, 0, 1, 2]))):
         position = draw(st.integers(0, len(data) - 1))
@@ -261,11 +261,11 @@ def conversations(draw: st.DrawFn) -> list[Step]:
     ]
 
 
-# Who is asked.
+# The nodes.
 
 
 class Cluster:
-    """A leader and a follower in memory, always the same ones."""
+    """A deterministic in-memory cluster of a leader and a follower."""
 
     def __init__(self, asked: str, *, fast_lane: bool, **options: object) -> None:
         self.group = Group()
@@ -282,12 +282,12 @@ class Cluster:
         self.lane = Lane(self.site, lambda: self.group.ticks(1))
 
     def state(self) -> object:
-        """Return what the node that was asked knows at the end."""
+        """Return the final state of the node that received the requests."""
         return self.store.page("", None, 1000)
 
 
 class Stage:
-    """A node whose Raft server does what a script says."""
+    """A node with a scripted Raft server."""
 
     def __init__(
         self, script: dict[str, object], *, fast_lane: bool, **options: object
@@ -304,7 +304,7 @@ class Stage:
         self.lane = Lane(self.site, lambda: self.clock.advance(1.0))
 
     def state(self) -> object:
-        """Return what the server was asked, in whichever byte form."""
+        """Return the proposed commands, decoded so that encoding does not matter."""
         return [decode_command(command) for command, _ in self.server.proposed]
 
 
@@ -312,7 +312,7 @@ Node: TypeAlias = Cluster | Stage
 
 
 def compare(fast: Node, slow: Node, steps: Sequence[Step]) -> None:
-    """Let both hear the same, and make sure that they say the same."""
+    """Send both nodes the same input, and assert that their output is the same."""
     settle = Step(b"", 12)
     for step in (*steps, settle):
         for node in (fast, slow):
@@ -329,7 +329,7 @@ def compare(fast: Node, slow: Node, steps: Sequence[Step]) -> None:
 
 ONE_BY_ONE = [Step(get(b"foo"), 1), Step(post(BODIES[0]), 4), Step(get(b"foo"), 0)]
 AT_ONCE = [Step(get(b"foo") + post(BODIES[0]) + get(b"foo") + post(b"x") + get(b""), 4)]
-#: Bytes that look like a request, where they are part of another one.
+#: Bytes that look like a request but are part of another request.
 IN_DISGUISE = [
     Step(post(get(b"foo"))[: -len(get(b"foo"))], 1),
     Step(get(b"foo"), 1),
@@ -337,14 +337,14 @@ IN_DISGUISE = [
     Step(get(b"foo"), 1),
 ]
 HALF_A_LINE = [Step(OTHERS[0] + b"X", 1), Step(get(b"foo"), 1)]
-#: An empty line is let pass before a request, but only one.
+#: One blank line is tolerated before a request, but no more.
 BLANK_LINES = [Step(OTHERS[0] + b"\r\n", 1), Step(get(b"foo"), 1), Step(b"\r\n", 1)]
 
 
 def compare_for_any_bytes(pair: Callable[[], tuple[Node, Node]], examples: int) -> None:
-    """Compare two equal nodes, new ones each time, in many conversations."""
+    """Compare a fresh pair of identical nodes in each of many conversations."""
 
-    # Inside, since each test has more than one pair.
+    # This is a nested function because each test needs more than one pair.
     @given(conversations())
     @example(ONE_BY_ONE)
     @example(AT_ONCE)
@@ -375,8 +375,8 @@ ALONE = [
 ]
 
 
-def test_each_request_alone() -> None:
-    """Each request of which the conversations are made is answered the same, twice."""
+def test_lanes_agree_on_each_sample_request() -> None:
+    """Each request that the conversations are built from is sent twice."""
     script = SCRIPTS["applied"]
     for request in ALONE:
         pair = Stage(script, fast_lane=True), Stage(script, fast_lane=False)
@@ -395,8 +395,10 @@ def test_each_request_alone() -> None:
     ids=["leader", "leader linearizable", "follower", "forwarding", "redirecting"],
 )
 @pytest.mark.slow
-def test_real_nodes(asked: str, options: dict[str, object]) -> None:
-    """Leader and follower answer the same, whatever they were told at their start."""
+def test_lanes_agree_on_real_leaders_and_followers(
+    asked: str, options: dict[str, object]
+) -> None:
+    """The options that the nodes were started with make no difference."""
 
     def pair() -> tuple[Cluster, Cluster]:
         return (
@@ -407,13 +409,12 @@ def test_real_nodes(asked: str, options: dict[str, object]) -> None:
     compare_for_any_bytes(pair, 60)
 
 
-#: Users whose rights end in the middle of the requests here.
+#: Users whose rights cover only some of the requests in this module.
 RIGHTS = {"app": "write:foo read:a write:%", "anyone": "read:foo"}
 
 
 @pytest.mark.slow
-def test_each_request_of_a_user() -> None:
-    """On a secure cluster too, each request is answered the same."""
+def test_lanes_agree_on_each_authenticated_request() -> None:
     header = b"\r\nAuthorization: Bearer app_password\r\n"
     for request in ALONE:
         step = Step(request.replace(b"\r\n", header, 1), 2)
@@ -425,8 +426,7 @@ def test_each_request_of_a_user() -> None:
 
 
 @pytest.mark.parametrize("insecure_too", [False, True])
-def test_users(insecure_too: bool) -> None:
-    """The same for many conversations of several users."""
+def test_lanes_agree_on_random_requests_from_several_users(insecure_too: bool) -> None:
     options = {"security": Directory(insecure_too=insecure_too, **RIGHTS)}
     compare_for_any_bytes(
         lambda: (
@@ -453,8 +453,9 @@ SCRIPTS: dict[str, dict[str, object]] = {
 
 
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)
-def test_whatever_becomes_of_it(script: dict[str, object]) -> None:
-    """A node answers the same whatever becomes of what it was asked."""
+def test_lanes_agree_on_every_outcome_from_the_raft_server(
+    script: dict[str, object],
+) -> None:
     compare_for_any_bytes(
         lambda: (Stage(script, fast_lane=True), Stage(script, fast_lane=False)), 30
     )

@@ -1,4 +1,4 @@
-"""How many wrong passwords are answered, from one address and from many."""
+"""Throttling of failed logins, from one address and from many."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 from hraftd.web.login_throttle import FIRST, MAX_ADDRESSES, PAUSE_SECONDS, LoginThrottle
 
 
-def test_a_few_at_once_and_then_one_at_a_time() -> None:
+def test_failed_logins_are_throttled_after_an_initial_burst() -> None:
     clock = Clock()
     guesses = LoginThrottle(clock)
     for _ in range(FIRST):
@@ -29,8 +29,7 @@ def test_a_few_at_once_and_then_one_at_a_time() -> None:
         guesses.add("a")
 
 
-def test_thousands_of_addresses() -> None:
-    """They share a limit, and do not fill the memory."""
+def test_thousands_of_addresses_share_a_limit_in_bounded_memory() -> None:
     clock = Clock()
     guesses = LoginThrottle(clock)
     answered = 0

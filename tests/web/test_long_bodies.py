@@ -1,4 +1,4 @@
-"""Long bodies are read in steps, between which others are served."""
+"""Long bodies are parsed in steps, and other requests are served in between."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LIMITS = Limits(max_pairs=9, max_key_bytes=6)
 
 
 def outcome_of(body: bytes) -> tuple[object, int]:
-    """Return what is read, or how it is refused, and the number of steps."""
+    """Return the parsed pairs or the refusal, and the number of steps."""
     steps = pairs_in_steps(body, LIMITS)
     count = 0
     while True:
@@ -55,14 +55,13 @@ _TEXTS = st.text('a",:{}\\é \n', max_size=7)
 @example([("a", "1"), ("b", "2"), ("a", "3")], (", ", ": "), True, "", 0)
 @example([("a", "1"), ("b", "2"), ("c", "3")], (", ", ": "), True, ",", 31)
 @example([("a", "1"), ("b", "2")], (",", ":"), True, ",", 16)
-def test_same_outcome(
+def test_parsing_in_steps_gives_the_same_result_as_parsing_at_once(
     members: list[tuple[str, str]],
     separators: tuple[str, str],
     escaped: bool,
     more: str,
     at: int,
 ) -> None:
-    """Cut anywhere, a body is taken or refused as it is at once."""
     comma, colon = separators
     text = comma.join(
         json.dumps(key, ensure_ascii=escaped) + colon + json.dumps(value)
@@ -82,8 +81,7 @@ def test_same_outcome(
         assert outcome_of(body)[0] == expected
 
 
-def test_steps() -> None:
-    """Each step reads only a small part, whatever the keys and values have in them."""
+def test_each_step_parses_only_a_small_part_of_the_body() -> None:
     most = Limits()
     for value in ("x", 'a", "b": "', "\\", "é\n"):
         body = json.dumps({f"{number}": value for number in range(50_000)}).encode()
@@ -107,15 +105,13 @@ class QueueTests(SynchronousTestCase):
         for _ in range(steps):
             self.clock.advance(PAUSE_SECONDS)
 
-    def test_short(self) -> None:
-        """A short body is read at once, even while a long one is."""
+    def test_short_body_does_not_wait_for_a_long_one(self) -> None:
         long = self.bodies.read(b"", self.steps("long", 5), self.clock.callLater)
         short = self.bodies.read(b"", self.steps("short", 0), self.clock.callLater)
         assert self.successResultOf(short) == "short"
         self.assertNoResult(long)
 
-    def test_one_after_another(self) -> None:
-        """One whose client is gone is not read on."""
+    def test_long_bodies_are_parsed_in_order_and_skipped_if_cancelled(self) -> None:
         reading = [
             self.bodies.read(b"", self.steps(name, 3), self.clock.callLater)
             for name in "abcd"
@@ -130,11 +126,11 @@ class QueueTests(SynchronousTestCase):
             "b",
             "d",
         ]
-        # The first step of each only finds out that it is long.
+        # The first step for each body only discovers that it is long.
         assert self.read == [*"abcd", "a", *"bbdd"]
         assert not self.clock.getDelayedCalls()
 
-    def test_too_many(self) -> None:
+    def test_total_size_of_queued_bodies_is_limited(self) -> None:
         self.patch(long_bodies, "MAX_WAITING_BYTES", 10)
         first = self.bodies.read(b"123456", self.steps("a", 1), self.clock.callLater)
         with pytest.raises(Overloaded):
@@ -147,8 +143,8 @@ class QueueTests(SynchronousTestCase):
 
 
 class RouteTests(SynchronousTestCase):
-    def test_others_are_served(self) -> None:
-        """Also while the entry is applied."""
+    def test_other_requests_are_served_while_a_long_body_is_parsed(self) -> None:
+        """They are also served while its entry is being applied."""
         clock = Clock()
         node = OneNode(clock)
         browser = Browser(node.site, clock)
@@ -164,7 +160,7 @@ class RouteTests(SynchronousTestCase):
             served = 0
             while not long.called:
                 health = browser.start("GET", "/healthz")
-                # It may have to take turns with others.
+                # The request may have to wait for its turn.
                 browser.network.settle()
                 assert self.successResultOf(health).code == 200
                 served += 1
@@ -172,7 +168,7 @@ class RouteTests(SynchronousTestCase):
             assert self.successResultOf(long).code == 200
             assert served > 10
 
-    def test_too_many(self) -> None:
+    def test_long_body_gets_503_when_the_queue_is_full(self) -> None:
         self.patch(long_bodies, "MAX_WAITING_BYTES", 1)
         clock = Clock()
         browser = Browser(OneNode(clock).site, clock)
@@ -182,7 +178,7 @@ class RouteTests(SynchronousTestCase):
         assert answer.headers["Retry-After"] == "1"
         assert answer.json == {"error": "too many requests wait already; try again"}
 
-    def test_client_gone(self) -> None:
+    def test_long_body_is_discarded_when_the_client_disconnects(self) -> None:
         clock = Clock()
         node = OneNode(clock)
         browser = Browser(node.site, clock)

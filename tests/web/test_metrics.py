@@ -1,4 +1,4 @@
-"""The metrics of a node, and the documents and alerts that name them."""
+"""A node's metrics, and the documents and alerts that refer to them."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from tests.web.secure import SecureNodes
 
 ROOT = Path(__file__).parents[2]
 
-#: What Prometheus adds to each figure.
+#: The labels that Prometheus adds to every metric.
 ADDED = {"job", "instance"}
 
 
 @cache
 def families() -> dict[str, Any]:
-    """Return all that a leader of three serves, and a secure node, by name."""
+    """Return, by name, the metrics of a three-node leader and of a secure node."""
     clock = Clock()
     server = ScriptedServer(leader=ME, role="leader")
     server.slow = (SlowPart(Problem.SLOW_LINK, "node1", 7.0, "it is slow"),)
@@ -38,7 +38,7 @@ def families() -> dict[str, Any]:
     waiting = {"node1": 1024, "node2": 0}
     site = HttpSite(requests, server, clock, unanswered_bytes=lambda: waiting)
     browser = Browser(site, clock)
-    # Of the first one nothing is counted before the second.
+    # The first request is only counted in the response to the second.
     browser.start("GET", "/metrics")
     answer = browser.start("GET", "/metrics").result
     _, secure = SecureNodes(insecure_too=True).nodes[0].site.metrics.exposition("")
@@ -50,7 +50,7 @@ def families() -> dict[str, Any]:
 
 
 def served() -> dict[str, str]:
-    """Return the type of each metric of hraftd, whose name has its labels."""
+    """Return the type of each hraftd metric, keyed by its name and labels."""
     return {written(family): family.type for family in our_families()}
 
 
@@ -68,14 +68,14 @@ def our_families() -> list[Any]:
 
 
 @pytest.mark.parametrize("page", ["docs/operations.rst", "docs/reference.rst"])
-def test_documented_figures_are_served(page: str) -> None:
+def test_documented_metrics_are_served(page: str) -> None:
     found = re.findall(r"\bhraftd_[a-z_]+", " ".join(literals(text_of(page))))
     assert found
     assert set(found) <= {name.partition("{")[0] for name in served()}
 
 
-def test_names_follow_the_conventions() -> None:
-    """Names have base units, and each metric has a sentence."""
+def test_metric_names_follow_the_prometheus_conventions() -> None:
+    """Names use base units, and each metric has a help text."""
     for family in our_families():
         assert re.fullmatch(r"hraftd(_[a-z]+)+", family.name)
         assert not re.search(r"_(ms|milliseconds|kb|mb|percent)\b", family.name)
@@ -90,7 +90,7 @@ def test_every_role_has_a_series() -> None:
     assert sum(one.value for one in role.samples) == 1
 
 
-def test_unanswered_bytes() -> None:
+def test_unanswered_bytes_are_reported_per_peer() -> None:
     unanswered = families()["hraftd_peer_unanswered_bytes"]
     assert {one.labels["peer"]: one.value for one in unanswered.samples} == {
         "node1": 1024,
@@ -98,8 +98,7 @@ def test_unanswered_bytes() -> None:
     }
 
 
-def test_buckets_have_bounds_that_prometheus_reads() -> None:
-    """Each bound is a number, in order, and the last one is infinite."""
+def test_histogram_bounds_are_ascending_and_end_with_infinity() -> None:
     durations = Durations()
     durations.record(0.002)
     family = histogram("a_seconds", "A.", ("b",), {("c",): durations})
@@ -109,7 +108,7 @@ def test_buckets_have_bounds_that_prometheus_reads() -> None:
     assert [float(bound) for bound in bounds] == sorted(map(float, bounds))
 
 
-# What an operator copies.
+# The sample configuration that operators copy.
 
 
 def alerts() -> list[dict[str, Any]]:
@@ -138,23 +137,21 @@ def unknown_in(expression: str) -> list[str]:
 
 
 @pytest.mark.parametrize("alert", alerts(), ids=lambda alert: alert["alert"])
-def test_alerts_name_figures_that_are_served(alert: dict[str, Any]) -> None:
-    """Nobody would notice that another alert never fires."""
+def test_alerts_use_only_metrics_that_are_served(alert: dict[str, Any]) -> None:
+    """An alert on any other metric would never fire, and nobody would notice."""
     assert unknown_in(alert["expr"]) == []
     assert re.search(r"\bup\b|hraftd_|process_|node_", alert["expr"])
     assert alert["labels"]["severity"] in ("warning", "critical")
     assert alert["annotations"]["summary"]
 
 
-def test_a_figure_that_is_not_there_is_noticed() -> None:
-    """The test above can fail."""
+def test_alert_check_detects_an_unknown_metric_or_label() -> None:
     assert unknown_in("rate(hraftd_nothing_total[5m]) > 1") == ["hraftd_nothing_total"]
     assert unknown_in('hraftd_term{peer="a"}') == ["hraftd_term{peer}"]
     assert unknown_in("hraftd_elections_won > 3") == ["hraftd_elections_won"]
 
 
-def test_prometheus_finds_the_rules_and_the_nodes() -> None:
-    """The sample settings load the alerts, and scrape the path that is served."""
+def test_sample_prometheus_config_loads_the_rules_and_scrapes_nodes() -> None:
     text = (ROOT / "conf" / "prometheus.yml").read_text("utf-8")
     settings = yaml.safe_load(text)
     for name in settings["rule_files"]:

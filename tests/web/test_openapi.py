@@ -25,17 +25,17 @@ from tests.web import Browser, OneNode
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: What stands in a path beside its methods.
+#: The keys of a path item that are not methods.
 BESIDES = {"parameters"}
 
 PARAMETERS = DESCRIPTION["components"]["parameters"]
 
-#: Bodies that are read before the query.
+#: Valid bodies for the routes that parse the body before the query.
 BODIES = {"/key": b'{"a": "1"}', "/txn": b'{"then": [{"get": "a"}]}'}
 
 
 def routes() -> set[tuple[str, str]]:
-    """Return what the program serves, by method; HEAD goes with GET everywhere."""
+    """Return the method and path of each route. HEAD is implied by GET."""
     return {
         (method, route_template(rule.rule))
         for api in APIS
@@ -63,19 +63,18 @@ def references(value: object) -> Iterator[str]:
 
 
 def test_every_route_is_described() -> None:
-    """The document has each route with its methods, and no others."""
+    """The document lists every route with its methods, and nothing else."""
     site = OneNode(Clock()).site
     for_etcd = {("POST", f"/v3/{name}") for name in site.root.etcd.methods}
     described = {(method, path) for method, path, _ in operations()}
     assert described == routes() | for_etcd | {("GET", "/version")}
 
 
-def test_it_is_a_valid_document() -> None:
+def test_document_is_valid_openapi() -> None:
     validate(json.loads(json.dumps(DESCRIPTION)))
 
 
-def test_an_invalid_document_is_noticed() -> None:
-    """The test above can fail."""
+def test_validator_rejects_an_invalid_document() -> None:
     broken = json.loads(json.dumps(DESCRIPTION))
     del broken["info"]["title"]
     with pytest.raises(Exception, match="title"):
@@ -85,12 +84,12 @@ def test_an_invalid_document_is_noticed() -> None:
 def test_every_component_is_used() -> None:
     used = set(references(DESCRIPTION))
     for kind, components in DESCRIPTION["components"].items():
-        # Schemes of security are named without a reference.
+        # Security schemes are referred to by name, not with ``$ref``.
         for name in components if kind != "securitySchemes" else ():
             assert f"#/components/{kind}/{name}" in used, name
 
 
-def test_each_operation_has_a_name_of_its_own() -> None:
+def test_operation_ids_are_unique() -> None:
     """Generated clients have a function for each operation."""
     names = [operation["operationId"] for _, _, operation in operations()]
     assert len(names) == len(set(names))
@@ -115,20 +114,20 @@ class ServedTests(SynchronousTestCase):
         self.browser.network.settle(0.025, 0.025, 1.0)
         return self.successResultOf(pending)
 
-    def test_served(self) -> None:
+    def test_document_is_served_at_openapi_json(self) -> None:
         answer = self.ask("GET", "/openapi.json")
         assert answer.code == 200
         assert answer.headers["Content-Type"] == "application/json"
         assert answer.json == json.loads(json.dumps(DESCRIPTION))
 
-    def test_what_is_not_described_is_refused(self) -> None:
+    def test_undocumented_methods_and_parameters_are_refused(self) -> None:
         """
-        Any other method is a 405 with the allowed ones, and any parameter a 400, also
-        one that other routes take.
+        An undocumented method gets a 405 that lists the allowed methods. An
+        undocumented parameter gets a 400, even if other routes accept it.
         """
         for path, described in DESCRIPTION["paths"].items():
             if path.startswith(("/v3/", "/version")):
-                # Answered as etcd does.
+                # These routes respond the way etcd does.
                 continue
             allowed = {method.upper() for method in described.keys() - BESIDES}
             allowed |= {"HEAD"} if "GET" in allowed else set()
@@ -157,11 +156,11 @@ class ServedTests(SynchronousTestCase):
             assert answer.code == 400, (method, path, name)
             assert method == "HEAD" or f"'{name}'" in answer.json["error"]
 
-    def test_answers_have_no_other_members(self) -> None:
+    def test_responses_have_no_undocumented_fields(self) -> None:
         """
-        The document describes all members of successful responses.
+        The document describes every field of a successful response.
 
-        It allows others, for later versions; those of this version are all there.
+        It allows extra fields for later versions, but lists all the current ones.
         """
         for method, path, body, schema in (
             ("POST", "/key", b'{"a": "1", "b": "2"}', "Written"),
@@ -187,8 +186,7 @@ class ServedTests(SynchronousTestCase):
             closed = _closed({"$ref": f"#/components/schemas/{schema}"})
             Draft202012Validator(closed).validate(answer.json)
 
-    def test_a_member_that_is_not_described_is_noticed(self) -> None:
-        """The test above can fail."""
+    def test_schema_check_detects_an_undocumented_field(self) -> None:
         closed = _closed({"$ref": "#/components/schemas/Status"})
         status = self.ask("GET", "/status").json
         assert Draft202012Validator(closed).is_valid(status)
@@ -196,7 +194,7 @@ class ServedTests(SynchronousTestCase):
 
 
 def _closed(schema: dict[str, Any]) -> dict[str, Any]:
-    """Return a schema of the document's whose objects have no other members."""
+    """Return a copy of a schema whose objects allow no additional fields."""
 
     def close(value: Any) -> Any:
         match value:

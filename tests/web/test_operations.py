@@ -61,8 +61,8 @@ class OperationsTests(SynchronousTestCase):
     def figure(self, name: str, **labels: str) -> float:
         return self.figures()[name, tuple(sorted(labels.items()))]
 
-    def test_alive_and_ready(self) -> None:
-        """200, for HEAD too, which some load balancers send; never from a cache."""
+    def test_health_and_readiness_return_an_uncached_200(self) -> None:
+        """HEAD works too, because some load balancers use it."""
         for path, content in (
             ("/healthz", {"alive": True}),
             ("/readyz", {"ready": True}),
@@ -74,7 +74,7 @@ class OperationsTests(SynchronousTestCase):
             assert self.ask("GET", f"{path}?verbose").code == 400
             assert self.ask("POST", path).code == 405
 
-    def test_stopping(self) -> None:
+    def test_stopping_node_is_healthy_but_not_ready(self) -> None:
         self.node.server.drain(1.0)
         assert self.ask("GET", "/healthz").code == 200
         answer = self.ask("GET", "/readyz")
@@ -82,8 +82,7 @@ class OperationsTests(SynchronousTestCase):
         assert "Retry-After" in answer.headers
         assert answer.headers["Cache-Control"] == "no-cache"
 
-    def test_text_format(self) -> None:
-        """Prometheus' text format, and OpenMetrics for who asks for that."""
+    def test_metrics_use_the_text_format_or_openmetrics_on_request(self) -> None:
         answer = self.ask("GET", "/metrics")
         assert answer.headers["Content-Type"].startswith("text/plain; version=")
         answer = self.ask("GET", "/metrics", Accept="application/openmetrics-text")
@@ -93,8 +92,7 @@ class OperationsTests(SynchronousTestCase):
         head = self.ask("HEAD", "/metrics")
         assert (head.code, head.body) == (200, b"")
 
-    def test_standing(self) -> None:
-        """The metrics agree with ``/status``."""
+    def test_metrics_agree_with_the_status_route(self) -> None:
         for key in ("a", "b"):
             self.ask("PUT", f"/key/{key}", b"1", **{"Idempotency-Key": key})
         status = self.ask("GET", "/status").json
@@ -120,8 +118,7 @@ class OperationsTests(SynchronousTestCase):
         assert figures["hraftd_node_info", (("cluster", cluster), ("id", "node0"))] == 1
         assert figures["hraftd_elections_won_total", ()] == 1
 
-    def test_work(self) -> None:
-        """Each write is synced and applied, which is counted and timed."""
+    def test_syncs_and_applied_writes_are_counted_and_timed(self) -> None:
         before = self.figures()
         for number in range(3):
             self.ask("PUT", f"/key/{number}", b"1")
@@ -134,8 +131,7 @@ class OperationsTests(SynchronousTestCase):
             infinite = (("le", "+Inf"),)
             assert after[f"{name}_bucket", infinite] == after[f"{name}_count", ()]
 
-    def test_expired(self) -> None:
-        """Expired keys are counted, but not deleted ones."""
+    def test_expiry_metric_counts_expired_keys_but_not_deleted_ones(self) -> None:
         for key in ("a", "b", "c"):
             assert self.ask("PUT", f"/key/{key}?ttl=5", b"1").code == 200
         self.ask("DELETE", "/key/c")
@@ -148,16 +144,15 @@ class OperationsTests(SynchronousTestCase):
         assert self.figure("hraftd_expiring_keys") == 0
         assert self.figure("hraftd_expired_keys_total") == 2
 
-    def test_process(self) -> None:
-        """They are there, and not in the global registry."""
+    def test_process_metrics_are_served_without_the_global_registry(self) -> None:
         names = {name for name, _ in self.figures()}
         assert {"python_info", "python_gc_collections_total"} <= names
         assert not [n for n in REGISTRY._names_to_collectors if n.startswith("hraftd")]
 
     # HTTP.
 
-    def test_requests(self) -> None:
-        """They are counted by route, method and status, and timed by the first two."""
+    def test_requests_are_counted_and_timed_by_route_and_method(self) -> None:
+        """The counter also has a label for the status."""
         for path in ("/key/a", "/key/a", "/key/b%2Fc", "/key/d/e/f"):
             self.ask("PUT", path, b"1")
         self.ask("GET", "/key/nobody")
@@ -172,14 +167,14 @@ class OperationsTests(SynchronousTestCase):
             self.figure(total, route="/nodes/{id}", method="DELETE", status="404") == 1
         )
         assert self.figure(total, route="/key", method="GET", status="200") == 1
-        # This one is not over while it is answered.
+        # The request for the metrics is still in progress, so it is not counted.
         metrics = self.figure(total, route="/metrics", method="GET", status="200")
         assert self.figure(total, route="/metrics", method="GET", status="200") == (
             metrics + 1
         )
 
-    def test_labels_are_bounded(self) -> None:
-        """Unknown paths and methods share one label, whatever clients send."""
+    def test_unknown_paths_and_methods_share_one_label(self) -> None:
+        """The number of labels stays bounded, whatever clients send."""
         for number in range(30):
             self.ask("GET", f"/nothing{number}")
             self.ask("GET", f"/nothing/{number}")
@@ -196,8 +191,8 @@ class OperationsTests(SynchronousTestCase):
         assert {one["method"] for one in labels} == {"GET", OTHER}
         assert len(labels) < 10
 
-    def test_refused_bodies_that_are_not_sent(self) -> None:
-        """So is one whose rest the client does not send, as curl does."""
+    def test_refused_request_is_counted_even_if_its_body_never_arrives(self) -> None:
+        """After a refusal, curl does not send the rest of the body."""
         channel, transport = connect(self.node.site)
         channel.dataReceived(
             b"PUT /key/a?ttl=5 HTTP/1.1\r\nHost: x\r\nContent-Length: 9999999\r\n\r\nx"
@@ -207,7 +202,7 @@ class OperationsTests(SynchronousTestCase):
         labels = {"route": "/key/{key}", "method": "PUT", "status": "413"}
         assert self.figure("hraftd_http_requests_total", **labels) == 1
 
-    def test_connections(self) -> None:
+    def test_open_connections_and_watchers_are_counted(self) -> None:
         assert self.figure("hraftd_http_connections") == 1
         assert self.figure("hraftd_watchers") == 0
         watching = Browser(self.node.site, self.clock)
@@ -222,7 +217,7 @@ class OperationsTests(SynchronousTestCase):
         assert figures["hraftd_watchers", ()] == 0
         labels = (("method", "GET"), ("route", "/watch"), ("status", "none"))
         assert figures["hraftd_http_requests_total", labels] == 1
-        # How long somebody has listened says nothing about the node.
+        # The duration of a watch says nothing about the node.
         assert not [
             labels
             for name, labels in figures
@@ -246,8 +241,7 @@ class SlowTests(SynchronousTestCase):
         answer = Browser(self.site, self.clock).start("GET", "/metrics")
         return samples(self.successResultOf(answer).body.decode())
 
-    def test_durations(self) -> None:
-        """From the end of the request to the end of its answer."""
+    def test_duration_runs_from_end_of_request_to_end_of_response(self) -> None:
         [(_, proposed)] = self.server.proposed
         proposed.callback(Applied(7, None))
         self.browser.network.settle()
@@ -258,8 +252,7 @@ class SlowTests(SynchronousTestCase):
         assert figures[f"{name}_bucket", (("le", "0.25"), *labels)] == 0
         assert figures[f"{name}_bucket", (("le", "0.5"), *labels)] == 1
 
-    def test_clients_that_are_gone(self) -> None:
-        """A client that does not wait for its answer is counted, and not timed."""
+    def test_abandoned_request_is_counted_but_not_timed(self) -> None:
         self.pending.addErrback(lambda _: None)
         self.pending.cancel()
         self.browser.network.settle()
@@ -271,7 +264,7 @@ class SlowTests(SynchronousTestCase):
 
 
 class MembersTests(SynchronousTestCase):
-    def test_leader(self) -> None:
+    def test_leader_reports_the_progress_of_each_peer(self) -> None:
         server = ScriptedServer(leader=ME, role="leader")
         figures = samples(ask(server, ("GET", "/metrics")).body.decode())
         for peer in (LEADER, THIRD):
@@ -281,7 +274,7 @@ class MembersTests(SynchronousTestCase):
             assert figures["hraftd_peer_last_contact_seconds", label] == 0.5
         assert ("hraftd_peer_lag_entries", (("peer", ME.id),)) not in figures
 
-    def test_follower(self) -> None:
+    def test_follower_reports_links_and_leader_contact_but_no_peer_lag(self) -> None:
         server = ScriptedServer(leader=LEADER)
         figures = samples(ask(server, ("GET", "/metrics")).body.decode())
         names = {name for name, _ in figures}
@@ -289,7 +282,7 @@ class MembersTests(SynchronousTestCase):
         assert "hraftd_peer_lag_entries" not in names
         assert figures["hraftd_leader_last_contact_seconds", ()] == 0.0126
 
-    def test_nobody(self) -> None:
+    def test_node_outside_a_cluster_reports_no_leader(self) -> None:
         server = ScriptedServer(
             leader=None,
             cluster_id=None,
@@ -303,8 +296,8 @@ class MembersTests(SynchronousTestCase):
         assert figures["hraftd_node_info", (("cluster", ""), ("id", "node0"))] == 1
 
 
-def test_every_route_is_known_to_the_figures() -> None:
-    """Each route has its own label; unknown paths share one."""
+def test_every_route_has_its_own_metric_label() -> None:
+    """Unknown paths share one label."""
     rules = [rule for api in APIS for rule in api.app.url_map.iter_rules()]
     traffic = HttpMetrics()
     traffic.know(rules)
@@ -331,8 +324,8 @@ def test_streams_are_not_timed() -> None:
     assert timed == {"/status"}
 
 
-def test_failures_are_counted_from_zero() -> None:
-    """Prometheus sees the first failure as an increase only if there was a 0 before."""
+def test_failure_counters_start_at_zero() -> None:
+    """Prometheus sees the first failure as an increase only if a 0 preceded it."""
     clock = Clock()
     site = OneNode(clock).site
     [requests, *_] = http_figures(site)

@@ -1,4 +1,4 @@
-"""Requests of browsers: pages of strangers change nothing, and allowed pages may."""
+"""Browser requests: only pages from allowed origins may make changes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def request(node: OneNode, line: str, *headers: str, body: str = "") -> Answer:
     return ask(node, "\r\n".join(lines).encode())
 
 
-#: What a browser sends for fetch(), from the page's point of view.
+#: The Host header that a browser sends when a page calls fetch() on this node.
 LOCAL = "Host: localhost:11000"
 
 
@@ -42,7 +42,7 @@ LOCAL = "Host: localhost:11000"
         (LOCAL, "Sec-Fetch-Site: cross-site"),
         (LOCAL, "Sec-Fetch-Site: same-site", "Origin: http://localhost:8080"),
         (LOCAL, "Sec-Fetch-Site: cross-site", "Origin: http://evil.example"),
-        # DNS rebinding: for the browser the page is of this node.
+        # DNS rebinding: the browser believes that the page came from this node.
         ("Host: evil.example:11000", "Origin: http://evil.example:11000"),
         ("Host: evil.example", "Sec-Fetch-Site: same-origin"),
         ("Host: evil.example", "Accept-Language: de"),
@@ -61,10 +61,10 @@ LOCAL = "Host: localhost:11000"
         ("DELETE /nodes/node0", ""),
     ],
 )
-def test_pages_of_strangers(
+def test_pages_from_other_origins_cannot_change_anything(
     node: OneNode, headers: tuple[str, ...], line: str, body: str
 ) -> None:
-    """They change nothing on any route, and the error names the option."""
+    """Every route refuses them, and the error names the relevant option."""
     before = node.server.status().last_log_index
     answer = request(node, line, *headers, body=body)
     assert answer.code == 403
@@ -76,37 +76,38 @@ def test_pages_of_strangers(
 @pytest.mark.parametrize(
     "headers",
     [
-        # Programs may use any name, and fetch() of Node.js is one.
+        # Non-browser clients, including fetch() in Node.js, may use any host name.
         ("Host: kv.example.com",),
         ("Host: kv.example.com", "User-Agent: curl/8", "Accept: */*"),
         ("Host: kv.example.com", "Accept-Language: *", "Sec-Fetch-Mode: cors"),
-        # Browsers may use names that no stranger can have.
+        # Browsers may use host names that an outsider cannot control.
         (LOCAL, "Sec-Fetch-Site: same-origin", "Origin: http://localhost:11000"),
         (LOCAL, "Origin: http://localhost:11000"),
         ("Host: node0", "Origin: http://node0"),
         ("Host: 10.0.0.7:11000", "Origin: http://10.0.0.7:11000"),
         ("Host: [::1]:11000", "Origin: http://[::1]:11000"),
         ("Host: kv-0.kv.svc.cluster.local", "Accept-Language: de"),
-        # A proxy has a certificate for this one.
+        # A proxy has a certificate for this name.
         (
             "Host: kv.example.com",
             "Origin: https://kv.example.com",
             "Sec-Fetch-Site: same-origin",
             "X-Forwarded-Proto: https",
         ),
-        # The name of the proxy is not passed on.
+        # The proxy does not forward its own host name.
         (LOCAL, "Origin: https://kv.example.com", "Sec-Fetch-Site: same-origin"),
         (LOCAL, "Sec-Fetch-Site: none"),
     ],
 )
-def test_everybody_else(node: OneNode, headers: tuple[str, ...]) -> None:
-    """Programs, proxies, and people who use an address or a name of their own."""
+def test_programs_proxies_and_same_origin_pages_are_allowed(
+    node: OneNode, headers: tuple[str, ...]
+) -> None:
     assert request(node, "PUT /key/foo", *headers, body="bar").code == 200
     assert request(node, "GET /key/foo", *headers).json == {"foo": "bar"}
 
 
-def test_reads_under_a_foreign_name(node: OneNode) -> None:
-    """A rebound page cannot read keys either; only health is told under any name."""
+def test_dns_rebinding_cannot_be_used_to_read_keys(node: OneNode) -> None:
+    """Only the health checks are served under any host name."""
     rebound = ("Host: evil.example:11000", "Accept-Language: de")
     for path in ("/key/foo", "/key", "/status", "/watch", "/backup"):
         answer = request(node, f"GET {path}", *rebound)
@@ -116,8 +117,7 @@ def test_reads_under_a_foreign_name(node: OneNode) -> None:
         assert request(node, f"GET {path}", *rebound).code == 200
 
 
-def test_names() -> None:
-    """The name in the address of a member, and that in an allowed origin, are known."""
+def test_host_names_of_members_and_allowed_origins_are_trusted() -> None:
     node = OneNode(Clock())
     browser = ("Host: DB1.example.com.:80", "Accept-Language: de")
     assert request(node, "GET /key", *browser).code == 403
@@ -139,8 +139,7 @@ def test_names() -> None:
     assert request(node, "GET /key", *browser).code == 200
 
 
-def test_allowed_page(node: OneNode) -> None:
-    """It may write, and the browser lets it read the answers, errors included."""
+def test_allowed_origin_can_write_and_read_responses_and_errors(node: OneNode) -> None:
     headers = (LOCAL, f"Origin: {OWN_PAGE}", "Sec-Fetch-Site: same-site")
     for line, body, code in (
         ("PUT /key/foo", "bar", 200),
@@ -157,7 +156,7 @@ def test_allowed_page(node: OneNode) -> None:
         assert "ETag" in answer.headers["Access-Control-Expose-Headers"]
 
 
-def test_event_source(node: OneNode) -> None:
+def test_allowed_origin_can_open_an_event_stream(node: OneNode) -> None:
     headers = (LOCAL, f"Origin: {OWN_PAGE}", "Accept: text/event-stream")
     lines = ["GET /watch HTTP/1.1", *headers, "Last-Event-ID: 2", "", ""]
     stream = exchange(node, "\r\n".join(lines).encode()).decode()
@@ -166,8 +165,8 @@ def test_event_source(node: OneNode) -> None:
     assert "id: 2\n" in stream
 
 
-def test_preflight(node: OneNode) -> None:
-    """A browser asks before it sends a PUT, and is answered only for allowed pages."""
+def test_preflight_succeeds_only_for_allowed_origins(node: OneNode) -> None:
+    """A browser sends a preflight request before a PUT."""
     asked = (LOCAL, "Access-Control-Request-Method: PUT")
     answer = request(node, "OPTIONS /key/foo", *asked, f"Origin: {OWN_PAGE}")
     assert (answer.code, answer.body) == (204, b"")
@@ -192,14 +191,15 @@ def test_preflight(node: OneNode) -> None:
         ("https://kv.example.com:80", "https://kv.example.com:80"),
     ],
 )
-def test_origins(text: str, origin: str) -> None:
-    """An origin is taken as people copy it, and compared as browsers write it."""
+def test_configured_origin_is_normalised_to_the_form_browsers_send(
+    text: str, origin: str
+) -> None:
     assert parse_origin(text) == origin
 
 
 @pytest.mark.parametrize(
     "text", ["", "*", "null", "localhost:3000", "http://x/page", "http://é", "http://"]
 )
-def test_no_origins(text: str) -> None:
+def test_invalid_origin_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not the origin of a page"):
         parse_origin(text)

@@ -1,4 +1,4 @@
-"""The page for browsers: what a node serves of it, and to whom."""
+"""The node's web page: which files are served, and to which clients."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class PageTests(SynchronousTestCase):
         return self.successResultOf(self.browser.start("GET", path, None, headers))
 
     def test_a_browser_gets_the_page(self) -> None:
-        """It may load the node's own files, and every file that it names is there."""
+        """The page may load the node's own files, and all that it refers to exist."""
         page = self.get("/", HTML)
         assert (page.code, page.body[:15]) == (200, b"<!doctype html>")
         assert "default-src 'none'" in page.headers["Content-Security-Policy"]
@@ -52,13 +52,12 @@ class PageTests(SynchronousTestCase):
         ]
         assert max(map(len, lines)) <= 120
 
-    def test_a_program_does_not(self) -> None:
-        """For curl there is nothing at this path, as before."""
+    def test_non_browser_client_gets_404_at_the_root(self) -> None:
         assert self.get("/", {"Accept": "*/*"}).code == 404
         assert self.get("/", {}).code == 404
 
-    def test_what_is_no_file_of_the_page(self) -> None:
-        """No other file of the machine can be read, nor what kills processes."""
+    def test_only_the_files_of_the_page_are_served(self) -> None:
+        """In particular, the script that kills processes is not served."""
         for name in (
             "stage.js",
             "page.py",
@@ -69,7 +68,7 @@ class PageTests(SynchronousTestCase):
         ):
             assert self.get(f"/page/{name}", HTML).code == 404, name
 
-    def test_unchanged(self) -> None:
+    def test_unchanged_file_returns_304(self) -> None:
         for path in ("/", "/page/page.js"):
             tag = self.get(path, HTML).headers["ETag"]
             again = self.get(path, HTML | {"If-None-Match": tag})
@@ -89,8 +88,7 @@ class EventTests(SynchronousTestCase):
             if block.startswith("data: ")
         ]
 
-    def test_the_past_comes_first(self) -> None:
-        """A page hears what has happened, and then how things are."""
+    def test_event_stream_sends_the_history_before_the_current_status(self) -> None:
         page = Stream(self.node.site, "/events")
         assert page.headers["Content-Type"] == "text/event-stream"
         *past, status = self.told(page)
@@ -101,8 +99,8 @@ class EventTests(SynchronousTestCase):
         assert past[-1]["role"] == "leader"
         assert (status["kind"], status["leader"]) == ("status", "node0")
 
-    def test_each_second(self) -> None:
-        """The page hears how much was written; without pages there is no timer."""
+    def test_write_count_is_reported_every_second_while_a_page_is_open(self) -> None:
+        """No timer runs while no page is open."""
 
         def timers() -> int:
             return sum("_report" in str(call) for call in self.clock.getDelayedCalls())
@@ -118,7 +116,7 @@ class EventTests(SynchronousTestCase):
         other.lose()
         assert timers() == 0
 
-    def test_the_end(self) -> None:
+    def test_event_stream_ends_when_the_site_shuts_down(self) -> None:
         page = Stream(self.node.site, "/events")
         assert not page.is_over
         self.node.site.disconnect()

@@ -1,6 +1,6 @@
 """
-Who may do what over HTTP: each request goes through the fast lane and through
-twisted.web, which have to answer the same.
+Authorisation over HTTP. Each request goes through both the fast lane and twisted.web,
+which must respond identically.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ def nodes() -> SecureNodes:
     return nodes
 
 
-#: Requests that need no user, and whose answer the tests do not mind.
+#: Requests that need no user. The content of the response does not matter here.
 FOR_ALL = ["GET /healthz", "GET /readyz", "GET /openapi.json", "OPTIONS /key"]
 
-#: Requests for any user, even without rights.
+#: Requests that any user may make, even one without rights.
 FOR_USERS = ["GET /status", "GET /nodes", "GET /leader", "GET /metrics", "GET /nothing"]
 
-#: A request, its body, and who may do that. All others are refused.
+#: A request, its body, and the users who may make it. All others are refused.
 ALLOWED = [
     ("GET /key/app/x", "", "app reader writer"),
     ("HEAD /key/app/x", "", "app reader writer"),
@@ -98,22 +98,24 @@ ALLOWED = [
 
 
 @pytest.mark.parametrize("line", FOR_ALL)
-def test_without_a_user(nodes: SecureNodes, line: str) -> None:
+def test_public_routes_need_no_credentials(nodes: SecureNodes, line: str) -> None:
     assert nodes.ask(line).code not in (401, 403)
     assert nodes.ask(line, "app:wrong").code not in (401, 403)
 
 
 @pytest.mark.parametrize("line", FOR_USERS)
-def test_any_user(nodes: SecureNodes, line: str) -> None:
-    """Even one without rights sees the state of the cluster."""
+def test_user_without_rights_can_see_the_cluster_state(
+    nodes: SecureNodes, line: str
+) -> None:
     if line != "GET /metrics":
         assert nodes.ask(line, "prometheus").code in (200, 404)
     assert nodes.ask(line).code == 401
 
 
 @pytest.mark.parametrize(("line", "body", "allowed"), ALLOWED)
-def test_rights(nodes: SecureNodes, line: str, body: str, allowed: str) -> None:
-    """Each request needs its right, and gets 401 or 403 without it."""
+def test_request_without_the_required_right_gets_401_or_403(
+    nodes: SecureNodes, line: str, body: str, allowed: str
+) -> None:
     for user in ("app", "reader", "writer", "prometheus", "admin"):
         if user in (*allowed.split(), "admin"):
             if "watch" not in line and "backup" not in line:
@@ -127,8 +129,8 @@ def test_rights(nodes: SecureNodes, line: str, body: str, allowed: str) -> None:
     assert nodes.ask(line, "admin:wrong", body).code == 401
 
 
-def test_no_route_is_forgotten(nodes: SecureNodes) -> None:
-    """Whoever adds a route decides who may use it."""
+def test_every_route_has_an_explicit_access_rule(nodes: SecureNodes) -> None:
+    """Anyone who adds a route has to decide who may use it."""
     free = set()
     for rule in (rule for api in APIS for rule in api.app.url_map.iter_rules()):
         for method in (rule.methods or set()) - {"HEAD", "OPTIONS"}:
@@ -142,8 +144,8 @@ def test_no_route_is_forgotten(nodes: SecureNodes) -> None:
     assert free == known - {"OPTIONS /key"} | of_the_page
 
 
-def test_the_sentences(nodes: SecureNodes) -> None:
-    """They say what to do, or name the user and the key, whether it exists or not."""
+def test_denial_says_what_to_do_or_names_the_user_and_key(nodes: SecureNodes) -> None:
+    """The message is the same whether or not the key exists."""
     for user, sentence in (
         (None, "this needs a user: -u NAME:PASSWORD"),
         ("app:wrong", "wrong name or password"),
@@ -175,23 +177,25 @@ def test_the_sentences(nodes: SecureNodes) -> None:
         ("sec-fetch-mode: cors", 'Bearer realm="hraftd"'),
     ],
 )
-def test_what_a_401_offers(nodes: SecureNodes, header: str, offer: str) -> None:
-    """Browsers never ask for a password, which they would add to other requests."""
+def test_401_offers_basic_auth_only_to_non_browser_clients(
+    nodes: SecureNodes, header: str, offer: str
+) -> None:
+    """A browser would prompt for a password and then add it to other requests."""
     for line, body in (("GET /key/app/x", ""), ("POST /key", '{"app/x": "1"}')):
         for user in (None, "app:wrong"):
             answer = nodes.ask(line, user, body, header)
             assert (answer.code, answer.headers["WWW-Authenticate"]) == (401, offer)
 
 
-def test_a_password_in_the_url(nodes: SecureNodes) -> None:
-    """It is never taken: it would be in logs and histories."""
+def test_password_in_the_url_is_not_accepted(nodes: SecureNodes) -> None:
+    """It would end up in logs and histories."""
     assert nodes.ask("GET /key/app/x?password=app_password").code == 401
     assert nodes.ask("GET http://app:app_password@x/key/app/x").code == 401
     assert nodes.ask("GET /key/app/x?password=x", "app").code == 400
 
 
-def test_users_change(nodes: SecureNodes) -> None:
-    """A removed user is refused on an open connection, and on a read that was known."""
+def test_removed_user_is_refused_on_an_open_connection(nodes: SecureNodes) -> None:
+    """The user is refused even for a read whose response is cached."""
     nodes = SecureNodes(app="write:app/", web="write:app/")
     assert nodes.ask("POST /key", "app", '{"app/x": "1"}').code == 200
     read = request("GET /key/app/x", "app")
@@ -214,10 +218,10 @@ def test_users_change(nodes: SecureNodes) -> None:
 @pytest.mark.parametrize(
     ("rights", "code"), [("", 403), ("write:other/", 403), (None, 401)]
 )
-def test_users_change_while_a_long_body_is_read(
+def test_rights_revoked_while_a_long_body_is_parsed_block_the_write(
     line: str, rights: str | None, code: int
 ) -> None:
-    """Who may no longer write when the node has read all keys writes none of them."""
+    """Rights are checked once all keys are parsed, so none of them is written."""
     nodes = SecureNodes(app="write:app/")
     pairs = {f"app/{number}": "1" for number in range(10_000)}
     if line == "POST /txn":
@@ -235,10 +239,10 @@ def test_users_change_while_a_long_body_is_read(
         assert len(node.store) == 0
 
 
-def test_the_administrator_changes_during_a_restore() -> None:
-    """A restore whose password is gone before its end changes nothing, and ends."""
+def test_restore_is_aborted_if_the_admin_password_changes() -> None:
+    """The aborted restore changes nothing."""
     nodes = SecureNodes()
-    # Of letters that nothing makes shorter; the backup has several pieces.
+    # Random data, so it does not compress and the backup has several pieces.
     value = Random(1).randbytes(150_000).hex()
     for key in "abcd":
         assert nodes.ask(f"PUT /key/{key}", "admin", value).code == 200
@@ -259,7 +263,7 @@ def test_the_administrator_changes_during_a_restore() -> None:
         assert connection.transport.producerState == "producing"
 
 
-def test_a_watch_ends() -> None:
+def test_watch_is_closed_when_its_user_loses_the_right_to_read() -> None:
     nodes = SecureNodes(app="read:app/", web="read:app/")
     app, web, admin = (nodes.connect()[0] for _ in range(3))
     for connection, user in ((app, "app"), (web, "web"), (admin, "admin")):
@@ -273,8 +277,8 @@ def test_a_watch_ends() -> None:
     assert not admin.transport.disconnecting
 
 
-def test_an_open_page_ends() -> None:
-    """Any user may have one, for as long as there is that user."""
+def test_page_event_stream_is_closed_when_its_user_is_removed() -> None:
+    """Any existing user may keep the page open."""
     nodes = SecureNodes(prometheus="")
     page = nodes.connect()[0]
     assert page.send(request("GET /events", "prometheus")).startswith(b"HTTP/1.1 200 ")
@@ -284,8 +288,7 @@ def test_an_open_page_ends() -> None:
     assert page.transport.disconnecting
 
 
-def test_many_watches() -> None:
-    """To check thousands of them does not keep the node from everything else."""
+def test_rechecking_many_watches_does_not_block_the_node() -> None:
     nodes = SecureNodes(app="read:app/")
     watches = [nodes.connect()[0] for _ in range(600)]
     for watch in watches:
@@ -297,8 +300,7 @@ def test_many_watches() -> None:
     assert all(watch.transport.disconnecting for watch in watches)
 
 
-def test_pages_of_other_sites() -> None:
-    """An allowed page may send a password, and read that it was wrong."""
+def test_allowed_origin_can_send_a_password_and_read_a_401() -> None:
     own = "https://own.example"
     nodes = SecureNodes(allowed_origins=[own], app="write:app/")
     asked = "Access-Control-Request-Method: PUT"
@@ -313,8 +315,8 @@ def test_pages_of_other_sites() -> None:
     assert "Access-Control-Allow-Headers" not in answer.headers
 
 
-def test_names_in_a_browser() -> None:
-    """With TLS a browser has seen a certificate for the name."""
+def test_browser_may_use_any_host_name_over_tls() -> None:
+    """With TLS, the browser has verified a certificate for that name."""
     nodes = SecureNodes(insecure_too=True)
     own = ("Sec-Fetch-Site: same-origin", "Accept-Language: de")
     for headers, is_plain, code in (
@@ -329,8 +331,8 @@ def test_names_in_a_browser() -> None:
             assert connection.send(data).startswith(b"HTTP/1.1 %d " % code)
 
 
-def test_passed_on_requests(nodes: SecureNodes) -> None:
-    """The node that was asked checks; the leader does as its peers say."""
+def test_follower_checks_rights_before_forwarding_a_request(nodes: SecureNodes) -> None:
+    """The leader trusts its peers, and does not check again."""
     group = Group()
     group.first("node0")
     group.join("node1")
@@ -349,8 +351,7 @@ def test_passed_on_requests(nodes: SecureNodes) -> None:
     assert group.stores["node0"].get("app/x").value == "1"
 
 
-def test_insecure_too() -> None:
-    """With ``--insecure-too`` what comes without TLS or user may do everything."""
+def test_insecure_too_option_gives_full_access_without_tls_or_a_user() -> None:
     nodes = SecureNodes(insecure_too=True, app="write:app/")
     body = '{"other/x": "1"}'
     for user in (None, "app", "app:wrong"):
@@ -372,8 +373,8 @@ def test_insecure_too() -> None:
         assert node.site._permissions.insecure_requests == 16
 
 
-def test_who_comes_without_tls_or_user() -> None:
-    """The log has each address once a day, whichever lane has served it."""
+def test_insecure_client_is_logged_once_a_day_per_address() -> None:
+    """It does not matter which lane serves the client."""
     nodes = SecureNodes(insecure_too=True, app="read")
     said = "the client at 192.168.1.1 still connects without {}, which works only with "
     for _ in range(2):
@@ -388,15 +389,17 @@ def test_who_comes_without_tls_or_user() -> None:
             node.clock.advance(86_400)
 
 
-def test_no_insecure_requests(nodes: SecureNodes) -> None:
-    """A secure node says that there were none, as for an alert."""
+def test_insecure_request_counter_is_zero_on_a_secure_node(nodes: SecureNodes) -> None:
+    """The counter is still exported, so that an alert can use it."""
     permissions = nodes.nodes[0].site._permissions
     [counter] = permissions.metrics()
     assert [sample.value for sample in counter.samples] == [0]
 
 
-def test_what_the_log_says(nodes: SecureNodes) -> None:
-    """It names the user, the address and the request, and never has a password."""
+def test_denial_is_logged_with_user_and_address_but_no_password(
+    nodes: SecureNodes,
+) -> None:
+    """The log line also names the request."""
     nodes = SecureNodes(app="write:app/")
     connection = nodes.connect()[0]
     with capturedLogs() as events:
@@ -432,8 +435,8 @@ def test_what_the_log_says(nodes: SecureNodes) -> None:
     ]
 
 
-def test_thousands_of_wrong_passwords() -> None:
-    """They make a few lines in the log, and the fast lane does not remember them."""
+def test_flood_of_wrong_passwords_fills_neither_log_nor_cache() -> None:
+    """They cause only a few log lines, and the fast lane does not cache them."""
     nodes = SecureNodes(app="write:app/")
     connection = nodes.connect()[0]
     read = request("GET /key/app/x", "app")
@@ -449,8 +452,8 @@ def test_thousands_of_wrong_passwords() -> None:
     assert connection.channel.lane._blocks.keys() <= known.keys()
 
 
-def test_guesses() -> None:
-    """Who guesses learns no short password on any connection, and locks nobody out."""
+def test_password_guessing_is_throttled_without_locking_others_out() -> None:
+    """A guesser cannot confirm a short password on any connection."""
     nodes = SecureNodes(app="read")
     nodes.ask("POST /key", "admin", '{"x": "1"}')
     read = request("GET /key/x", "admin")
@@ -466,7 +469,7 @@ def test_guesses() -> None:
             answer = connection.send(request("GET /key/x", user))
             assert answer.startswith(b"HTTP/1.1 429 Too Many Requests\r\n")
             assert b"\r\nRetry-After: " in answer
-    # Nobody can guess this one, and from another address nobody has tried.
+    # This password cannot be guessed, and no guesses came from the other address.
     assert nodes.ask("GET /key/x", "app").code == 200
     assert nodes.ask("GET /readyz", "admin:wrong").code != 429
     for connection in nodes.connect():
@@ -477,7 +480,7 @@ def test_guesses() -> None:
     assert nodes.ask("GET /key/x", "admin").code == 200
 
 
-def test_huge_headers() -> None:
+def test_huge_authorization_header_gets_401() -> None:
     nodes = SecureNodes(app="write:app/")
     for scheme in ("Basic", "Bearer", "Negotiate"):
         header = f"Authorization: {scheme} {'x' * 10_000}"
@@ -486,8 +489,9 @@ def test_huge_headers() -> None:
 
 @pytest.mark.parametrize("is_plain", [True, False])
 @pytest.mark.parametrize("fast_lane", [True, False])
-def test_redirects(is_plain: bool, fast_lane: bool) -> None:
-    """``Location`` has the scheme that the client has asked with."""
+def test_redirect_keeps_the_scheme_of_the_request(
+    is_plain: bool, fast_lane: bool
+) -> None:
     clock = Clock()
     server = ScriptedServer(outcome=NotLeader(LEADER))
     requests = Gateway(server, KeyValueStore(), clock, on_follower=OnFollower.REDIRECT)
@@ -500,8 +504,7 @@ def test_redirects(is_plain: bool, fast_lane: bool) -> None:
         assert location.encode() in answer
 
 
-def test_before_the_body(nodes: SecureNodes) -> None:
-    """Who waits for a word of the node before a body is told at once."""
+def test_denial_is_sent_instead_of_100_continue(nodes: SecureNodes) -> None:
     expect = ("Expect: 100-continue", "Content-Length: 9")
     for line in ("PUT /key/config/x", "POST /restore", "PUT /key/other/x"):
         for user, code in ((None, 401), ("app", 403), ("admin:wrong", 401)):
@@ -514,8 +517,7 @@ def test_before_the_body(nodes: SecureNodes) -> None:
     )
 
 
-def test_long_bodies_of_strangers() -> None:
-    """A long body is refused by the header, before it fills the memory."""
+def test_unauthorised_long_body_is_refused_before_it_is_buffered() -> None:
     nodes = SecureNodes(app="write:app/", prometheus="")
     for line in ("POST /key", "POST /txn", "PUT /key/x", "POST /restore"):
         for user in (None, "prometheus"):
@@ -536,8 +538,7 @@ def test_long_bodies_of_strangers() -> None:
         "GET /key/public/x",
     ],
 )
-def test_long_bodies_where_no_user_is_needed(line: str) -> None:
-    """Requests for everybody have no long body either."""
+def test_long_body_is_refused_on_public_routes(line: str) -> None:
     nodes = SecureNodes(anyone="read:public/")
     for connection in nodes.connect():
         head = request(line, None, "", "Transfer-Encoding: chunked")
@@ -547,8 +548,8 @@ def test_long_bodies_where_no_user_is_needed(line: str) -> None:
         assert connection.send(b"\r\n0\r\n\r\n") == b""
 
 
-def test_idempotency_keys() -> None:
-    """Each user has its own, and those of before an upgrade still count."""
+def test_idempotency_keys_are_scoped_per_user() -> None:
+    """Keys that were recorded before an upgrade still apply."""
     nodes = SecureNodes(one="write", two="write")
 
     def put(user: str, value: str) -> Answer:

@@ -1,4 +1,4 @@
-"""Whose address counts for a request that has come through proxies."""
+"""Finding the client address of a request that came through proxies."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PROXIES = [parse_proxy(text) for text in ("10.0.0.5", " 10.1.0.0/16", "fd00::1")
     [
         ("10.0.0.5", "192.0.2.1", "192.0.2.1"),
         ("10.0.0.5", "", "10.0.0.5"),
-        # What a client has sent itself comes first.
+        # Addresses supplied by the client itself come first.
         ("10.0.0.5", "198.51.100.9, 192.0.2.1", "192.0.2.1"),
         ("10.0.0.5", "198.51.100.9,192.0.2.1 , 10.1.2.3", "192.0.2.1"),
         ("fd00::1", "2001:DB8::1", "2001:db8::1"),
@@ -34,31 +34,31 @@ PROXIES = [parse_proxy(text) for text in ("10.0.0.5", " 10.1.0.0/16", "fd00::1")
         ("10.0.0.5", "[2001:db8::1]", "2001:db8::1"),
         ("10.0.0.5", "2001:db8::1:443", "2001:db8::1:443"),
         ("10.0.0.5", "192.0.2.7:http", "10.0.0.5"),
-        # Nobody else is believed.
+        # No other peer is trusted.
         ("10.0.0.6", "192.0.2.1", "10.0.0.6"),
         ("", "192.0.2.1", ""),
         ("10.0.0.5", "192.0.2.1, unknown", "10.0.0.5"),
         ("10.0.0.5", "192.0.2.1, \x1b[2J, 10.1.2.3", "10.1.2.3"),
     ],
 )
-def test_the_last_address_that_is_no_proxy(
+def test_client_is_the_last_address_that_is_not_a_trusted_proxy(
     peer: str, forwarded: str, found: str
 ) -> None:
     assert client_address(peer, forwarded, PROXIES) == found
 
 
-def test_no_proxies() -> None:
+def test_forwarded_header_is_ignored_without_trusted_proxies() -> None:
     assert client_address("10.0.0.5", "192.0.2.1", []) == "10.0.0.5"
 
 
 @pytest.mark.parametrize("text", ["nginx", "10.0.0.5:80", "10.0.0.5/8", ""])
-def test_no_address(text: str) -> None:
+def test_invalid_proxy_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="write for example"):
         parse_proxy(text)
 
 
-def test_over_http() -> None:
-    """The log has the client, also where proxies write headers of their own."""
+def test_log_shows_the_client_address_behind_a_trusted_proxy() -> None:
+    """The address is found even if each proxy adds a separate header."""
     for trusted, address in (([], "192.168.1.1"), (["192.168.1.1"], "192.0.2.1")):
         nodes = SecureNodes(trusted_proxies=map(parse_proxy, trusted))
         headers = ("X-Forwarded-For: 198.51.100.9", "X-Forwarded-For: 192.0.2.1")
@@ -68,7 +68,7 @@ def test_over_http() -> None:
         assert said == {f"refused 'GET /status' from {address}: it has no user"}
 
 
-def test_header_that_is_not_utf8() -> None:
+def test_forwarded_header_that_is_not_utf8_is_tolerated() -> None:
     """An error here would keep the request out of the audit log."""
     site = SimpleNamespace(trusted_proxies=PROXIES)
     request = SimpleNamespace(

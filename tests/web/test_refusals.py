@@ -1,8 +1,8 @@
 """
-Requests that are not carried out, or may not have been: one table of their answers.
+A table of the responses to requests that fail or have an unknown outcome.
 
-The errors come from this node's server, or from the leader that it has asked. What they
-mean is in :data:`hraftd.server.refusals.ERROR_MAPPINGS`.
+The errors come from this node's server, or from the leader that it forwarded the
+request to. :data:`hraftd.server.refusals.ERROR_MAPPINGS` defines their meaning.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ from tests.web import LEADER, ME, OTHER, Answer, ScriptedServer, ask
 PAIR = Set((("foo", "bar"),))
 JOIN = {"id": OTHER.id, "addr": OTHER.raft, "http": OTHER.http}
 
-#: What only a leader can do: the request, what a follower asks the leader for, and what
-#: the client is told after ten seconds without an answer.
+#: Leader-only operations: the HTTP request, what a follower forwards to the leader, and
+#: the client's error message after ten seconds without a response.
 REQUESTS = [
     (
         ("POST", "/key", b'{"foo": "bar"}'),
@@ -86,10 +86,10 @@ REQUESTS = [
 _NO_LEADER = "there is no leader at the moment; try again"
 _NOT_REACHED = "this node cannot reach a leader at the moment; try again"
 
-#: What a server refuses with, and the status and the sentence for the client.
+#: Each error that a server can raise, with the client's status and message.
 REFUSED = [
     (NotLeader(None), 503, _NO_LEADER),
-    # A client that follows would come back for ever.
+    # A client that followed a redirect to this node would loop forever.
     (NotLeader(ME), 503, _NO_LEADER),
     (NotLeader(LEADER), 421, "not the leader"),
     (
@@ -110,11 +110,11 @@ REFUSED = [
     (TransferInProgress(), 503, "the leader is handing its leadership over; try again"),
 ]
 
-#: After these a follower asks again, as nothing has happened: there will be a leader.
+#: A follower retries after these errors: nothing happened, and a leader will emerge.
 _ASKED_AGAIN = (NotLeader, LeaderUnreachable, Stopped)
 
-#: With these a leader did not answer a follower. Only its answer may be lost, so it is
-#: never asked again (fluree 1839).
+#: Errors that mean the leader did not respond to a follower. Possibly only the response
+#: was lost, so the request is never retried (fluree 1839).
 UNANSWERED = [ConnectionLost(), TimeoutError(), RuntimeError("of any kind")]
 
 
@@ -132,7 +132,7 @@ def check(answer: Answer, code: int, sentence: str) -> None:
     assert answer.headers.get("Retry-After") == ("1" if code == 503 else None)
 
 
-def test_the_table_is_complete() -> None:
+def test_refusal_table_covers_every_mapped_error() -> None:
     sent = {
         error for error, meaning in ERROR_MAPPINGS.items() if meaning.code is not None
     }
@@ -141,7 +141,7 @@ def test_the_table_is_complete() -> None:
 
 @pytest.mark.parametrize(("error", "code", "sentence"), REFUSED)
 @pytest.mark.parametrize(("sent", "wanted", "_"), REQUESTS)
-def test_refused(
+def test_local_and_forwarded_refusals_get_the_same_response(
     sent: tuple[str, str, bytes | None],
     wanted: object,
     _: str,
@@ -149,7 +149,6 @@ def test_refused(
     code: int,
     sentence: str,
 ) -> None:
-    """It is the same whether this node's server refuses, or a leader that it asks."""
     check(ask(ScriptedServer(outcome=error), sent), code, sentence)
     follower = ScriptedServer(outcome=NotLeader(LEADER), leaders_outcome=error)
     method, path, body = sent
@@ -159,10 +158,9 @@ def test_refused(
 
 
 @pytest.mark.parametrize(("sent", "wanted", "too_late"), REQUESTS)
-def test_unanswered(
+def test_outcome_is_unknown_if_the_leader_does_not_respond(
     sent: tuple[str, str, bytes | None], wanted: object, too_late: str
 ) -> None:
-    """Without an answer of the leader, nobody knows whether it will happen."""
     method, path, body = sent
     check(ask(ScriptedServer(), sent), 504, too_late)
     forwarded = method, f"{path}?forward", body
@@ -175,8 +173,10 @@ def test_unanswered(
 
 
 @pytest.mark.parametrize(("sent", "_", "__"), REQUESTS)
-def test_no_member(sent: tuple[str, str, bytes | None], _: object, __: str) -> None:
-    """A node that was removed, or that is still to join, asks nobody."""
+def test_non_member_refuses_requests_without_forwarding_them(
+    sent: tuple[str, str, bytes | None], _: object, __: str
+) -> None:
+    """The node was either removed or has not joined yet."""
     server = ScriptedServer(configuration=Configuration((OTHER,)))
     method, path, body = sent
     for query in ("", "?forward", "?redirect"):
@@ -191,8 +191,8 @@ def test_no_member(sent: tuple[str, str, bytes | None], _: object, __: str) -> N
     assert not server.proposed
 
 
-def test_reads_of_no_member() -> None:
-    """It tells what it knew; if it never was a member, it knows nothing."""
+def test_removed_node_serves_only_local_reads() -> None:
+    """It serves its last known state; a node that never joined has none."""
     server = ScriptedServer(configuration=Configuration((OTHER,)))
     for query, code in (("", 404), ("?level=weak", 503), ("?level=strong", 503)):
         assert ask(server, ("GET", f"/key/foo{query}", None)).code == code
@@ -218,8 +218,9 @@ def test_reads_of_no_member() -> None:
         (OnFollower.FORWARD, "?redirect", 307),
     ],
 )
-def test_what_a_follower_does(default: OnFollower, query: str, code: int) -> None:
-    """The request decides, or else what the node was told."""
+def test_query_overrides_the_followers_default_write_handling(
+    default: OnFollower, query: str, code: int
+) -> None:
     for method, path, body in (
         ("POST", "/key", b'{"foo": "bar"}'),
         ("DELETE", "/key/a%2Fb//c", None),
@@ -239,8 +240,8 @@ def test_what_a_follower_does(default: OnFollower, query: str, code: int) -> Non
 
 
 @pytest.mark.parametrize("http", ["", "läader:11000"])
-def test_no_redirect_to_nowhere(http: str) -> None:
-    """A leader without an HTTP address that a header can carry is only named."""
+def test_no_redirect_to_a_leader_without_a_usable_http_address(http: str) -> None:
+    """If the address cannot go in a header, the response only names the leader."""
     server = ScriptedServer(outcome=NotLeader(evolve(LEADER, http=http)))
     answer = ask(server, ("DELETE", "/key/foo?redirect", None))
     assert (answer.code, answer.json["leader"]["http"]) == (421, http)
@@ -270,8 +271,10 @@ def test_no_redirect_to_nowhere(http: str) -> None:
         ),
     ],
 )
-def test_results_that_refuse(result: object, code: int, sentence: str) -> None:
-    """What the state machine has not carried out, or this version does not know."""
+def test_rejected_or_unrecognised_results_become_http_errors(
+    result: object, code: int, sentence: str
+) -> None:
+    """Either the state machine refused, or the result is from another version."""
     server = ScriptedServer(outcome=Applied(42, result))
     check(ask(server, ("POST", "/key", b'{"foo": "bar"}')), code, sentence)
 
@@ -293,8 +296,10 @@ def test_results_that_refuse(result: object, code: int, sentence: str) -> None:
         ),
     ],
 )
-def test_reads(level: str, error: Exception | None, sentence: str) -> None:
-    """The outcome of a read is never unknown: it changes nothing."""
+def test_failed_read_returns_503_never_an_unknown_outcome(
+    level: str, error: Exception | None, sentence: str
+) -> None:
+    """A read changes nothing, so its outcome is always known."""
     server = ScriptedServer(outcome=error, leads=False)
     check(ask(server, ("GET", f"/key/foo?level={level}", None)), 503, sentence)
 
@@ -313,8 +318,9 @@ def test_reads(level: str, error: Exception | None, sentence: str) -> None:
         ),
     ],
 )
-def test_snapshots(error: Exception | None, sentence: str) -> None:
-    """A snapshot that cannot be taken now can be asked for again."""
+def test_snapshot_that_cannot_be_taken_now_is_a_retryable_error(
+    error: Exception | None, sentence: str
+) -> None:
     server = ScriptedServer(outcome=error)
     answer = ask(server, ("POST", "/snapshot", None), snapshot_timeout=9.0)
     check(answer, 503, sentence)
@@ -323,8 +329,9 @@ def test_snapshots(error: Exception | None, sentence: str) -> None:
 @pytest.mark.parametrize(
     ("method", "path"), [("POST", "/key"), ("PUT", "/key/a"), ("POST", "/snapshot")]
 )
-def test_unforeseen(method: str, path: str) -> None:
-    """The traceback of a bug goes to the log, and not to the client."""
+def test_traceback_of_a_bug_is_logged_but_not_sent_to_the_client(
+    method: str, path: str
+) -> None:
     logged: list[dict[str, object]] = []
     globalLogPublisher.addObserver(logged.append)
     try:

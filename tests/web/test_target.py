@@ -1,4 +1,4 @@
-"""Reading paths and queries, and refusing invalid ones."""
+"""Parsing paths and queries, and refusing invalid ones."""
 
 from __future__ import annotations
 
@@ -48,13 +48,15 @@ def parameters(text: str, *known: str) -> dict[str, str]:
         (b"/nodes/a/b", [b"nodes", b"a%2Fb"]),
     ],
 )
-def test_segments(path: bytes, expected: list[bytes]) -> None:
-    """Only keys and nodes have a parameter in the path, which is encoded in one way."""
+def test_path_is_split_into_canonically_encoded_segments(
+    path: bytes, expected: list[bytes]
+) -> None:
+    """Only the routes for keys and nodes have a path parameter."""
     assert segments(path) == expected
 
 
 @pytest.mark.parametrize("path", [b"", b"key", b"/key/", b"/%", b"/key/%4", b"/a%g0"])
-def test_bad_paths(path: bytes) -> None:
+def test_malformed_path_is_refused(path: bytes) -> None:
     with pytest.raises(Refusal) as refused:
         segments(path)
     assert refused.value.code == 400
@@ -68,27 +70,28 @@ def test_bad_paths(path: bytes) -> None:
         (b"%C3%A9" * 512, "é" * 512),
     ],
 )
-def test_key_in_path(path: bytes, key: str) -> None:
-    """A plus sign is not a space, and a key is decoded only once."""
+def test_key_in_path_is_decoded_once_and_keeps_plus_signs(
+    path: bytes, key: str
+) -> None:
     [_, segment] = segments(b"/key/" + path)
     assert key_in_path(segment, Limits()) == key
 
 
 @pytest.mark.parametrize("segment", ["%FF", "%C3", "%ED%A0%80", "%C3%A9" * 512 + "x"])
-def test_no_key_in_path(segment: str) -> None:
+def test_overlong_or_non_utf8_key_in_path_is_refused(segment: str) -> None:
     with pytest.raises(Refusal, match=r"not UTF-8|longer than 1024 bytes") as refused:
         key_in_path(segment, Limits())
     assert refused.value.code == 400
 
 
 @pytest.mark.parametrize("server_id", ["node1", "10.0.0.1:12000", "[::1]:1", "ünï"])
-def test_id_in_path(server_id: str) -> None:
+def test_valid_node_id_in_path_is_accepted(server_id: str) -> None:
     [_, segment] = segments(b"/nodes/" + server_id.encode())
     assert id_in_path(segment.decode("ascii")) == server_id
 
 
 @pytest.mark.parametrize("segment", ["a%2Fb", "a%20b", "..", "%FF", "a" * 129])
-def test_no_id_in_path(segment: str) -> None:
+def test_invalid_node_id_in_path_is_refused(segment: str) -> None:
     with pytest.raises(Refusal, match="not a valid node id") as refused:
         id_in_path(segment)
     assert refused.value.code == 400
@@ -106,7 +109,9 @@ def test_no_id_in_path(segment: str) -> None:
         ("forward=false", OnFollower.ERROR),
     ],
 )
-def test_on_follower(query: str, expected: OnFollower | None) -> None:
+def test_redirect_and_forward_parameters_are_parsed(
+    query: str, expected: OnFollower | None
+) -> None:
     assert on_follower(parameters(query, *ELSEWHERE)) is expected
 
 
@@ -121,7 +126,9 @@ def test_on_follower(query: str, expected: OnFollower | None) -> None:
         ("level=none", "'level' is not known here"),
     ],
 )
-def test_no_two_wishes(query: str, part: str) -> None:
+def test_conflicting_or_invalid_redirect_and_forward_are_refused(
+    query: str, part: str
+) -> None:
     with pytest.raises(Refusal) as refused:
         on_follower(parameters(query, *ELSEWHERE))
     assert refused.value.code == 400
@@ -133,7 +140,7 @@ def freshness(text: str, default: ReadLevel) -> Consistency:
 
 
 @pytest.mark.parametrize("level", ReadLevel)
-def test_level(level: ReadLevel) -> None:
+def test_read_level_comes_from_the_query_or_the_default(level: ReadLevel) -> None:
     asked = freshness(f"level={level.value}", ReadLevel.NONE)
     assert asked == Consistency(level)
     assert freshness("", level) == Consistency(level)
@@ -152,13 +159,14 @@ def test_level(level: ReadLevel) -> None:
         ("0.25", 0.25),
     ],
 )
-def test_freshness(duration: str, seconds: float) -> None:
-    """A duration has a unit, or counts seconds."""
+def test_freshness_takes_a_unit_or_defaults_to_seconds(
+    duration: str, seconds: float
+) -> None:
     asked = consistency(
         parameters(f"level=none&freshness={duration}", *FRESH), ReadLevel.WEAK
     )
     assert asked == Consistency(ReadLevel.LOCAL, seconds)
-    # Also where the level goes without saying.
+    # This also works when the level is left to its default.
     asked = freshness(f"freshness={duration}", ReadLevel.NONE)
     assert asked == Consistency(ReadLevel.LOCAL, seconds)
 
@@ -170,7 +178,7 @@ def test_freshness(duration: str, seconds: float) -> None:
         *("9" * 31, "1us", "1s%00"),
     ],
 )
-def test_no_duration(duration: str) -> None:
+def test_invalid_freshness_is_refused(duration: str) -> None:
     with pytest.raises(Refusal, match=r"freshness takes a time such as") as refused:
         consistency(
             parameters(f"level=none&freshness={duration}", *FRESH), ReadLevel.NONE
@@ -195,8 +203,9 @@ def test_no_duration(duration: str) -> None:
         ("redirect", ReadLevel.NONE, "'redirect' is not known here"),
     ],
 )
-def test_no_consistency(query: str, default: ReadLevel, part: str) -> None:
-    """An unknown level, and ``freshness`` with another level than none."""
+def test_invalid_level_or_freshness_on_a_non_local_read_is_refused(
+    query: str, default: ReadLevel, part: str
+) -> None:
     with pytest.raises(Refusal) as refused:
         freshness(query, default)
     assert refused.value.code == 400
@@ -216,7 +225,7 @@ PAGE = ("prefix", "after", "limit")
         ("after=+", Page("", " ", 100)),
     ],
 )
-def test_page(text: str, expected: Page) -> None:
+def test_pagination_parameters_are_parsed(text: str, expected: Page) -> None:
     assert page(parameters(text, *PAGE)) == expected
 
 
@@ -227,7 +236,7 @@ def test_page(text: str, expected: Page) -> None:
         *("limit=1&limit=1", "after=%ff", "Prefix=a"),
     ],
 )
-def test_no_page(text: str) -> None:
+def test_invalid_pagination_parameters_are_refused(text: str) -> None:
     with pytest.raises(Refusal) as refused:
         page(parameters(text, *PAGE))
     assert refused.value.code == 400
@@ -241,8 +250,7 @@ def test_no_page(text: str) -> None:
         *(("315360000", 315_360_000_000), ("315360000.000", 315_360_000_000)),
     ],
 )
-def test_lifetime(seconds: str, expected: int) -> None:
-    """It is rounded up to whole milliseconds."""
+def test_ttl_is_rounded_up_to_whole_milliseconds(seconds: str, expected: int) -> None:
     assert milliseconds(seconds) == expected
 
 
@@ -254,8 +262,8 @@ def test_lifetime(seconds: str, expected: int) -> None:
         "0.00000000000000000000",
     ],
 )
-def test_no_lifetime(text: str) -> None:
-    """The sentence says what is taken, and quotes no more than a line."""
+def test_invalid_ttl_is_refused(text: str) -> None:
+    """The message says what is accepted, and quotes at most a line of the input."""
     with pytest.raises(Refusal, match="ttl takes seconds") as refused:
         milliseconds(text)
     assert refused.value.code == 400

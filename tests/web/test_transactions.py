@@ -1,4 +1,4 @@
-"""The body of ``POST /txn``, and what is answered."""
+"""The request body of ``POST /txn``, and its response."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LIMITS = Limits()
 SMALL = Limits(max_key_bytes=4, max_value_bytes=4, max_operations=3)
 
 
-def test_everything() -> None:
+def test_every_kind_of_condition_and_operation_is_parsed() -> None:
     body = b"""
         {"if": [{"key": "a", "exists": true}, {"exists": false, "key": "b"},
                 {"key": "c", "value": ""}, {"key": "d", "index": 9223372036854775807}],
@@ -34,8 +34,8 @@ def test_everything() -> None:
     )
 
 
-def test_least() -> None:
-    """Only ``then`` has to be there, and it may be empty if there is an ``else``."""
+def test_only_the_then_branch_is_required() -> None:
+    """It may be empty if there is an ``else``."""
     assert transaction(b'{"then": [{"get": "a"}]}', LIMITS) == Transaction(
         (), (Get("a"),)
     )
@@ -44,8 +44,8 @@ def test_least() -> None:
 
 
 @pytest.mark.parametrize("padding", [0, LARGE_BYTES])
-def test_numbers_as_programs_write_them(padding: int) -> None:
-    """Whole numbers may have a point or an exponent, in small and in large bodies."""
+def test_numbers_may_have_a_decimal_point_or_an_exponent(padding: int) -> None:
+    """Even whole numbers may be written that way, in small and large bodies."""
     operations = ('"ttl": 3.1536E7', '"ttl": 17.0', '"ttl": 0.0005', '"ttl": 2')
     body = (
         '\ufeff{"if": [{"key": "a", "index": 17.0}, {"key": "a", "index": 1.7E1}],'
@@ -72,8 +72,8 @@ def test_numbers_as_programs_write_them(padding: int) -> None:
         '{"then": [{"get": "a"}], "if": [{"key": "a", "index": 1, "\\u0069ndex": 1}]}',
     ],
 )
-def test_a_name_twice_in_a_large_body(body: str) -> None:
-    """It is refused there too, although the library that reads it does not notice."""
+def test_duplicate_field_is_refused_even_in_a_large_body(body: str) -> None:
+    """The library that parses large bodies does not detect duplicates itself."""
     for padding in (0, LARGE_BYTES):
         with pytest.raises(Refusal, match="twice"):
             transaction(body.encode() + b" " * padding, LIMITS)
@@ -160,7 +160,7 @@ def do(*operations: str) -> str:
         (do("[" * 10_000), "nested too deeply"),
     ],
 )
-def test_malformed(body: str, why: str) -> None:
+def test_malformed_transaction_is_refused_with_a_reason(body: str, why: str) -> None:
     with pytest.raises(Refusal, match=why) as refused:
         transaction(body.encode(), LIMITS)
     assert refused.value.code == 400
@@ -181,15 +181,16 @@ def test_malformed(body: str, why: str) -> None:
         ),
     ],
 )
-def test_limits(body: str, code: int) -> None:
-    """Keys, values and lists are no larger than anywhere else."""
+def test_key_value_and_operation_limits_apply_to_transactions(
+    body: str, code: int
+) -> None:
     transaction(body.encode(), LIMITS)
     with pytest.raises(Refusal) as refused:
         transaction(body.encode(), SMALL)
     assert refused.value.code == code
 
 
-def test_answer() -> None:
+def test_response_has_a_result_for_each_operation() -> None:
     command = Transaction(
         (),
         (Set((("a", "1"),)), Delete("b"), Delete("c"), Get("d"), Get("e")),
@@ -232,7 +233,7 @@ JSON = st.recursive(
 
 @given(st.dictionaries(st.sampled_from(["if", "then", "else"]), JSON))
 @settings(max_examples=300, deadline=None)
-def test_any_json(document: object) -> None:
+def test_random_json_is_either_parsed_or_refused(document: object) -> None:
     try:
         found = transaction(json.dumps(document).encode(), LIMITS)
     except Refusal:

@@ -1,4 +1,4 @@
-"""Bodies as curl sends them: asked for first, in parts, or inside a form."""
+"""Uploads as curl sends them: after ``Expect``, as a range, or inside a form."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def send(node: OneNode, line: bytes, *headers: bytes, body: bytes = b"") -> Answ
 
 
 class Follower:
-    """A node that does not lead, in the place of :class:`OneNode`."""
+    """A follower that can stand in for :class:`OneNode`."""
 
     def __init__(self, **options: object) -> None:
         self.clock = Clock()
@@ -44,7 +44,7 @@ class Follower:
 
 
 def asking(target: bytes, *headers: bytes) -> bytes:
-    """Return the head of an upload from a pipe, as curl sends it before the body."""
+    """Return the request head that curl sends when it uploads from a pipe."""
     lines = (
         *(target + b" HTTP/1.1", b"Host: x", b"Transfer-Encoding: chunked"),
         *(b"Expect: 100-continue", *headers, b"", b""),
@@ -53,7 +53,7 @@ def asking(target: bytes, *headers: bytes) -> bytes:
 
 
 def answered(node: object, data: bytes) -> Answer:
-    """Return the answer that came instead of an invitation to send the body."""
+    """Return the final response that was sent instead of ``100 Continue``."""
     [answer] = received(exchange(node, data))
     assert answer.headers["Connection"] == "close"
     return answer
@@ -63,8 +63,8 @@ TARGETS = [b"PUT /key/a", b"POST /key", b"POST /txn", b"POST /restore"]
 
 
 @pytest.mark.parametrize("target", TARGETS)
-def test_a_follower_declines_before_the_body(target: bytes) -> None:
-    """With 421, or with 307 and the place to send the body to."""
+def test_follower_refuses_an_upload_before_the_body_is_sent(target: bytes) -> None:
+    """It responds with 421, or with 307 and the URL to send the body to."""
     answer = answered(Follower(), asking(target))
     assert (answer.code, answer.json["leader"]["id"]) == (421, LEADER.id)
     answer = answered(Follower(), asking(target + b"?redirect"))
@@ -75,7 +75,7 @@ def test_a_follower_declines_before_the_body(target: bytes) -> None:
     assert answered(redirecting, asking(target)).code == 307
 
 
-def test_no_member_and_no_leader() -> None:
+def test_non_member_or_leaderless_node_refuses_an_upload_early() -> None:
     node = Follower()
     node.server.leader = None
     assert answered(node, asking(b"PUT /key/a")).code == 503
@@ -84,8 +84,7 @@ def test_no_member_and_no_leader() -> None:
 
 
 @pytest.mark.parametrize("target", TARGETS)
-def test_whoever_takes_the_write_invites_the_body(target: bytes) -> None:
-    """The leader does, and a follower that forwards."""
+def test_leader_and_forwarding_follower_send_100_continue(target: bytes) -> None:
     assert exchange(OneNode(Clock()), asking(target)) == CONTINUE
     assert exchange(Follower(), asking(target + b"?forward")) == CONTINUE
     forwarding = Follower(on_follower=OnFollower.FORWARD)
@@ -112,15 +111,15 @@ def test_whoever_takes_the_write_invites_the_body(target: bytes) -> None:
         (b"POST /restore", b"Content-Range: bytes 6-10/11", 400),
     ],
 )
-def test_wrong_headers_are_refused_before_the_body(
+def test_invalid_headers_are_refused_before_the_body_is_sent(
     target: bytes, header: bytes, code: int
 ) -> None:
-    """Nobody uploads a gigabyte to learn of a mistyped parameter."""
+    """Nobody should have to upload a gigabyte to find a mistyped parameter."""
     assert answered(OneNode(Clock()), asking(target, header)).code == code
 
 
-def test_a_part_of_a_file() -> None:
-    """``curl -C 6 -T notes.txt`` would replace the value by its own tail."""
+def test_partial_upload_with_content_range_is_refused() -> None:
+    """``curl -C 6 -T notes.txt`` would replace the value with its own tail."""
     node = OneNode(Clock())
     assert send(node, b"PUT /key/notes", body=b"hello world").code == 200
     answer = send(
@@ -132,8 +131,8 @@ def test_a_part_of_a_file() -> None:
 
 
 @pytest.mark.parametrize("line", [b"PUT /key/notes", b"POST /key", b"POST /restore"])
-def test_a_form_around_a_file(line: bytes) -> None:
-    """``curl -F file=@notes.txt``: 415, and what to use instead."""
+def test_multipart_form_upload_is_refused_with_415(line: bytes) -> None:
+    """``curl -F file=@notes.txt`` sends a form; the error says what to use instead."""
     node = OneNode(Clock())
     answer = send(node, line, FORM_TYPE, body=FORM)
     assert answer.code == 415
@@ -141,7 +140,7 @@ def test_a_form_around_a_file(line: bytes) -> None:
     assert send(node, b"GET /key/notes").code == 404
 
 
-def test_what_is_no_form() -> None:
+def test_body_that_only_resembles_a_form_is_accepted() -> None:
     """A value may look like a form, and JSON may be declared as one."""
     node = OneNode(Clock())
     assert send(node, b"PUT /key/mail", b"Content-Type: a/b", body=FORM).code == 200
@@ -150,8 +149,8 @@ def test_what_is_no_form() -> None:
 
 
 @pytest.mark.parametrize("coding", [b"gzip", b"GZIP", b"utf-8, br", b"zstd"])
-def test_a_compressed_body(coding: bytes) -> None:
-    """415; but ``Content-Encoding: utf-8``, which some programs send, means nothing."""
+def test_compressed_body_is_refused_with_415(coding: bytes) -> None:
+    """``Content-Encoding: utf-8``, which some programs send, is ignored."""
     node = OneNode(Clock())
     answer = send(node, b"PUT /key/a", b"Content-Encoding: " + coding, body=b"x")
     assert answer.code == 415
@@ -159,8 +158,8 @@ def test_a_compressed_body(coding: bytes) -> None:
     assert send(node, b"PUT /key/a", b"Content-Encoding: utf-8", body=b"x").code == 200
 
 
-def test_a_backup_without_line_ends() -> None:
-    """``curl -d @FILE`` leaves them out, and the answer names ``--data-binary``."""
+def test_backup_with_stripped_newlines_gets_a_data_binary_hint() -> None:
+    """``curl -d @FILE`` strips them, so the error suggests ``--data-binary``."""
     node = OneNode(Clock())
     backup = exchange(node, b"GET /backup HTTP/1.0\r\n\r\n").partition(b"\r\n\r\n")[2]
     assert backup.startswith(b"hraftd backup 1\n")
@@ -172,8 +171,8 @@ def test_a_backup_without_line_ends() -> None:
     assert "--data" not in send(node, b"POST /restore", body=b"x" * 99).json["error"]
 
 
-def test_hosts() -> None:
-    """One Host header, and a right one; HTTP/1.0 may do without (RFC 9112, 3.2)."""
+def test_exactly_one_valid_host_header_is_required() -> None:
+    """HTTP/1.0 requests may omit it (RFC 9112, 3.2)."""
     node = OneNode(Clock())
     for path in (b"/key/a", b"/status"):
         for headers, code in (
@@ -194,8 +193,7 @@ def test_hosts() -> None:
     assert ask(node, twice).code == 400
 
 
-def test_characters_as_they_are_typed() -> None:
-    """``?prefix=ö`` means the same whether the client encodes it or not."""
+def test_non_ascii_target_works_with_or_without_percent_encoding() -> None:
     node = OneNode(Clock())
     assert send(node, "PUT /key/öl".encode(), body=b"x").code == 200
     for prefix in ("ö", "%C3%B6"):

@@ -1,4 +1,4 @@
-"""``GET /watch``: which events clients receive, also if they read slowly."""
+"""``GET /watch``: the events that clients receive, even if they read slowly."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Watched(AgainstOneNode):
         return index
 
     def transact(self, *operations: dict[str, str]) -> int:
-        """Carry out operations as one entry, and return its index."""
+        """Apply operations in a single entry, and return its index."""
         body = json.dumps({"then": operations}).encode()
         answer = self.ask("POST", "/txn", body)
         assert answer.code == 200
@@ -57,7 +57,7 @@ class Watched(AgainstOneNode):
         return answer.json["index"]
 
     def dropped(self) -> dict[str, float]:
-        """Return how many were let go, by the reason, as the figures say it."""
+        """Return the number of dropped watchers by reason, from the metrics."""
         pending = self.browser.start("GET", "/metrics")
         text = self.successResultOf(pending).body.decode()
         return {
@@ -69,8 +69,7 @@ class Watched(AgainstOneNode):
 
 
 class EventTests(Watched):
-    def test_each_change(self) -> None:
-        """Settings and deletions come as they are applied, each with its index."""
+    def test_sets_and_deletes_are_streamed_with_their_index(self) -> None:
         stream = self.watch()
         assert stream.code == 200
         assert stream.headers["Content-Type"] == "text/event-stream"
@@ -90,7 +89,7 @@ class EventTests(Watched):
             Event("delete", index + 2, {"key": "a", "value": None, "index": index + 2}),
         ]
 
-    def test_expiry(self) -> None:
+    def test_key_expiry_is_streamed_as_an_event(self) -> None:
         stream = self.watch("/watch?prefix=a")
         store = self.node.store
         store.apply(100, encode_command(Timestamped(1000, Set((("a", "1"),), 500))))
@@ -103,14 +102,13 @@ class EventTests(Watched):
             Event("expire", 102, {"key": "a", "value": None, "index": 102})
         ]
 
-    def test_prefix(self) -> None:
+    def test_prefix_filters_the_events(self) -> None:
         some, every = self.watch("/watch?prefix=a%2F"), self.watch("/watch?prefix=")
         self.put(**{"a": "1", "a/": "2", "a/x": "3", "b/a/": "4"})
         assert some.changes == [("set", "a/", "2"), ("set", "a/x", "3")]
         assert len(every.changes) == 4
 
-    def test_one_entry(self) -> None:
-        """Its changes keep their order, and only the last that is watched has an id."""
+    def test_events_of_one_entry_are_ordered_and_only_the_last_has_an_id(self) -> None:
         stream = self.watch("/watch?prefix=a")
         index = self.transact(
             {"set": "a1", "value": "1"},
@@ -125,8 +123,7 @@ class EventTests(Watched):
 
 
 class PlaceTests(Watched):
-    def test_after(self) -> None:
-        """With ``after``, a client gets all changes after it, old and new ones."""
+    def test_after_replays_past_changes_and_then_streams_new_ones(self) -> None:
         index = self.put(a="1")
         self.put(a="2")
         self.put(b="x")
@@ -143,16 +140,15 @@ class PlaceTests(Watched):
         self.put(a="3")
         assert stream.changes == [("set", "a", "2"), ("set", "a", "3")]
 
-    def test_last_event_id(self) -> None:
-        """It overrides ``after``: a client that reconnects sends both."""
+    def test_last_event_id_header_overrides_after(self) -> None:
+        """A client that reconnects sends both."""
         index = self.put(a="1")
         self.put(a="2")
         stream = self.watch("/watch?after=0", f"Last-Event-ID: {index}")
         assert stream.changes == [("set", "a", "2")]
         assert self.watch("/watch", "Last-Event-ID: 0").changes[0] == ("set", "a", "1")
 
-    def test_every_place_is_good(self) -> None:
-        """Wherever the connection breaks, the client goes on without a gap."""
+    def test_watch_resumes_without_a_gap_wherever_it_was_interrupted(self) -> None:
         stream = self.watch("/watch?prefix=a")
         for number in range(5):
             self.put(**{f"a{number}": "x", "b": "y", f"a{number + 1}": "z"})
@@ -165,10 +161,10 @@ class PlaceTests(Watched):
                 whole.pop()
             assert whole + again.events == stream.events
 
-    def test_of_another_cluster(self) -> None:
+    def test_index_from_another_cluster_is_refused(self) -> None:
         """
-        An index that the cluster has not reached is not one of its own. Neither is one
-        that it has, if the client names another cluster.
+        An index is foreign if this cluster has not reached it yet, or if the client
+        names a different cluster.
         """
         index = self.put(a="1")
         name = "Hraftd-Cluster"
@@ -186,7 +182,7 @@ class PlaceTests(Watched):
         resumed = self.watch("/watch?after=0", f"{name}: {own}")
         assert resumed.changes == [("set", "a", "1")]
 
-    def test_far_behind(self) -> None:
+    def test_watcher_far_behind_receives_every_event(self) -> None:
         for index in range(100, 3100):
             self.node.store.apply(index, encode_command(Set((("a", "x" * 100),))))
         for path in ("/watch?after=0", "/watch?after=0&prefix=a"):
@@ -194,8 +190,8 @@ class PlaceTests(Watched):
             self.settle()
             assert [event.id for event in stream.events] == list(range(100, 3100))
 
-    def test_right_behind_a_restore(self) -> None:
-        """A watch that begins between a restore and the next turn misses nothing."""
+    def test_watch_started_right_after_a_restore_misses_nothing(self) -> None:
+        """The watch begins between the restore and the server's next turn."""
         self.node.store.apply(100, encode_command(Set((("a", "1"),))))
         self.node.server._driver.committed.last_applied = 100
         other = self.watch("/watch?prefix=b")
@@ -207,8 +203,7 @@ class PlaceTests(Watched):
         assert stream.changes == [("set", "a", "2")]
         assert other.events[-1].data["first"] == 111
 
-    def test_compacted(self) -> None:
-        """An index that is too old is a 410, with the first index that is not."""
+    def test_compacted_index_returns_410_with_the_first_available_index(self) -> None:
         self.history._max_changes = 16
         for number in range(40):
             last = self.put(a=str(number))
@@ -229,8 +224,8 @@ class PlaceTests(Watched):
         assert [event.id for event in stream.events] == list(range(first, last + 1))
         assert len(self.watchers) == 1
 
-    def test_a_backup_that_is_restored(self) -> None:
-        """A restored backup ends all watches: the client has to list the keys again."""
+    def test_restoring_a_backup_ends_all_watches(self) -> None:
+        """Clients have to list the keys again."""
         self.put(a="1")
         backup = self.watch("/backup")
         self.browser.network.settle(*[0.025] * 20)
@@ -251,7 +246,7 @@ class PlaceTests(Watched):
 class RefusedTests(Watched):
     limits = Limits(max_key_bytes=10)
 
-    def test_parameters(self) -> None:
+    def test_invalid_watch_parameters_are_refused(self) -> None:
         for path, headers in [
             ("/watch?after=", ()),
             ("/watch?after=-1", ()),
@@ -276,8 +271,7 @@ class RefusedTests(Watched):
         assert len(self.watchers) == 0
         assert self.watch("/watch?prefix=" + "a" * 10).code == 200
 
-    def test_methods(self) -> None:
-        """``HEAD`` is answered at once, with the headers."""
+    def test_head_returns_the_headers_without_starting_a_stream(self) -> None:
         stream = self.watch("/watch?after=0", method="HEAD")
         assert stream.code == 200
         assert stream.headers["Content-Type"] == "text/event-stream"
@@ -291,7 +285,7 @@ class RefusedTests(Watched):
         assert self.watch("/watch/a").code == 404
         assert len(self.watchers) == 0
 
-    def test_too_many(self) -> None:
+    def test_watch_beyond_the_watcher_limit_gets_503(self) -> None:
         self.watchers.most = 3
         streams = [self.watch() for _ in range(3)]
         refused = self.watch()
@@ -301,13 +295,12 @@ class RefusedTests(Watched):
 
 
 class SlowTests(Watched):
-    def test_paused(self) -> None:
-        """A client that does not read is sent nothing, and everything later."""
+    def test_paused_client_receives_everything_once_it_resumes(self) -> None:
         slow, quick = self.watch(), self.watch()
         slow.pause()
         for number in range(10):
             self.put(a=str(number))
-        # Not even when the others are told where they are.
+        # It is sent nothing even when the others are sent the current index.
         self.settle(ALIVE_SECONDS)
         assert len(slow.received) == 1
         assert len(quick.events) == 10
@@ -315,8 +308,7 @@ class SlowTests(Watched):
         self.settle()
         assert slow.events == quick.events
 
-    def test_paused_at_once(self) -> None:
-        """So it is if the first message fills the buffer."""
+    def test_stream_pauses_if_the_first_write_fills_the_buffer(self) -> None:
         for number in range(100):
             self.put(a="x" * 10_000, b=str(number))
         stream = self.watch()
@@ -333,7 +325,7 @@ class SlowTests(Watched):
         assert len(written) > 10
 
     def pause_when_written(self, stream: Stream) -> list[int]:
-        """Let a transport be full whenever something is written to it."""
+        """Make a transport report that it is full after every write."""
         written: list[int] = []
         transport = stream.transport
 
@@ -345,8 +337,7 @@ class SlowTests(Watched):
         transport.writeSequence = write_sequence
         return written
 
-    def test_nothing_is_kept_for_him(self) -> None:
-        """A client that is behind takes no memory besides the history."""
+    def test_slow_client_uses_no_memory_beyond_the_shared_history(self) -> None:
         slow = self.watch()
         slow.pause()
         before = len(slow.transport.value())
@@ -355,8 +346,7 @@ class SlowTests(Watched):
         assert len(slow.transport.value()) == before
         assert len(self.watchers._queue) == 0
 
-    def test_dropped(self) -> None:
-        """A client that has missed changes is told so once, and disconnected."""
+    def test_client_that_missed_changes_is_told_once_and_disconnected(self) -> None:
         self.history._max_changes = 16
         resumed, silent, behind = (self.watch() for _ in range(3))
         for stream in (resumed, silent):
@@ -382,14 +372,13 @@ class SlowTests(Watched):
         self.settle(ALIVE_SECONDS)
         assert silent.events[-1].kind == "compacted"
         assert silent.is_over
-        # It may not take that either.
+        # The client may not read that event either.
         self.settle(20.0)
         assert silent.is_aborted
         assert len(self.watchers) == 0
         assert self.dropped() == {"compacted": 3, "stalled": 0}
 
-    def test_one_who_has_missed_nothing_is_not_dropped(self) -> None:
-        """A client stays if the dropped changes were not of its keys."""
+    def test_client_is_kept_if_only_unwatched_changes_were_compacted(self) -> None:
         self.history._max_changes = 16
         stream = self.watch("/watch?prefix=a")
         self.put(a="1")
@@ -398,7 +387,7 @@ class SlowTests(Watched):
         self.put(a="2")
         assert stream.changes == [("set", "a", "1"), ("set", "a", "2")]
 
-    def test_one_who_never_reads(self) -> None:
+    def test_client_that_never_reads_is_dropped(self) -> None:
         stalled, slow, reading = (self.watch() for _ in range(3))
         for _ in range(STALLED_TIMES - 1):
             stalled.pause()
@@ -417,8 +406,7 @@ class SlowTests(Watched):
         self.put(a="1")
         assert len(slow.events) == len(reading.events) == 1
 
-    def test_turns(self) -> None:
-        """While many watchers are served, the reactor does other work too."""
+    def test_serving_many_watchers_yields_to_the_reactor(self) -> None:
         turns: list[Callable[[], object]] = []
 
         class Passing(Clock):
@@ -443,8 +431,7 @@ class SlowTests(Watched):
 
 
 class AliveTests(Watched):
-    def test_place(self) -> None:
-        """Every 15 seconds all watchers are sent the current index."""
+    def test_current_index_is_sent_every_15_seconds(self) -> None:
         stream = self.watch("/watch?prefix=a")
         index = self.put(b="1")
         assert stream.place < index
@@ -455,8 +442,7 @@ class AliveTests(Watched):
         assert stream.received[-1] == Event(None, index, None)
         assert len(stream.received) == 3
 
-    def test_a_place_is_never_told_too_early(self) -> None:
-        """A watcher is sent an index only after all changes up to it."""
+    def test_index_is_sent_only_after_all_changes_up_to_it(self) -> None:
         stream = self.watch()
         self.clock.advance(ALIVE_SECONDS - 0.001)
         self.settle()
@@ -469,7 +455,7 @@ class AliveTests(Watched):
         self.settle()
         assert [event.kind for event in stream.received] == [None, "set"]
 
-    def test_one_timer(self) -> None:
+    def test_all_watchers_share_one_keepalive_timer(self) -> None:
         def timers() -> int:
             return sum(
                 call.func == self.watchers._check_all
@@ -483,7 +469,7 @@ class AliveTests(Watched):
             stream.lose()
         assert timers() == 0
 
-    def test_gone(self) -> None:
+    def test_disconnected_watcher_is_freed(self) -> None:
         left = []
         for paused in (False, True):
             stream = self.watch("/watch?prefix=a")
@@ -503,14 +489,13 @@ class AliveTests(Watched):
         assert [one() for one in left] == [None] * 6
         assert self.flushLoggedErrors() == []
 
-    def test_gone_without_a_word_to_the_producer(self) -> None:
+    def test_watcher_is_removed_even_if_its_producer_is_not_notified(self) -> None:
         stream = self.watch()
         stream.channel._requestProducer = None
         stream.lose()
         assert len(self.watchers) == 0
 
-    def test_gone_while_it_waits_for_its_turn(self) -> None:
-        """So it is if there is news for the client."""
+    def test_watcher_that_disconnects_with_events_queued_is_sent_nothing(self) -> None:
         stream = self.watch()
         self.node.store.apply(100, encode_command(Set((("a", "1"),))))
         self.watchers._find_changes()
@@ -519,8 +504,7 @@ class AliveTests(Watched):
         self.settle()
         assert stream.events == []
 
-    def test_stop(self) -> None:
-        """A node that stops ends all watches properly, and accepts no others."""
+    def test_stopping_node_ends_all_watches_cleanly_and_accepts_no_more(self) -> None:
         streams = [self.watch() for _ in range(3)]
         streams[0].pause()
         other = Stream(self.node.site, "/status")
@@ -535,14 +519,14 @@ class AliveTests(Watched):
         self.node.server.stopService()
         assert_quiet(self.clock)
 
-    def test_after_stop(self) -> None:
+    def test_new_watch_gets_503_after_stopping(self) -> None:
         self.watchers.stop()
         stream = self.watch()
         assert (stream.code, stream.headers["Retry-After"]) == (503, "1")
 
 
 class NoMemberTests(SynchronousTestCase):
-    def test_no_member(self) -> None:
+    def test_removed_node_ends_its_watches_and_refuses_new_ones(self) -> None:
         clock = Clock()
         node = OneNode(clock)
         server = ScriptedServer()
@@ -577,7 +561,7 @@ class CutOffTests(SynchronousTestCase):
         self.lose_leader(CUT_OFF_SECONDS + ALIVE_SECONDS)
         assert stream.is_over
 
-    def test_no_stream_stays_open_during_the_outage(self) -> None:
+    def test_no_stream_stays_open_during_a_long_leader_outage(self) -> None:
         """That holds even if nobody was watching when the outage began."""
         self.lose_leader(CUT_OFF_SECONDS)
         for _ in range(3):
@@ -591,7 +575,7 @@ class CutOffTests(SynchronousTestCase):
         self.clock.advance(2 * ALIVE_SECONDS)
         assert (stream.code, stream.is_over) == (200, False)
 
-    def test_etcd_watch_is_refused(self) -> None:
+    def test_etcd_watch_is_refused_on_an_isolated_node(self) -> None:
         cluster = Cluster()
         cluster.group.cut("c")
         cluster.group.clock.advance(CUT_OFF_SECONDS + 2)
@@ -631,8 +615,8 @@ class ClusterTests(SynchronousTestCase):
         assert self.watch("c").code == 200
         assert self.cluster.ask("c", "GET", "/key/a?freshness=5s").code == 200
 
-    def test_everywhere(self) -> None:
-        """All nodes send the same events, so a client can change the node."""
+    def test_all_nodes_send_the_same_events(self) -> None:
+        """A client can therefore switch to another node."""
         streams = {name: self.watch(name, "/watch?after=0") for name in "abc"}
         for number in range(5):
             self.put("a", str(number))
@@ -645,8 +629,8 @@ class ClusterTests(SynchronousTestCase):
         self.group.turn()
         assert again.events == streams["a"].events[5:]
 
-    def test_restart_from_a_snapshot(self) -> None:
-        """What is only in a snapshot is a 410, but its index is valid."""
+    def test_watch_after_a_restart_can_start_no_earlier_than_the_snapshot(self) -> None:
+        """An index before the snapshot gets a 410, but the snapshot's own is valid."""
         self.put("a", "1")
         index = self.put("a", "2")
         self.cluster.snapshot("b")
@@ -662,8 +646,7 @@ class ClusterTests(SynchronousTestCase):
         assert stream.changes == [("set", "a", "3")]
         assert self.watch("b", f"/watch?after={index - 1}").code == 410
 
-    def test_restored(self) -> None:
-        """A snapshot from the leader ends the watches that miss changes by it."""
+    def test_installed_snapshot_ends_watches_that_would_miss_changes(self) -> None:
         streams = [self.watch("c"), self.watch("c", "/watch?prefix=b")]
         streams[1].pause()
         place = self.put("a", "0")

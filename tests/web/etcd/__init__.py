@@ -26,7 +26,7 @@ def kv(key: str | bytes, value: str | bytes = "", **more: object) -> dict[str, o
 
 
 class WithNode(SynchronousTestCase):
-    """A real cluster of one, and a client of etcd."""
+    """A real single-node cluster and a client for its etcd API."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -37,7 +37,7 @@ class WithNode(SynchronousTestCase):
         self.browser = Browser(self.node.site, self.clock)
 
     def begin(self, method: str, **fields: object) -> Any:
-        """Send a request, and return the Deferred answer."""
+        """Send a request, and return a Deferred for the response."""
         body = json.dumps(fields).encode()
         return self.browser.start("POST", f"/v3/{method}", body)
 
@@ -48,7 +48,7 @@ class WithNode(SynchronousTestCase):
         return self.successResultOf(pending)
 
     def told(self, method: str, **fields: object) -> Any:
-        """Return what is in an answer that is no error, without the header."""
+        """Return the content of a successful response, without its header."""
         answer = self.ask(method, **fields)
         assert answer.code == 200, answer.body
         content = answer.json

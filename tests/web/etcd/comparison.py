@@ -1,14 +1,14 @@
 """
-Requests that etcd and hraftd have to answer alike.
+Requests to which etcd and hraftd must respond identically.
 
-``answers.json`` has what etcd answers, version 3.4.23 at the moment. To record it anew,
-start an empty etcd, and then:
+``answers.json`` holds the responses of etcd, currently version 3.4.23. To record them
+again, start an empty etcd and run:
 
     cd tests/web/etcd
     python -m tests.web.etcd.comparison http://127.0.0.1:2379 > answers.json
 
-What has to differ is made equal: ids, terms, and revisions, which are replaced by their
-order of appearance.
+Values that inevitably differ are normalised: IDs, terms and revisions. Revisions are
+replaced by their order of appearance.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ A, B, C, N, Z, ZERO = map(b64, ("a", "b", "c", "n", "z", "\0"))
 LEASE = "4242"
 PUT_X = {"request_put": kv("a", "x")}
 
-#: Watches everything.
+#: A request to watch all keys.
 EVERYTHING = {"create_request": {"key": ZERO, "range_end": ZERO}}
 
-#: Until the lease is over.
+#: A marker: wait until the lease has expired.
 WAIT = "wait"
 
 
@@ -128,7 +128,7 @@ REQUESTS: list[Any] = [
         {"key": b64("x"), "range_end": b64("y"), "target": "VALUE", "value": ""},
         success=[{"request_range": {"key": C}}],
     ),
-    # What is in a transaction sees the writes before it, but comparisons do not.
+    # Operations in a transaction see its earlier writes, but comparisons do not.
     _txn(
         success=[
             {"request_put": kv("n", "1")},
@@ -186,17 +186,17 @@ _REVISION = re.compile(
 
 def comparable(answers: list[tuple[int, Any]], events: list[Any]) -> list[Any]:
     """
-    Return answers without what has to differ.
+    Return the responses with the values that inevitably differ normalised.
 
-    :param answers: status and content of each.
-    :param events: all that a watcher of everything was told.
+    :param answers: the status and content of each response.
+    :param events: the events received by a watch on all keys.
     """
     text = _ID.sub(r'"\1": "any"', json.dumps([*answers, events]))
     named = {int(n) for kind, n in _REVISION.findall(text) if "_" in kind}
     ranks = {n: rank for rank, n in enumerate(sorted(named), 1)}
 
     def rank(match: re.Match[str]) -> str:
-        # A header may name a later entry, which has changed no key.
+        # A header may refer to a later entry that did not change any key.
         best = max((ranks[n] for n in named if n <= int(match[2])), default=0)
         return f'"{match[1]}": "#{best}"'
 

@@ -1,4 +1,4 @@
-"""hraftd answers as etcd does."""
+"""hraftd gives the same responses as etcd."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.web.etcd.comparison import EVERYTHING, REQUESTS, WAIT, comparable, re
 
 
 class ComparisonTests(WithNode):
-    def test_answers(self) -> None:
-        """They differ in nothing but ids, terms and numbers."""
+    def test_responses_match_those_recorded_from_etcd(self) -> None:
+        """Only IDs, terms and revision numbers may differ."""
         stream = self.watch(**EVERYTHING["create_request"])
         answers = []
         for request in REQUESTS:
@@ -32,7 +32,7 @@ class ComparisonTests(WithNode):
 
 
 class AmongOldMembersTests(ComparisonTests):
-    """The same, with the commands that hraftd 0.3.0 knows."""
+    """The same comparison, using only the commands that hraftd 0.3.0 supports."""
 
     def setUp(self) -> None:
         self.patch(VersionGate, "too_old_for", lambda _, version: ["c"] * (version > 3))

@@ -1,4 +1,4 @@
-"""What this API costs before its first request, and what is counted and logged."""
+"""The overhead of the etcd API while unused, and its metrics and audit lines."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.web.test_audit import Audited
 
 
 class CostTests(WithNode):
-    def test_unused(self) -> None:
-        """No object, timer or watched prefix is there before the first request."""
+    def test_api_allocates_nothing_before_its_first_request(self) -> None:
+        """There are no objects, timers or watched prefixes."""
         self.node.site.prepare()
         root = self.node.site.root
         timers = len(self.clock.getDelayedCalls())
@@ -27,8 +27,7 @@ class CostTests(WithNode):
         self.told("kv/put", **kv("a"))
         assert "etcd" in vars(root)
 
-    def test_metrics(self) -> None:
-        """Requests are counted by their paths; unknown ones are counted together."""
+    def test_requests_are_counted_by_path_and_unknown_paths_together(self) -> None:
         for _ in range(3):
             self.told("kv/put", **kv("a"))
         self.ask("kv/none")
@@ -43,7 +42,7 @@ class CostTests(WithNode):
         assert "/v3/kv/none" not in counted
 
 
-#: Asks a node what needs all routes, and prints the modules of this API.
+#: Sends requests that load all routes, and prints whether this API was imported.
 PROGRAM = """
 import sys
 from twisted.internet.task import Clock
@@ -64,8 +63,7 @@ print(imported() > 1)
 """
 
 
-def test_no_import() -> None:
-    """The first request of an etcd client imports the modules for it."""
+def test_modules_are_not_imported_until_the_first_etcd_request() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],
         cwd=ROOT,
@@ -83,8 +81,7 @@ def line_of(audited: Audited, method: str, fields: object) -> dict | None:
     return lines[0] if lines else None
 
 
-def test_audit() -> None:
-    """Writes have a line in the audit log, and reads have none."""
+def test_writes_are_audited_and_reads_are_not() -> None:
     audited = Audited()
     a_range = {"key": b64("a"), "range_end": b64("b")}
     put = line_of(audited, "kv/put", kv("a"))

@@ -1,4 +1,4 @@
-"""Keys and transactions, at one node and at three."""
+"""Keys and transactions, on a single node and on a cluster of three."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ class KeyTests(WithNode):
             assert answer.code == code
         assert "nested more than 32 levels" in answer.json["error"]
 
-    def test_many_writes_of_one_key(self) -> None:
-        """None of them waits for another, and each has its own revision."""
+    def test_concurrent_puts_to_one_key_each_get_their_own_revision(self) -> None:
+        """None of the writes waits for another."""
         before = self.node.server.last_applied
         answers = [self.begin("kv/put", **kv("a", str(n))) for n in range(50)]
         self.browser.network.settle(0.0, 0.025)
@@ -47,14 +47,12 @@ class KeyTests(WithNode):
         [a] = self.told("kv/range", key=A)["kvs"]
         assert (a["version"], a["value"]) == ("50", b64("49"))
 
-    def test_other_writer(self) -> None:
-        """A request sees an entry that is before it in the log, and not applied yet."""
+    def test_request_sees_an_earlier_entry_that_is_not_yet_applied(self) -> None:
         self.told("kv/put", **kv("a", "1"))
         self.propose(Delete("etcd/key/a"))
         assert self.told("kv/put", **kv("a", "2", prev_kv=True)) == {}
 
-    def test_created_while_deleted(self) -> None:
-        """A key that another node creates while its range is deleted goes, too."""
+    def test_range_delete_removes_a_key_created_concurrently(self) -> None:
         self.told("kv/put", **kv("a", "1"))
         self.propose(Set((("etcd/key/b", "0 1 0 text\nx"), ("etcd/created", ""))))
         deleted = self.told("kv/deleterange", key=A, range_end=Z)
@@ -69,7 +67,7 @@ class KeyTests(WithNode):
         return names
 
     def test_a_long_read_sees_one_state(self) -> None:
-        """Writes go on while it is evaluated, and do not make it begin again."""
+        """Writes continue during the read, and do not make it restart."""
         names = self.fill(10 * STEP)
         last = {"key": b64(names[-1][9:])}
         ranges = [{"key": A, "range_end": Z}, last]
@@ -86,7 +84,7 @@ class KeyTests(WithNode):
         assert len(everything["kvs"]) == len(names)
         assert {each["value"] for each in everything["kvs"] + one["kvs"]} == {b64("x")}
 
-    def test_a_long_write_pauses_and_is_seen_at_once(self) -> None:
+    def test_long_write_runs_in_steps_but_becomes_visible_atomically(self) -> None:
         names = self.fill(10 * STEP)
         deleting, counts = self.begin("kv/deleterange", key=A, range_end=Z), []
         while not deleting.called:
@@ -96,7 +94,7 @@ class KeyTests(WithNode):
         assert set(counts) <= {0, len(names)}
         assert len(counts) > 10
 
-    def test_the_limits_are_those_of_the_whole_request(self) -> None:
+    def test_size_limit_applies_to_the_whole_nested_transaction(self) -> None:
         self.told("kv/put", **kv("a", "x" * (1 << 20)))
         reads = [{"request_range": {"key": A}}] * 9
         for more in ([], [{"request_put": kv("b")}]):
@@ -111,7 +109,7 @@ class KeyTests(WithNode):
         assert f"more than {view.MAX_EXAMINED_BY_WRITE} keys" in answer.json["error"]
         assert self.told("kv/range", key=B) == {}
 
-    def test_a_read_at_an_earlier_revision(self) -> None:
+    def test_read_at_an_old_revision_works_until_a_key_changes(self) -> None:
         revision = int(self.ask("kv/put", **kv("a")).json["header"]["revision"])
         self.propose(Set((("other", ""),)))
         self.told("lease/grant", TTL=60)
@@ -119,7 +117,7 @@ class KeyTests(WithNode):
         self.told("kv/deleterange", key=A)
         assert self.ask("kv/range", key=A, revision=revision).json["code"] == 11
 
-    def test_what_etcd_accepts_too(self) -> None:
+    def test_camel_case_names_and_null_fields_are_accepted(self) -> None:
         self.told("kv/put", **kv("a", "1", prevKv=None))
         self.told("kv/put", key=A, ignoreValue=True)
         fields = {"key": A, "rangeEnd": Z, "limit": -1, "sortOrder": None}
@@ -141,8 +139,8 @@ class KeyTests(WithNode):
             assert "duplicate key" in answer.json["error"]
         self.told("kv/txn", success=[either], failure=[delete, delete])
 
-    def test_malformed_values_stop_no_node(self) -> None:
-        """Hraftd's own API can write anything under these names."""
+    def test_malformed_stored_values_do_not_crash_a_node(self) -> None:
+        """The native API can write arbitrary values to these keys."""
         junk = {
             "etcd/key/a": "9" * 5000 + " 1 1 text\n",
             "etcd/key/b": "0 1 0 base64\na",
@@ -157,7 +155,7 @@ class KeyTests(WithNode):
         deleted = self.told("kv/deleterange", key=A, range_end=Z, prev_kv=True)
         assert deleted["deleted"] == "3"
 
-    def test_a_full_disk_still_takes_deletes(self) -> None:
+    def test_deletes_are_accepted_on_a_full_disk(self) -> None:
         self.told("kv/put", **kv("a"))
         self.node.server.free_disk_bytes, self.node.server.allowed_when_full = (
             10_000,
@@ -168,16 +166,15 @@ class KeyTests(WithNode):
         self.browser.network.settle(*[0.1] * 60)
         assert self.successResultOf(putting).code == 503
 
-    def test_set_through_the_other_api(self) -> None:
-        """A value without a line before it is taken as it is."""
+    def test_value_set_through_the_native_api_is_returned_unchanged(self) -> None:
+        """Such a value lacks the metadata line that the etcd API puts first."""
         self.propose(Set((("etcd/key/a", "1 2 3 plain"),)))
         self.clock.advance(0.025)
         [a] = self.told("kv/range", key=A)["kvs"]
         assert a["value"] == b64("1 2 3 plain")
         assert a["version"] == "1"
 
-    def test_limits(self) -> None:
-        """Too much, and what no option of hraftd is, gets an error at once."""
+    def test_oversized_or_invalid_requests_are_rejected_with_400(self) -> None:
         limits = self.node.requests.limits
         put = {"request_put": kv("a")}
         for method, fields, problem in (
@@ -199,11 +196,13 @@ class KeyTests(WithNode):
             self.browser.network.finish_steps()
             assert self.successResultOf(pending).code == 400
 
-    def test_unknown(self) -> None:
+    def test_unsupported_method_returns_501(self) -> None:
         answer = self.ask("lock/lock", name=A)
         assert (answer.code, answer.json["code"]) == (501, 12)
 
-    def test_writes_that_an_old_follower_passes_on_are_not_a_transaction(self) -> None:
+    def test_writes_forwarded_by_an_old_follower_are_not_run_as_a_transaction(
+        self,
+    ) -> None:
         body = json.dumps({"success": [{"request_put": kv("a")}]}).encode()
         pending = self.browser.start(
             "POST", "/v3/kv/txn", body, {"Hraftd-Sent-On": "1"}
@@ -211,7 +210,7 @@ class KeyTests(WithNode):
         assert self.successResultOf(pending).code == 501
         assert self.told("kv/range", key=A) == {}
 
-    def test_version(self) -> None:
+    def test_version_endpoint_reports_etcd_3_4(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
         assert answer.json == {"etcdserver": "3.4.0", "etcdcluster": "3.4.0"}
 
@@ -224,8 +223,7 @@ class ClusterTests(SynchronousTestCase):
         body = json.dumps(fields).encode()
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
-    def test_one_key_everywhere(self) -> None:
-        """Clients of all nodes write the same key, and none of them waits long."""
+    def test_writes_to_one_key_from_all_nodes_finish_promptly(self) -> None:
         began = self.cluster.group.clock.seconds()
         answers = {name: [] for name in "abc"}
         while self.cluster.group.clock.seconds() < began + 0.3:
@@ -243,8 +241,8 @@ class ClusterTests(SynchronousTestCase):
         [a] = self.cluster.wait(reading).json["kvs"]
         assert a["version"] == str(len(found))
 
-    def test_nothing_is_lost(self) -> None:
-        """Each value is overwritten once, also while the leadership moves."""
+    def test_no_write_is_lost_while_leadership_moves(self) -> None:
+        """Each value is overwritten exactly once."""
         group, pending = self.cluster.group, {}
         for turn in range(60):
             if turn % 20 == 10:
@@ -289,7 +287,7 @@ class AmongOldMembersTests(SynchronousTestCase):
         versions = [each.get("prev_kv", {}).get("version", 0) for each in answers]
         assert sorted(map(int, versions)) == list(range(15))
 
-    def test_only_one_finds_a_range_empty(self) -> None:
+    def test_only_one_concurrent_transaction_finds_a_range_empty(self) -> None:
         is_empty = {"key": A, "range_end": Z, "target": "CREATE"}
         pending = [
             self.start(
@@ -311,7 +309,7 @@ class AmongOldMembersTests(SynchronousTestCase):
 
 class OutcomeTests(WithNode):
     def test_write_that_timed_out_is_never_reported_as_refused(self) -> None:
-        """Not even if the node cannot confirm afterwards that it is up to date."""
+        """The outcome stays unknown even if the node cannot confirm its state."""
         requests = self.node.requests
         self.patch(requests, "write", lambda *_: fail(unknown("no answer")))
         self.patch(requests, "until_fresh", lambda _: fail(unavailable("no leader")))

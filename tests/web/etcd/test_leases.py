@@ -1,4 +1,4 @@
-"""Leases, and the keys that end with them."""
+"""Leases, and the keys that expire with them."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ class LeaseTests(WithNode):
             for name, _ in self.node.store.records("etcd/key/", "")
         ]
 
-    def test_end(self) -> None:
-        """Keys live as long as their lease, and go with it."""
+    def test_keys_expire_together_with_their_lease(self) -> None:
         self.told("lease/grant", TTL=10, ID=1)
         self.told("kv/put", **kv("a", lease=1))
         self.told("kv/put", **kv("b", lease=1))
@@ -36,8 +35,7 @@ class LeaseTests(WithNode):
         self.clock.pump([0.1] * 102)
         assert self.keys() == ["b"]
 
-    def test_keys_of_before(self) -> None:
-        """Keys that hraftd 0.3.0 has left behind go without any request."""
+    def test_orphaned_keys_from_0_3_0_are_removed_without_a_request(self) -> None:
         keys = [(f"etcd/key/{n:04}", "0 1 7 text\nx") for n in range(1200)]
         keys += [(f"etcd/leased/7/{n:04}", "") for n in range(1200)]
         self.node.server.propose(encode_command(Set((*keys, ("etcd/key/z", "free")))))
@@ -47,7 +45,7 @@ class LeaseTests(WithNode):
             self.browser.network.finish_steps()
         assert self.keys() == ["z"]
 
-    def test_revoked(self) -> None:
+    def test_revoking_a_lease_deletes_its_keys(self) -> None:
         self.told("lease/grant", TTL=10, ID=1)
         self.told("kv/put", **kv("a", lease=1))
         assert self.told("lease/leases") == {"leases": [{"ID": "1"}]}
@@ -55,15 +53,14 @@ class LeaseTests(WithNode):
         assert self.keys() == []
         assert self.ask("kv/put", **kv("a", lease=1)).code == 404
 
-    def test_same_id_again(self) -> None:
-        """A new lease does not get the keys of an earlier one with its id."""
+    def test_reused_lease_id_does_not_inherit_the_old_keys(self) -> None:
         left = (("etcd/key/a", "0 1 7 text\nx"), ("etcd/leased/7/a", ""))
         self.node.server.propose(encode_command(Set(left)))
         self.told("lease/grant", TTL=10, ID=7)
         assert self.keys() == []
 
-    def test_all_keys_end_in_one_revision(self) -> None:
-        """That holds for any number of them, whether it expires or is revoked."""
+    def test_all_keys_of_a_lease_are_deleted_in_one_revision(self) -> None:
+        """Any number of keys is deleted at once, on expiry and on revocation."""
         for lease in (1, 2):
             self.told("lease/grant", TTL=5, ID=lease)
             puts = [{"request_put": kv(f"k{n}", lease=lease)} for n in range(1500)]
@@ -80,8 +77,8 @@ class LeaseTests(WithNode):
             assert len(ended["result"]["events"]) == 1500
             stream.lose()
 
-    def test_a_node_that_stood_still_has_not_used_up_a_lease(self) -> None:
-        """An ordinary key's lifetime goes on meanwhile."""
+    def test_lease_does_not_run_down_while_the_node_is_suspended(self) -> None:
+        """The TTL of an ordinary key does keep running."""
         self.told("lease/grant", TTL=10, ID=1)
         self.told("kv/put", **kv("a", lease=1))
         self.node.requests.write(Set((("plain", ""),), 10_000))
@@ -138,8 +135,7 @@ class LeaseTests(WithNode):
         assert self.keys() == ["c", "d"]
         assert self.told("lease/leases") == {}
 
-    def test_names(self) -> None:
-        """A lease without an id gets one; a time that is too long is refused."""
+    def test_missing_id_is_generated_and_excessive_ttl_is_refused(self) -> None:
         lease = self.told("lease/grant", TTL=10)
         assert 0 < int(lease["ID"]) < 2**63
         assert self.ask("lease/grant", TTL=2**40).json["code"] == 11
@@ -158,7 +154,7 @@ class ClusterTests(SynchronousTestCase):
         assert self.cluster.ask("b", "POST", f"/v3/{method}", body).code == 200
 
     def are_gone(self) -> bool:
-        """Whether the keys are; before that, check that none goes before its lease."""
+        """Return whether the keys are gone; assert that none left before its lease."""
         left = 0
         for store in (self.stores["b"], self.stores["c"]):
             count = sum(store.record(f"etcd/key/{key}") is not None for key in "xyz")
@@ -176,7 +172,7 @@ class ClusterTests(SynchronousTestCase):
         assert all(store.record("etcd/lease/2") for store in group.stores.values())
         group.until(lambda: group.stores["b"].record("etcd/lease/2") is None, 120)
 
-    def test_changes_of_leader_keep_no_lease_alive(self) -> None:
+    def test_leader_changes_do_not_keep_a_lease_alive(self) -> None:
         group = self.cluster.group
         self.ask("lease/grant", TTL=3, ID=2)
         for _ in range(20):
@@ -185,8 +181,7 @@ class ClusterTests(SynchronousTestCase):
             group.ticks(7)
         assert group.stores["b"].record("etcd/lease/2") is None
 
-    def test_leader_dies(self) -> None:
-        """The next one has the keys go, and not before the lease."""
+    def test_new_leader_deletes_the_keys_only_after_the_lease_expires(self) -> None:
         self.cluster.group.kill("a")
         assert not self.are_gone()
         self.cluster.group.until(self.are_gone, 4000)

@@ -24,8 +24,7 @@ class RightsTests(SynchronousTestCase):
         connection.lose()
         return answer.code, answer.json
 
-    def test_keys(self) -> None:
-        """Users may read and write the keys that their rights name, in all branches."""
+    def test_key_rights_are_enforced_in_every_transaction_branch(self) -> None:
         write_b = {"failure": [{"request_put": kv("b")}]}
         read_b = {"compare": [{"key": B}]}
         for method, fields, needs_all in (
@@ -46,15 +45,14 @@ class RightsTests(SynchronousTestCase):
             expected = (403, 7) if needs_all else (200, None)
             assert (code, answer.get("code")) == expected, (method, fields)
 
-    def test_strangers(self) -> None:
-        """Without a user, or with a wrong password, a client is to authenticate."""
+    def test_missing_or_wrong_credentials_require_authentication(self) -> None:
         for user in (None, "all:wrong"):
             code, answer = self.ask(user, "kv/range", key=A)
             assert (code, answer["code"]) == (401, 16)
             assert answer["message"] == "etcdserver: invalid auth token"
 
-    def test_authenticate(self) -> None:
-        """The token is what clients send as the whole header."""
+    def test_authenticate_returns_a_token_for_the_authorization_header(self) -> None:
+        """Clients send the token as the entire header value."""
         name, password = "all", f"all{SECRET}"
         code, answer = self.ask(None, "auth/authenticate", name=name, password=password)
         assert code == 200

@@ -1,4 +1,4 @@
-"""``/v3/watch``: a line for each revision."""
+"""``/v3/watch``, which streams one line per revision."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ def results(stream: Any) -> list[Any]:
 
 
 class WatchTests(WithNode):
-    def test_events(self) -> None:
-        """The events of one revision are in one line, however many there are."""
+    def test_all_events_of_a_revision_are_sent_in_one_line(self) -> None:
         stream = self.watch(key=A, range_end=Z)
         many = [{"request_put": kv(f"m{n}", "x" * 1000)} for n in range(100)]
         self.told("kv/txn", success=many)
@@ -31,8 +30,7 @@ class WatchTests(WithNode):
         assert (event["type"], event["kv"]["key"]) == ("DELETE", b64("m1"))
         assert event["kv"]["mod_revision"] == second["header"]["revision"]
 
-    def test_from_a_revision(self) -> None:
-        """A client continues behind what it has read; filters leave out events."""
+    def test_watch_resumes_from_a_revision_and_applies_filters(self) -> None:
         revision = int(self.ask("kv/put", **kv("a", "1")).json["header"]["revision"])
         self.told("kv/put", **kv("a", "2"))
         self.told("kv/put", **kv("ab"))
@@ -42,8 +40,8 @@ class WatchTests(WithNode):
         removals = self.watch(key=A, start_revision=revision, filters=["NOPUT"])
         assert len(results(removals)) == 1
 
-    def test_progress(self) -> None:
-        """It is sent unasked too, since proxies close a silent connection."""
+    def test_progress_notifications_are_sent_even_if_not_requested(self) -> None:
+        """Otherwise proxies would close the idle connection."""
         streams = self.watch(key=A), self.watch(key=A, progress_notify=True)
         self.clock.advance(ALIVE_SECONDS)
         self.clock.advance(0)
@@ -61,8 +59,7 @@ class WatchTests(WithNode):
         chunks = body.split(b"\r\n")[1::2]
         assert len([json.loads(chunk) for chunk in chunks]) == 4
 
-    def test_too_old(self) -> None:
-        """Whoever asks for what the history has dropped is told where it begins."""
+    def test_watch_from_a_compacted_revision_reports_where_history_starts(self) -> None:
         self.node.store.history.forget()
         self.told("kv/put", **kv("a"))
         stream = self.watch(key=A, start_revision=1)
@@ -71,7 +68,7 @@ class WatchTests(WithNode):
         assert int(line["compact_revision"]) > 1
         assert stream.is_over
 
-    def test_client_is_gone(self) -> None:
+    def test_watcher_is_removed_when_the_client_disconnects(self) -> None:
         stream = self.watch(key=A)
         assert len(self.node.site._watchers) == 1
         stream.lose()
