@@ -6,7 +6,7 @@ x-node: &node
   build:
     context: ..
     dockerfile: conf/Containerfile
-  # The same line for all. The name "hraftd" stands for the addresses of all three.
+  # All nodes use the same command. The name "hraftd" resolves to all three.
   entrypoint:
     - /bin/sh
     - -c

@@ -1,8 +1,8 @@
-# Alerts to begin with; docs/reference.rst says what the figures mean. The job is the one
-# of prometheus.yml. Numbers are for a cluster on one site, with disks that sync in some
-# milliseconds: look at yours for a week, then change them.
+# A starting set of alerts; docs/reference.rst explains the metrics. The job name matches
+# prometheus.yml. The thresholds suit a cluster on one site, with disks that sync in a few
+# milliseconds: watch your own metrics for a week, then adjust them.
 #
-# A node that does not answer has no figures of its own, only up == 0.
+# A node that does not answer reports no metrics, only up == 0.
 
 groups:
   - name: hraftd
@@ -15,7 +15,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
 
       - alert: HraftdRestarts
-        # Between two restarts it may answer, and then the alert above does not fire.
+        # A node may respond between two restarts, so the alert above would not fire.
         expr: changes(process_start_time_seconds{job="hraftd"}[15m]) > 3
         labels: {severity: warning}
         annotations:
@@ -29,7 +29,7 @@ groups:
           summary: Prometheus knows no node of hraftd, and no other alert here can fire
 
       - alert: HraftdNoLeader
-        # The second half is for a cluster of which no node answers.
+        # The second half covers a cluster in which no node responds.
         expr: |
           (
             max by (job) (hraftd_role{role="leader"})
@@ -49,7 +49,7 @@ groups:
           summary: "{{ $labels.instance }} knows no leader; it may be cut off"
 
       - alert: HraftdMemberGone
-        # As the leader sees it. Of three nodes two have to be there, of five three.
+        # As seen by the leader. A majority is two of three nodes, or three of five.
         expr: |
           hraftd_peer_linked == 0
             and on (instance) hraftd_role{role="leader"} == 1
@@ -59,7 +59,7 @@ groups:
           summary: "{{ $labels.peer }} does not answer the leader"
 
       - alert: HraftdToleratesNoFailure
-        # Fewer than three voters never tolerate one.
+        # Fewer than three voters can never tolerate a failure.
         expr: |
           hraftd_failures_tolerated == 0
             and on (instance) hraftd_members{suffrage="voter"} > 2
@@ -124,8 +124,8 @@ groups:
           summary: "The data at {{ $labels.instance }} is {{ $value }} s old"
 
       - alert: HraftdDiskFills
-        # From node_exporter on the machines of the nodes. Name the file system that has
-        # the data. In Kubernetes take kubelet_volume_stats_available_bytes.
+        # From node_exporter on the nodes' machines. Select the file system that holds
+        # the data. In Kubernetes, use kubelet_volume_stats_available_bytes.
         expr: |
           node_filesystem_avail_bytes{mountpoint=~"/|/var|/var/lib|/var/lib/hraftd"}
             / node_filesystem_size_bytes < 0.1

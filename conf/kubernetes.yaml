@@ -1,7 +1,7 @@
 # Three nodes in Kubernetes: kubectl apply --filename conf/kubernetes.yaml
 # Programs find them at hraftd-client:11000.
 
-# For the nodes: each has a name, and "hraftd" stands for all of them.
+# For the nodes: each has a DNS name, and "hraftd" resolves to all of them.
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,7 +27,7 @@ spec:
   ports:
     - {name: http, port: 11000}
 ---
-# A drained machine takes one node away, and the next only when that is back.
+# Draining machines evicts one node at a time, and waits until that node is back.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -70,7 +70,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: hraftd
-          # Your registry and version.
+          # Replace this with your registry and version.
           image: hraftd:latest
           imagePullPolicy: IfNotPresent
           env:
@@ -89,7 +89,7 @@ spec:
           ports:
             - {name: http, containerPort: 11000}
             - {name: raft, containerPort: 12000}
-          # Answers as soon as the data is open, which may take long after a crash.
+          # Succeeds once the data is loaded, which can take a while after a crash.
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 2

@@ -1,9 +1,9 @@
-# One of two PostgreSQL servers to try on one machine, on the nodes of "hraftd dev". For the
-# second one:
+# One of two PostgreSQL servers for a trial on one machine, using "hraftd dev". To create the
+# second server's file:
 #
 #     sed "s/pg0/pg1/; s/5430/5431/; s/8000/8001/" patroni.yml > patroni1.yml
 #
-# "trust" lets everybody on the machine in, and fsync=off may lose data: for trying only.
+# "trust" admits every local user, and fsync=off may lose data. Do not use this in production.
 scope: class
 name: pg0
 restapi:
@@ -23,7 +23,7 @@ bootstrap:
 postgresql:
   listen: 127.0.0.1:5430
   data_dir: pg0
-  # Where Debian and Ubuntu have it; the number is that of PostgreSQL's version.
+  # The path on Debian and Ubuntu; the number is PostgreSQL's major version.
   bin_dir: /usr/lib/postgresql/15/bin
   pgpass: pg0.pass
   pg_hba:

@@ -1,4 +1,4 @@
-# A sample for Prometheus: collects the figures of three nodes. Copy what is below
+# A sample Prometheus configuration that scrapes three nodes. Copy the entries under
 # scrape_configs into your own file, with the HTTP addresses of your nodes.
 
 global:
@@ -10,7 +10,7 @@ rule_files:
 
 scrape_configs:
   - job_name: hraftd
-    # The default, /metrics.
+    # This is the default path.
     metrics_path: /metrics
     static_configs:
       - targets:
