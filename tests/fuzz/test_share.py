@@ -167,7 +167,7 @@ class TestOnceFound:
     @pytest.mark.parametrize("digits", [b"00", b"01", b"0000000000000000001"])
     def test_number_with_a_zero_before(self, digits: bytes) -> None:
         """A number has one byte form, like all else between servers."""
-        with pytest.raises(ValueError, match="begins with a zero"):
+        with pytest.raises(ValueError, match="leading zero"):
             Count().fromString(digits)
 
     @pytest.mark.parametrize("word", ["--a\nb", "--a\u2028", "--\udcff", "--a\x1b[1m"])

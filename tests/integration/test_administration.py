@@ -57,11 +57,11 @@ def test_users(processes: Processes, secure_directory: Path) -> None:
     assert status_of(node, ca, second, "shops/berlin") == 200
     run("user", directory, "--set-rights", "till", "read")
     until_answered(second, "shops/berlin", 403)
-    assert "the node cannot use all" not in node.log, "it has seen half of a file"
+    assert "are not in use" not in node.log, "it has seen half of a file"
     # Copied by a program that had no room for it.
     users = (secure_directory / "users").read_text()
     (secure_directory / "users").write_text("")
-    until(lambda: "users is empty" in node.log, "it refuses the file")
+    until(lambda: "the users file is empty" in node.log, "it refuses the file")
     assert status_of(node, ca, second, "shops/berlin") == 403
     (secure_directory / "users").write_text(users)
     run("user", directory, "--remove", "till")
@@ -139,9 +139,9 @@ def test_a_member_that_was_moved(processes: Processes) -> None:
     moved.stop()
     moved.join, moved.raft_port = (), free_port()
     moved.start()
-    reason = "this node does not hear it; the Raft ports of both have to reach"
+    reason = "this node cannot hear from it; each must be able to reach"
     until(lambda: reason in (moved.status()["leaderless"] or ""), "it says why")
-    assert "will go on using that; start with --join to change it" in moved.log
+    assert "will keep using it; start with --join to change it" in moved.log
     moved.stop()
     moved.join = [nodes[1].http]
     moved.start()

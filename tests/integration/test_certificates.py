@@ -90,14 +90,14 @@ def test_another_authority(
 
     def take(files: Mapping[str, bytes]) -> None:
         """Copy files to all nodes and programs."""
-        before = [node.log.count("the node uses new") for node in nodes]
+        before = [node.log.count("loaded new cert") for node in nodes]
         for folder in (secure_directory, programs):
             for name, content in files.items():
                 (folder / name).write_bytes(content)
         for node, count in zip(nodes, before, strict=True):
             until(
                 lambda node=node, count=count: (
-                    have_called() and node.log.count("the node uses new") > count
+                    have_called() and node.log.count("loaded new cert") > count
                 ),
                 f"{node.id} has taken them",
             )

@@ -56,7 +56,7 @@ def still_works(node: Node) -> None:
     node.learns("large", value)
     assert node.leads()
     assert node.is_running
-    assert "cannot go on" not in node.log
+    assert "cannot continue" not in node.log
     assert "EMFILE" not in node.log
     assert "Too many open files" not in node.log
 

@@ -62,7 +62,7 @@ def test_full_disks(processes: Processes, disks: dict[str, SmallDisk]) -> None:
     for node in nodes:
         node.start()
     leader = leader_among(nodes)
-    assert "is full; until it has room, keys can only be deleted" in _refusal(nodes)
+    assert "is full; until space is freed, keys can only be deleted" in _refusal(nodes)
     assert "the disk is full" in "".join(leader.status()["weaknesses"])
     assert "the disk is full" in leader.log
     assert ask_leader(nodes, "DELETE", "/key/some").content["deleted"]
@@ -114,7 +114,7 @@ def test_some_full_disks(
     until(
         lambda: (
             written()
-            and all("has room again" in node.log[before[node.id] :] for node in full)
+            and all("enough free space" in node.log[before[node.id] :] for node in full)
         ),
         "they are back",
     )

@@ -33,7 +33,7 @@ def test_joiner_comes_first(processes: Processes) -> None:
     dead = f"localhost:{free_port()}"
     node0 = processes.prepare("node0")
     node1 = processes.start("node1", join=[dead, node0.http])
-    until(lambda: node1.log.count("not joined through") == 2, "it says that it waits")
+    until(lambda: node1.log.count("cannot join through") == 2, "it says that it waits")
     status = node1.status()
     assert (status["cluster"], status["leader"], status["members"]) == (None, None, [])
     assert node1.set(foo="bar").status == 503
@@ -135,13 +135,13 @@ def test_removed_and_all_others_moved(processes: Processes) -> None:
     removed.start()
     told = until(lambda: removed.status()["leaderless"], "it says why", 20)
     first, _, last = told.partition("Only if no other node has a leader")
-    assert "without this node, start it with --join" in first
+    assert "without this node, start this node with --join" in first
     assert "hraftd recover" in last
     removed.stop()
     members = removed.directory / "members.json"
     members.write_text(f'[{{"id": "{removed.id}", "raft": "{removed.raft}"}}]')
     ran = real.run("recover", str(removed.data_dir), str(members))
-    assert "If the cluster goes on at other addresses" in ran.stdout
+    assert "If the cluster is still running, at different addresses" in ran.stdout
     assert "nothing was changed" in ran.stderr
     removed.join = [others[0].http]
     removed.start()
@@ -180,4 +180,4 @@ def test_removed_long_ago(processes: Processes) -> None:
         assert answer.status == 503
         assert reason in answer.content["error"]
     shown = real.run("status", "--endpoint", removed.http)
-    assert f"{removed.id}: {reason}; to let it in again, start it with" in shown.stdout
+    assert f"{removed.id}: {reason}; to rejoin, start it with" in shown.stdout

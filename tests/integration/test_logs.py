@@ -149,7 +149,7 @@ def test_log_file_that_is_moved(processes: Processes) -> None:
     node.send(signal.SIGUSR1)
     until((node.directory / "file.1").exists, "there is another one")
     node.stop()
-    assert " begins cluster " in old.read_text()
+    assert " created cluster " in old.read_text()
     assert file.read_text().endswith(" Server Shut Down.\n")
     assert node.log == ""
 

@@ -60,7 +60,7 @@ def test_directory_that_is_not_its_own(processes: Processes) -> None:
 
     with closing(sqlite3.connect(file)) as database, database:
         database.execute("UPDATE meta SET format = 1000")
-    assert "is of format version 1000" in refusal()
+    assert "has format version 1000" in refusal()
 
     damaged = bytearray(intact)
     damaged[intact.index(b"barbarbar") + 4] ^= 1

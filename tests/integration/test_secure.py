@@ -238,7 +238,7 @@ def test_a_removed_user_is_gone(processes: Processes, secure_directory: Path) ->
     until(lambda: b" 401 " in raw(first, request, context), "the user is gone")
     status = until(
         lambda: (
-            "node1: the node cannot use all of"
+            "node1: some files in"
             in (text := run("status", "--endpoint", first.http, *first.options))
             and text
         ),
@@ -316,7 +316,7 @@ def test_a_joining_node_says_why_it_is_refused(
         node = processes.prepare(name, join=[first.http], options=options)
         node.launch()
         until(lambda node=node, reason=reason: reason in node.log, reason)
-        assert "not as hraftd does" not in node.log
+        assert "is not from hraftd" not in node.log
 
 
 def test_what_weakens_a_node(processes: Processes, secure_directory: Path) -> None:
@@ -377,7 +377,7 @@ def test_nothing_leaks(processes: Processes, secure_directory: Path) -> None:
         (secure_directory / "users").write_text(f"{users}{wrong}\n")
         before = len(nodes[0].log)
         until(
-            lambda before=before: "the node cannot use all" in nodes[0].log[before:],
+            lambda before=before: "are not in use" in nodes[0].log[before:],
             "the node has seen it",
         )
     (secure_directory / "users").write_text("# nobody\n")

@@ -63,7 +63,7 @@ def test_those_that_stop_in_order(processes: Processes, name: str) -> None:
     assert node.set(foo="bar").status == 200
     node.send(getattr(signal, name))
     assert node.ended() == TERMINATED
-    assert f"{name} stops the node" in node.log
+    assert f"stopping on {name}" in node.log
     assert [file.name for file in node.data_dir.iterdir()] == ["hraftd.sqlite3"]
 
 

@@ -175,7 +175,7 @@ def test_disk_that_hangs(processes: Processes) -> None:
     stops_in_time(node)
     writer.join()
     assert answers[0] in (503, 504), "the outcome is unknown"
-    assert "not everything has stopped" in node.log
+    assert "shutdown has not finished" in node.log
     node.line = ()
     node.start()
     until(lambda: node.get("before") == "1", "it was on the disk")

@@ -272,7 +272,7 @@ def test_a_secure_cluster(
         if password != right:
             page.locator("#sign-in", has_text="name or password is wrong").wait_for()
     say(page, "secure leads term")
-    say(page, "The node cannot use all of")
+    say(page, "Some files in")
     page.locator("#keys", has_text="There are no keys yet").wait_for()
     check_appearance(page, "node-signed-in")
     assert page.get_by_label("Password").input_value() == ""
