@@ -1,8 +1,9 @@
 """
-Responses of followers that do not exist.
+Simulated responses from followers.
 
-For tests of a single :class:`~hraftd.raft.consensus.ConsensusModule` as a leader. Its
-followers accept everything, or do not answer.
+These helpers are for tests that run a single
+:class:`~hraftd.raft.consensus.ConsensusModule` as leader. Its followers either accept
+everything or do not respond.
 """
 
 from __future__ import annotations
@@ -48,13 +49,13 @@ def accept(core: ConsensusModule, *calls: Call) -> None:
 
 
 def fail(core: ConsensusModule, *calls: Call) -> None:
-    """Let each of these calls fail."""
+    """Report each of these calls as failed."""
     for call in calls:
         core.call_failed(call)
 
 
 def only(server_id: str, calls: Iterable[Call]) -> Call:
-    """Return the one call of these that goes to that server."""
+    """Return the only call that is addressed to ``server_id``."""
     [call] = [call for call in calls if call.to == server_id]
     return call
 
@@ -94,7 +95,7 @@ def leading(
     """
     Return a server ``a`` that leads term 2 and has committed all of its log.
 
-    :param silent: the followers whose calls have failed since it leads.
+    :param silent: the followers whose calls have all failed since the election.
     """
     core = server("a", voters=voters, timing=timing)
     for call in lead(core):
@@ -106,7 +107,7 @@ def leading(
 
 
 def settled(core: ConsensusModule, configuration: Configuration) -> ConsensusModule:
-    """Let the leader change its members, one by one, until they are these."""
+    """Change the leader's members one at a time until they match ``configuration``."""
     for one in configuration.servers:
         if core.configuration.get(one.id) != one:
             core.add_server(one)

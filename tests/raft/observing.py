@@ -1,4 +1,4 @@
-"""Servers that a test breaks by hand, and who watches them."""
+"""Servers that tests corrupt by hand, and the observer that watches them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def trio(*logs: tuple[int, ...], term: int = 4) -> list[ConsensusModule]:
 
 
 def watched(*logs: tuple[int, ...], term: int = 4) -> tuple[Observer, ...]:
-    """Return an observer that has seen such servers, and them."""
+    """Return an observer that has seen three such servers, followed by the servers."""
     observer = Observer()
     servers = trio(*logs, term=term)
     for one in servers:
@@ -46,5 +46,5 @@ def watched(*logs: tuple[int, ...], term: int = 4) -> tuple[Observer, ...]:
 
 
 def violated(sentence: str):
-    """Expect a violation that says this."""
+    """Expect an invariant violation whose message matches ``sentence``."""
     return pytest.raises(InvariantViolated, match=sentence)

@@ -1,7 +1,7 @@
 """
-One server, without a network: a test ticks it, and plays its disk and its peers.
+A single server without a network. The test drives its clock, disk and peers.
 
-Servers have ids of one letter, and logs are rows of terms, as in the paper's figures.
+Server ids are single letters, and logs are rows of terms, as in the paper's figures.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def member(server_id: str, suffrage: Suffrage = Suffrage.VOTER) -> Server:
 
 
 def entries(terms: Iterable[int], voters: Iterable[str]) -> tuple[Entry, ...]:
-    """Return a log with an entry of each of these terms, the first a configuration."""
+    """Return a log with one entry per term; the first entry is a configuration."""
     configuration = Configuration(tuple(map(member, voters)))
     return tuple(
         Entry(index, term, configuration if index == 1 else b"%d of %d" % (index, term))
@@ -64,7 +64,7 @@ def server(
 
 
 def take(core: ConsensusModule, tell: int | None = None) -> Ready:
-    """Take what is ready; the server must have known whether there is anything."""
+    """Return the next Ready, and check that ``has_ready`` predicted it correctly."""
     has_ready = core.has_ready(tell)
     ready = core.ready(tell)
     nothing = Ready(None, (), (), None, (), (), (), (), (), ready.servers)
@@ -73,7 +73,7 @@ def take(core: ConsensusModule, tell: int | None = None) -> Ready:
 
 
 def save(core: ConsensusModule, tell: int | None = None) -> Ready:
-    """Take what is ready, and have it on disk at once if there is anything to write."""
+    """Return the next Ready, and acknowledge its save immediately if it needs one."""
     ready = take(core, tell)
     if ready.must_save:
         core.advance(ready)
@@ -82,9 +82,9 @@ def save(core: ConsensusModule, tell: int | None = None) -> Ready:
 
 def tick_until(core: ConsensusModule, condition: Callable[[], bool]) -> int:
     """
-    Let time pass until something is true; fail if it does not become so.
+    Tick until the condition holds; fail if it never does.
 
-    :return: the ticks that it took.
+    :return: the number of ticks that it took.
     """
     for ticks in range(10 * core.timing.election_timeout):
         if condition():

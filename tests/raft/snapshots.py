@@ -1,4 +1,4 @@
-"""Snapshots whose content means nothing."""
+"""Snapshots with dummy content."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Raft 5.1: terms, the logical clock by which servers notice what is out of date."""
+"""Raft 5.1: terms, the logical clock that lets servers detect stale information."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.raft.one_server import campaign, lead, save, server, stand
 
 
 @pytest.mark.parametrize("begin", [campaign, stand, lead])
-def test_a_later_term_in_an_answer_makes_a_follower(begin) -> None:
+def test_later_term_in_a_response_makes_the_server_a_follower(begin) -> None:
     """A candidate or leader "immediately reverts to follower state" (5.1)."""
     core = server()
     calls = begin(core)
@@ -33,8 +33,8 @@ def test_a_later_term_in_an_answer_makes_a_follower(begin) -> None:
 
 
 @pytest.mark.parametrize("begin", [save, campaign, stand])
-def test_a_later_term_in_a_request_for_a_vote_makes_a_follower(begin) -> None:
-    """The term is adopted even if the vote is refused for the log (5.1)."""
+def test_later_term_in_a_vote_request_makes_the_server_a_follower(begin) -> None:
+    """The term is adopted even if the candidate's log is too old for the vote (5.1)."""
     core = server(log=(1, 1, 1))
     begin(core)
     answer = core.handle(RequestVote(9, "b", 1, 1))
@@ -56,7 +56,7 @@ def test_requests_of_an_old_term_are_refused() -> None:
     assert not save(core).must_save
 
 
-def test_a_request_of_an_old_term_does_not_keep_a_server_waiting() -> None:
+def test_stale_request_does_not_reset_the_election_timer() -> None:
     """Only requests "from current leader" hold back an election (figure 2)."""
     core = server(term=5)
     for _ in range(3 * core.timing.election_timeout):
@@ -67,8 +67,8 @@ def test_a_request_of_an_old_term_does_not_keep_a_server_waiting() -> None:
     pytest.fail("an old leader kept the server from campaigning")
 
 
-def test_the_term_is_on_disk_before_anything_speaks_of_it() -> None:
-    """It is "updated on stable storage before responding to RPCs" (figure 2)."""
+def test_term_is_saved_before_any_message_uses_it() -> None:
+    """The term is "updated on stable storage before responding to RPCs" (figure 2)."""
     core = server()
     core.handle(AppendEntries(7, "b", 1, 1, (), 0))
     ready = core.ready()
@@ -76,7 +76,7 @@ def test_the_term_is_on_disk_before_anything_speaks_of_it() -> None:
     assert ready.must_save
 
 
-def test_answers_of_an_old_term_are_ignored() -> None:
+def test_responses_from_an_old_term_are_ignored() -> None:
     core = server(voters="abcde")
     old = stand(core)
     core.handle(AppendEntries(4, "b", 1, 1, (), 0))
@@ -89,8 +89,7 @@ def test_answers_of_an_old_term_are_ignored() -> None:
     assert core.role.votes == {"a"}
 
 
-def test_answers_to_an_earlier_leadership_are_ignored() -> None:
-    """A leader ignores responses to what it sent in an earlier term of its own."""
+def test_leader_ignores_responses_from_its_earlier_term_as_leader() -> None:
     core = server()
     first = lead(core)
     core.handle(AppendEntries(4, "b", 1, 1, (), 0))
@@ -102,8 +101,7 @@ def test_answers_to_an_earlier_leadership_are_ignored() -> None:
     assert core.match_index("b") == 0
 
 
-def test_late_answers_to_someone_who_does_not_lead_any_more() -> None:
-    """Responses to a former leader's calls, and their failures, change nothing."""
+def test_former_leader_ignores_late_responses_and_failed_calls() -> None:
     core = server()
     calls = lead(core)
     core.handle(AppendEntries(4, "b", 1, 1, (), 0))
@@ -114,8 +112,8 @@ def test_late_answers_to_someone_who_does_not_lead_any_more() -> None:
     assert not save(core).must_save
 
 
-def test_an_answer_of_the_wrong_kind_is_an_error_of_the_driver() -> None:
-    """A driver that returns a response of the wrong kind gets an error (figure 2)."""
+def test_response_of_the_wrong_type_raises_type_error() -> None:
+    """Such a response is a bug in the driver (figure 2)."""
     core = server()
     with pytest.raises(TypeError, match="does not answer"):
         core.response_received(stand(core)[0], AppendEntriesResponse(2, True))

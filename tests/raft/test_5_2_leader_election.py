@@ -30,8 +30,8 @@ from tests.raft.one_server import (
 YES, NO = True, False
 
 
-def test_a_follower_stays_one_while_it_hears_a_leader() -> None:
-    """That is "as long as it receives valid RPCs from a leader" (5.2)."""
+def test_follower_does_not_campaign_while_it_hears_from_a_leader() -> None:
+    """It stays a follower "as long as it receives valid RPCs from a leader" (5.2)."""
     core = server()
     assert core.ticks_since_leader is None
     for _ in range(20):
@@ -43,8 +43,8 @@ def test_a_follower_stays_one_while_it_hears_a_leader() -> None:
         assert core.leader_id == "b"
 
 
-def test_a_follower_that_gave_its_vote_waits_for_the_outcome() -> None:
-    """Its election timer begins anew with a vote that it grants (figure 2)."""
+def test_granting_a_vote_resets_the_election_timer() -> None:
+    """See the rules for followers in figure 2."""
     core = server()
     for term in range(2, 30):
         for _ in range(core.timing.election_timeout):
@@ -53,7 +53,7 @@ def test_a_follower_that_gave_its_vote_waits_for_the_outcome() -> None:
         assert core.role == Follower(None)
 
 
-def test_a_refused_vote_keeps_nobody_waiting() -> None:
+def test_refusing_a_vote_does_not_reset_the_election_timer() -> None:
     """Otherwise a candidate that cannot win would hold back one that can."""
     core = server(log=(1, 1))
     for term in range(2, 100):
@@ -64,8 +64,8 @@ def test_a_refused_vote_keeps_nobody_waiting() -> None:
     pytest.fail("refused requests held back the election")
 
 
-def test_a_candidate_speaks_only_when_its_vote_is_on_disk() -> None:
-    """Its requests are handed out with the vote, and leave after the save."""
+def test_candidate_requests_votes_only_after_saving_its_own() -> None:
+    """The requests are in the same Ready as the vote, and are sent after the save."""
     core = server()
     for call in campaign(core):
         core.response_received(call, RequestVoteResponse(1, YES))
@@ -86,7 +86,9 @@ def test_a_candidate_speaks_only_when_its_vote_is_on_disk() -> None:
         ("abcde", "ce", True),
     ],
 )
-def test_a_majority_makes_a_leader(voters: str, yes: str, wins: bool) -> None:
+def test_candidate_needs_a_majority_to_become_leader(
+    voters: str, yes: str, wins: bool
+) -> None:
     """It needs votes "from a majority of the servers in the full cluster" (5.2)."""
     core = server(voters=voters)
     for call in stand(core):
@@ -96,7 +98,7 @@ def test_a_majority_makes_a_leader(voters: str, yes: str, wins: bool) -> None:
 
 
 def test_jgroups_raft_24_a_voter_counts_once() -> None:
-    """One that answers twice, say after a restart, has one vote (jgroups-raft 24)."""
+    """A voter may respond twice, for example after a restart (jgroups-raft 24)."""
     core = server(voters="abcde")
     to_b, *_ = stand(core)
     core.response_received(to_b, RequestVoteResponse(2, YES))
@@ -104,8 +106,8 @@ def test_jgroups_raft_24_a_voter_counts_once() -> None:
     assert core.role == Candidate({"a", "b"})
 
 
-def test_akka_raft_49_votes_of_others_do_not_count() -> None:
-    """Nor do those of servers that were removed meanwhile (akka-raft 49)."""
+def test_akka_raft_49_votes_from_non_voters_do_not_count() -> None:
+    """Nor do votes from servers that have since been removed (akka-raft 49)."""
     core = server(voters="abcde")
     calls = stand(core)
     newer = entries((1,), "ade")
@@ -119,8 +121,8 @@ def test_akka_raft_49_votes_of_others_do_not_count() -> None:
     assert isinstance(core.role, Leader)
 
 
-def test_one_vote_a_term() -> None:
-    """It goes to the first who asks (5.2). The same candidate may ask twice."""
+def test_server_votes_for_one_candidate_per_term() -> None:
+    """The first candidate to ask gets the vote (5.2), and may ask again."""
     core = server()
     assert core.handle(RequestVote(2, "b", 1, 1)) == RequestVoteResponse(2, YES)
     assert core.handle(RequestVote(2, "c", 1, 1)) == RequestVoteResponse(2, NO)
@@ -129,7 +131,7 @@ def test_one_vote_a_term() -> None:
 
 
 def test_ccf_8094_stepping_down_does_not_take_back_the_vote() -> None:
-    """Or else a second leader could be elected in the term (CCF 8094)."""
+    """Otherwise a second leader could be elected in the same term (CCF 8094)."""
     candidate = server()
     stand(candidate)
     candidate.handle(AppendEntries(2, "b", 1, 1, (), 0))
@@ -168,8 +170,7 @@ def test_a_candidate_ignores_the_leader_of_an_earlier_term() -> None:
     assert isinstance(core.role, Candidate)
 
 
-def test_a_vote_that_comes_too_late_is_not_counted() -> None:
-    """A vote for an earlier campaign is none for the next."""
+def test_vote_from_an_earlier_campaign_is_not_counted() -> None:
     core = server()
     late, _ = stand(core)
     tick_until(core, lambda: isinstance(core.role, PreCandidate))
@@ -178,8 +179,8 @@ def test_a_vote_that_comes_too_late_is_not_counted() -> None:
     assert core.role == PreCandidate({"a"})
 
 
-def test_timeouts_are_random_and_of_the_right_length() -> None:
-    """A follower waits for one to two election timeouts, any time of that range."""
+def test_election_timeouts_are_random_and_within_range() -> None:
+    """A follower waits for a random time between one and two election timeouts."""
     waits = set()
     for number in range(300):
         core = server(f"a{number}", voters=(f"a{number}", "b", "c"))
@@ -190,8 +191,8 @@ def test_timeouts_are_random_and_of_the_right_length() -> None:
     assert waits == set(range(timeout + 1, 2 * timeout + 1))
 
 
-def test_each_campaign_waits_anew_for_a_random_time() -> None:
-    """So two that split the vote once do not do it again and again (5.2)."""
+def test_each_campaign_picks_a_new_random_timeout() -> None:
+    """Otherwise two candidates could split the vote repeatedly (5.2)."""
     core = server()
     waits = set()
     for _ in range(50):
@@ -201,8 +202,7 @@ def test_each_campaign_waits_anew_for_a_random_time() -> None:
 
 
 @pytest.mark.parametrize("begin", [save, campaign, stand, lead])
-def test_a_vote_asked_from_every_state(begin) -> None:
-    """A server votes in a later term in every role, but not as a working leader."""
+def test_every_role_but_an_active_leader_votes_in_a_later_term(begin) -> None:
     core = server()
     begin(core)
     is_leader = core.led_term is not None
@@ -211,8 +211,8 @@ def test_a_vote_asked_from_every_state(begin) -> None:
     assert (core.hard_state == HardState(9, "b")) is not is_leader
 
 
-def test_two_leaders_of_one_term_are_a_broken_promise() -> None:
-    """A request of the second is an error (Election Safety, figure 3)."""
+def test_second_leader_in_a_term_is_a_protocol_violation() -> None:
+    """A request from the second leader is an error (Election Safety, figure 3)."""
     leader = server()
     lead(leader)
     with pytest.raises(
@@ -228,8 +228,8 @@ def test_two_leaders_of_one_term_are_a_broken_promise() -> None:
     assert follower.role == Follower("b")
 
 
-def test_a_cluster_is_bootstrapped_once() -> None:
-    """A server with a log or a term has been in a cluster, and cannot begin another."""
+def test_server_with_a_log_or_a_term_cannot_bootstrap() -> None:
+    """Such a server has already been in a cluster."""
     with pytest.raises(ValueError, match="already has a log or a term"):
         server().bootstrap(member("a"))
     fresh = ConsensusModule("a", HardState(3), Log(), server()._rng)
@@ -237,8 +237,8 @@ def test_a_cluster_is_bootstrapped_once() -> None:
         fresh.bootstrap(member("a"))
 
 
-def test_only_the_leader_takes_commands() -> None:
-    """Others name the leader, if they know it (5.1)."""
+def test_only_the_leader_accepts_commands() -> None:
+    """Other servers name the leader if they know it (5.1)."""
     core = server()
     with pytest.raises(NotLeader, match="the leader is None") as refusal:
         core.propose(b"x")
@@ -257,7 +257,7 @@ def test_only_the_leader_takes_commands() -> None:
     leader.check_leader()
 
 
-def test_only_leaders_know_what_others_hold() -> None:
+def test_only_the_leader_tracks_match_indexes() -> None:
     """MatchIndex is "volatile state on leaders" (figure 2)."""
     core = server()
     assert core.match_index("a") is None
@@ -275,8 +275,7 @@ def test_only_leaders_know_what_others_hold() -> None:
     assert core.match_index("b") == 1
 
 
-def test_how_long_it_waits() -> None:
-    """A follower knows in how many ticks it campaigns; a leader never does."""
+def test_ticks_to_election_counts_down_except_on_the_leader() -> None:
     core = server()
     left = core.ticks_to_election
     assert left is not None
@@ -290,8 +289,7 @@ def test_how_long_it_waits() -> None:
     assert core.ticks_to_election is None
 
 
-def test_why_it_votes_for_nobody_else() -> None:
-    """A server can say why it would refuse a vote, and the reason is the real one."""
+def test_server_reports_the_actual_reason_for_refusing_a_vote() -> None:
     core = server(log=(1, 3), term=3, voted_for="b")
     for reason, request in {
         "my term is later": RequestVote(2, "c", 9, 2),

@@ -23,17 +23,17 @@ from tests.raft.snapshots import snapshot_of
 
 
 def make(index: int, term: int) -> Entry:
-    """Return an entry as :func:`tests.raft.one_server.entries` makes it."""
+    """Return an entry in the format of :func:`tests.raft.one_server.entries`."""
     return Entry(index, term, b"%d of %d" % (index, term))
 
 
 def ask(core: ConsensusModule, prev: tuple[int, int], *new: Entry, commit: int = 0):
-    """Have the leader ``l`` of the server's term append entries behind ``prev``."""
+    """Send entries after ``prev`` from ``l``, the leader of the server's term."""
     return core.handle(AppendEntries(core.current_term, "l", *prev, new, commit))
 
 
 def accept(core: ConsensusModule, call: Call) -> tuple[Call, ...]:
-    """Have a follower accept what a leader sent; return what the leader sends then."""
+    """Accept a leader's call as a follower; return the leader's next calls."""
     core.response_received(call, AppendEntriesResponse(core.current_term, True))
     return save(core).early_calls
 
@@ -54,10 +54,10 @@ def accept(core: ConsensusModule, call: Call) -> tuple[Call, ...]:
         ((2, 2), (False, 1, 1)),
     ],
 )
-def test_consistency_check(
+def test_consistency_check_rejects_a_missing_previous_entry(
     prev: tuple[int, int], answer: tuple[bool, int, int]
 ) -> None:
-    """A follower that lacks the entry before refuses entries, and says why (5.3)."""
+    """The rejection says where the logs conflict (5.3)."""
     core = server(log=(1, 1, 4, 4, 4))
     assert ask(core, prev) == AppendEntriesResponse(4, *answer)
     assert terms(core) == [1, 1, 4, 4, 4]
@@ -66,31 +66,31 @@ def test_consistency_check(
 @pytest.mark.parametrize(
     ("prev", "new", "result"),
     [
-        # Nothing is there yet: append.
+        # The follower has none of these entries: append them.
         ((3, 2), (4, 4), [1, 1, 2, 4, 4]),
-        # The first conflicts: delete it and all that follow.
+        # The first entry conflicts: delete it and all that follow.
         ((1, 1), (4,), [1, 4]),
-        # The second conflicts; the first stays.
+        # The second entry conflicts; the first is kept.
         ((1, 1), (1, 4), [1, 1, 4]),
-        # All of it is there already: delete nothing.
+        # The follower already has all of the entries: delete nothing.
         ((0, 0), (1, 1), [1, 1, 2]),
         ((1, 1), (1, 2), [1, 1, 2]),
-        # It is there, and goes on.
+        # The follower has the first entry, and the second is new.
         ((1, 1), (1, 2, 4), [1, 1, 2, 4]),
     ],
 )
-def test_entries_are_taken_over(
+def test_follower_appends_new_entries_and_replaces_conflicting_ones(
     prev: tuple[int, int], new: tuple[int, ...], result: list[int]
 ) -> None:
-    """An entry that conflicts goes, with "all that follow it" (figure 2)."""
+    """A conflicting entry is deleted, along with "all that follow it" (figure 2)."""
     core = server(log=(1, 1, 2), term=4)
     sent = entries((0,) * prev[0] + new, "abc")[prev[0] :]
     assert ask(core, prev, *sent).success
     assert terms(core) == result
 
 
-def test_akka_raft_66_a_delayed_short_request_cuts_off_nothing() -> None:
-    """A late, short request deletes no entries without a conflict (akka-raft 66)."""
+def test_akka_raft_66_delayed_short_request_does_not_truncate_the_log() -> None:
+    """Entries are deleted only if they conflict (akka-raft 66)."""
     core = server(term=2)
     long = [make(index, 2) for index in (2, 3, 4)]
     assert ask(core, (1, 1), *long).success
@@ -99,7 +99,7 @@ def test_akka_raft_66_a_delayed_short_request_cuts_off_nothing() -> None:
     assert terms(core) == [1, 2, 2, 2]
 
 
-def test_copycat_265_a_heartbeat_commits_only_what_it_has_compared() -> None:
+def test_copycat_265_heartbeat_commits_only_entries_known_to_match() -> None:
     """The limit is the "index of last new entry" (figure 2; copycat 265)."""
     core = server(log=(1, 1, 2, 2))
     ask(core, (2, 1), commit=4)
@@ -121,7 +121,7 @@ def test_copycat_265_a_heartbeat_commits_only_what_it_has_compared() -> None:
 def test_a_follower_commits_what_the_leader_committed(
     prev: tuple[int, int], new: int, commit: int, committed: int
 ) -> None:
-    """But nothing that has not been compared yet (5.3)."""
+    """It commits only entries that are known to match the leader's log (5.3)."""
     core = server(log=(1, 1, 2, 2))
     ask(core, prev, *(make(5 + n, 2) for n in range(new)), commit=commit)
     assert core.commit_index == committed
@@ -130,14 +130,14 @@ def test_a_follower_commits_what_the_leader_committed(
 
 
 def test_a_refused_request_commits_nothing() -> None:
-    """What does not match does not count, whatever the leader has committed (5.3)."""
+    """The leader's commit index does not apply to a log that does not match (5.3)."""
     core = server(log=(1, 1, 2, 2))
     assert not ask(core, (4, 3), commit=4).success
     assert core.commit_index == 0
 
 
 def test_pysyncobj_166_the_commit_index_never_goes_back() -> None:
-    """Nor does the match index, whatever comes late (PySyncObj 166, 167)."""
+    """Late messages lower neither commit nor match index (PySyncObj 166, 167)."""
     core = server(log=(1, 1, 2, 2))
     ask(core, (4, 2), commit=4)
     ask(core, (2, 1), commit=1)
@@ -156,8 +156,8 @@ def test_pysyncobj_166_the_commit_index_never_goes_back() -> None:
     assert leader.role.progress["b"].next_index == 3
 
 
-def test_openraft_510_a_compacted_previous_entry_is_no_conflict() -> None:
-    """A request that begins behind the snapshot deletes nothing (openraft 510)."""
+def test_openraft_510_compacted_previous_entry_is_not_a_conflict() -> None:
+    """A request that starts before the snapshot deletes nothing (openraft 510)."""
     configuration = server().configuration
     snapshot = snapshot_of([b"state"], 5, 2, configuration)
     for sent, kept in [(4, [3, 3]), (6, [3, 3]), (7, [3, 3]), (8, [3, 3, 3])]:
@@ -174,7 +174,7 @@ def test_openraft_510_a_compacted_previous_entry_is_no_conflict() -> None:
         assert core.commit_index == max(5, sent)
 
 
-def test_a_leader_that_contradicts_what_is_committed_is_not_believed() -> None:
+def test_request_that_contradicts_a_committed_entry_is_refused() -> None:
     """A request that would delete a committed entry changes nothing (5.4)."""
     core = server(log=(1, 1, 2))
     ask(core, (3, 2), commit=3)
@@ -191,19 +191,19 @@ def test_a_leader_that_contradicts_what_is_committed_is_not_believed() -> None:
 @pytest.mark.parametrize(
     ("prev", "new"),
     [
-        # Terms that go back, or that are still to come.
+        # Terms that decrease, or are later than the current term.
         ((1, 1), [(2, 3), (3, 2)]),
         ((4, 2), [(5, 1)]),
         ((1, 1), [(2, 3), (3, 8)]),
-        # Entries that do not follow each other, or what comes before them.
+        # Entries that do not directly follow each other or the previous entry.
         ((1, 1), [(2, 3), (4, 3)]),
         ((1, 1), [(3, 3)]),
     ],
 )
-def test_entries_that_no_leader_has_are_not_taken(
+def test_entries_with_impossible_terms_or_indexes_are_refused(
     prev: tuple[int, int], new: list[tuple[int, int]]
 ) -> None:
-    """Terms never decrease, indexes have no gap, and nothing is of the future."""
+    """Terms never decrease or exceed the current term, and indexes have no gaps."""
     core = server(log=(1, 1, 2, 2), term=3)
     with pytest.raises(ProtocolViolation):
         ask(core, prev, *(make(index, term) for index, term in new))
@@ -219,21 +219,21 @@ def test_entries_that_no_leader_has_are_not_taken(
     [
         # The follower's log ends at 3.
         (0, 4, 3),
-        # The leader has that term too: right behind its last entry of it.
+        # The leader also has that term: continue after its last entry in the term.
         (2, 2, 4),
         # The leader does not know the term: skip all of it.
         (3, 5, 4),
         (3, 2, 1),
-        # Never forward, and never before the beginning.
+        # The next index never moves forward, or before the start of the log.
         (0, 99, 5),
         (4, 99, 5),
         (3, -7, 0),
     ],
 )
-def test_where_the_leader_goes_on_after_a_rejection(
+def test_leader_uses_the_conflict_hint_to_back_up_after_a_rejection(
     conflict_term: int, conflict_index: int, prev: int
 ) -> None:
-    """It bypasses a whole term, but never what is known to match (5.3)."""
+    """It skips a whole term, but never entries that are known to match (5.3)."""
     core = server(log=(1, 1, 2, 2, 4, 4), term=4)
     to_b, _ = lead(core)
     core.response_received(
@@ -245,8 +245,8 @@ def test_where_the_leader_goes_on_after_a_rejection(
     assert call.request.entries == ()
 
 
-def test_a_rejection_that_comes_late_moves_nothing_back() -> None:
-    """Late is what was sent before the leader went back or had a success (etcd)."""
+def test_stale_rejection_does_not_move_the_next_index_back() -> None:
+    """A rejection is stale if the leader has since backed up or succeeded (etcd)."""
     core = server(log=(1, 1, 2, 2, 4, 4), term=4)
     to_b, _ = lead(core)
     for _ in range(core.timing.heartbeat_interval):
@@ -266,8 +266,7 @@ def test_a_rejection_that_comes_late_moves_nothing_back() -> None:
     assert core.role.progress["b"].next_index == 8
 
 
-def test_requests_hold_many_entries_and_go_one_at_a_time() -> None:
-    """What is proposed while a request is in flight goes together in the next one."""
+def test_entries_are_batched_while_a_request_is_in_flight() -> None:
     core = server(voters="ab")
     [probe] = lead(core)
     [first] = accept(core, probe)
@@ -278,8 +277,8 @@ def test_requests_hold_many_entries_and_go_one_at_a_time() -> None:
     assert [entry.index for entry in second.request.entries] == [3, 4, 5, 6, 7]
 
 
-def test_followers_that_need_the_same_are_sent_the_very_same() -> None:
-    """One batch for all who go on at the same entry, so that it is encoded once."""
+def test_followers_at_the_same_index_share_one_batch() -> None:
+    """A shared batch has to be encoded only once."""
     core = server(voters="abc")
     firsts = [call for probe in lead(core) for call in accept(core, probe)]
     assert [call.to for call in firsts] == ["b", "c"]
@@ -291,8 +290,8 @@ def test_followers_that_need_the_same_are_sent_the_very_same() -> None:
     assert to_b.request.entries is to_c.request.entries
 
 
-def test_requests_are_as_large_as_allowed() -> None:
-    """A follower that lacks much gets it in several requests (MIT 2B)."""
+def test_requests_are_filled_up_to_the_size_limit() -> None:
+    """A follower that is far behind gets its entries in several requests (MIT 2B)."""
     timing = Timing(max_append_bytes=3 * (ENTRY_OVERHEAD + 10))
     core = server(log=(1,) * 10, voters="ab", timing=timing)
     [probe] = lead(core)
@@ -310,8 +309,8 @@ def test_requests_are_as_large_as_allowed() -> None:
     assert core.match_index("b") == 11
 
 
-def test_a_heartbeat_goes_while_a_request_is_under_way() -> None:
-    """A follower that is slow to answer must not take its leader for dead (5.2)."""
+def test_heartbeat_is_sent_while_a_request_is_in_flight() -> None:
+    """A follower that is slow to respond must not think its leader is dead (5.2)."""
     core = server()
     calls = lead(core)
     assert len(calls) == 2
@@ -323,8 +322,7 @@ def test_a_heartbeat_goes_while_a_request_is_under_way() -> None:
     assert beats == [(n * interval, to) for n in (1, 2, 3) for to in "bc"]
 
 
-def test_a_call_to_one_that_is_no_member_fails() -> None:
-    """A failed call to a server that is no member any more changes nothing."""
+def test_failed_call_to_a_former_member_changes_nothing() -> None:
     core = server()
     lead(core)
     stray = Call("x", AppendEntries(2, "a", 1, 1, (), 0))
@@ -334,8 +332,8 @@ def test_a_call_to_one_that_is_no_member_fails() -> None:
     assert sorted(core.role.progress) == ["b", "c"]
 
 
-def test_openraft_1795_no_request_without_its_previous_entry() -> None:
-    """If the disk cannot be read, there are only heartbeats (openraft 1795)."""
+def test_openraft_1795_entries_are_not_sent_without_the_previous_entry() -> None:
+    """If the disk cannot be read, the leader sends only heartbeats (openraft 1795)."""
     core = server(log=(1, 1, 1, 1, 1), voters="ab")
     snapshot = snapshot_of([b"state"], 4, 1, core.configuration)
     [probe] = lead(core)
@@ -353,8 +351,8 @@ def test_openraft_1795_no_request_without_its_previous_entry() -> None:
         core.response_received(heartbeat, AppendEntriesResponse(2, True))
 
 
-def test_a_commitment_can_wait_for_the_next_entries() -> None:
-    """The driver says up to which index followers are told of a commitment at once."""
+def test_announcing_a_commit_can_wait_for_the_next_entries() -> None:
+    """The driver chooses up to which index commits are announced immediately."""
     core = leading()
 
     def committed_at_others(index: int) -> Call:
@@ -371,8 +369,8 @@ def test_a_commitment_can_wait_for_the_next_entries() -> None:
     assert len(save(core, tell=4).early_calls) == 2
 
 
-def test_the_commitment_of_a_configuration_waits_for_nothing() -> None:
-    """Servers that were added or removed wait for it."""
+def test_committed_configuration_is_announced_immediately() -> None:
+    """Servers that were added or removed are waiting for the announcement."""
     core = leading()
     entry = core.remove_server("c")
     for call in save(core, tell=0).early_calls:
@@ -384,8 +382,8 @@ def test_the_commitment_of_a_configuration_waits_for_nothing() -> None:
     ]
 
 
-def test_a_heartbeat_that_cannot_bring_the_news_does_not_count_as_news() -> None:
-    """One that overtakes the response to an entry commits nothing at the follower."""
+def test_heartbeat_that_overtakes_an_entry_does_not_announce_its_commit() -> None:
+    """Such a heartbeat commits nothing on the follower."""
     core = server()
     to_b, to_c = lead(core)
     [entry_to_b] = accept(core, to_b)
@@ -404,16 +402,16 @@ def test_a_heartbeat_that_cannot_bring_the_news_does_not_count_as_news() -> None
     ] == [(2, 2)]
 
 
-def test_much_is_handed_out_in_portions() -> None:
-    """A long log that is committed at once does not keep everything else waiting."""
+def test_many_committed_entries_are_handed_out_in_batches() -> None:
+    """Committing a long log all at once must not block other work."""
     core = server(log=(1,) * (2 * MAX_COMMITTED + 10))
     ask(core, (2 * MAX_COMMITTED + 10, 1), commit=2 * MAX_COMMITTED + 10)
     sizes = [len(core.ready().committed) for _ in range(4)]
     assert sizes == [MAX_COMMITTED, MAX_COMMITTED, 10, 0]
 
 
-def test_large_entries_are_handed_out_in_portions() -> None:
-    """A few large entries are handed out in portions too, at least one at a time."""
+def test_large_committed_entries_are_handed_out_in_batches() -> None:
+    """Each batch holds at least one entry."""
     sizes = (0.3, 0.3, 0.3, 0.3, 0.9, 3, 0.1)
     large = [
         Entry(index, 1, bytes(int(size * MAX_COMMITTED_BYTES)))

@@ -1,4 +1,4 @@
-"""Raft 5.4: who may lead, and what counts as committed."""
+"""Raft 5.4: which servers may become leader, and which entries count as committed."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from tests.raft.one_server import lead, member, save, server
         ((1,), (0, 0), False),
     ],
 )
-def test_the_newer_log_wins(
+def test_vote_is_granted_only_if_the_candidates_log_is_up_to_date(
     mine: tuple[int, ...], last: tuple[int, int], granted: bool
 ) -> None:
-    """Nobody votes for a log that is less "up-to-date" than its own (5.4.1)."""
+    """A server never votes for a log less "up-to-date" than its own (5.4.1)."""
     core = server(log=mine, term=3)
     answer = core.handle(RequestVote(4, "b", *last))
     assert answer == RequestVoteResponse(4, granted)
@@ -33,8 +33,8 @@ def test_the_newer_log_wins(
 @pytest.mark.parametrize(
     ("voters", "needed"), [("ab", 1), ("abc", 1), ("abcd", 2), ("abcde", 2)]
 )
-def test_a_majority_commits(voters: str, needed: int) -> None:
-    """Half of an even number does not (5.3; hashicorp 163a55f)."""
+def test_entry_is_committed_once_a_majority_has_it(voters: str, needed: int) -> None:
+    """Exactly half of the voters is not enough (5.3; hashicorp 163a55f)."""
     core = server(voters=voters)
     answers = 0
     for probe in lead(core):
@@ -48,9 +48,9 @@ def test_a_majority_commits(voters: str, needed: int) -> None:
             assert core.commit_index == (2 if answers >= needed else 0)
 
 
-def test_ccf_only_what_a_voter_accepted_is_counted_for_it() -> None:
-    """Three bugs that the CCF paper tells of."""
-    # A refusal says nothing of what the follower has, whatever it names.
+def test_ccf_only_entries_that_a_voter_accepted_count_towards_a_commit() -> None:
+    """Three bugs that the CCF paper describes."""
+    # A rejection does not show which entries the follower has, whatever index it names.
     core = server(log=(1, 1))
     to_b, to_c = lead(core)
     core.response_received(to_b, AppendEntriesResponse(2, False, 1, 1))
@@ -58,14 +58,15 @@ def test_ccf_only_what_a_voter_accepted_is_counted_for_it() -> None:
     assert core.match_index("b") == core.match_index("c") == 0
     assert core.commit_index == 0
 
-    # Those without a vote are no part of a majority.
+    # Members without a vote do not count towards a majority.
     core = leading()
     core.add_server(member("x"))
     converse(core, silent="bc")
     assert core.match_index("x") == 3
     assert core.commit_index == 2
 
-    # A follower says yes to what was asked; what else it holds nobody has compared.
+    # A follower accepts only the entries in the request; the rest of its log has not
+    # been compared.
     core = server(log=(1, 1), voters="ab")
     core.handle(RequestVote(3, "b", 9, 2))
     save(core)

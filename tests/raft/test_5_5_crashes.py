@@ -1,4 +1,4 @@
-"""Raft 5.5: follower and candidate crashes, and what must have been on disk before."""
+"""Raft 5.5: follower and candidate crashes, and what must be on disk beforehand."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from tests.raft.one_server import save, server
 
 
 def test_pysyncobj_84_a_vote_survives_a_restart() -> None:
-    """Term and vote are saved before the response leaves (PySyncObj 84, 201)."""
+    """Term and vote are saved before the response is sent (PySyncObj 84, 201)."""
     core = server()
     assert core.handle(RequestVote(2, "b", 1, 1)) == RequestVoteResponse(2, True)
     ready = core.ready()
     assert ready.hard_state == HardState(2, "b")
     core.advance(ready)
-    # A vote for another in a term that is known already has to be saved as well.
+    # A vote for another server must be saved even if the term is already known.
     core.handle(RequestVote(3, "b", 0, 0))
     assert save(core).hard_state == HardState(3, None)
     core.handle(RequestVote(3, "c", 1, 1))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.raft.one_server import server
 
 
-def test_a_voter_on_its_own_waits_for_its_disk() -> None:
-    """If it campaigned again before its vote is on disk, that would never end."""
+def test_sole_voter_does_not_campaign_again_while_saving_its_vote() -> None:
+    """Otherwise a slow disk would keep the election from ever finishing."""
     core = server(voters="a")
     slow = 3 * core.timing.election_timeout
     for _ in range(4):

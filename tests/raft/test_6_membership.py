@@ -1,8 +1,8 @@
 """
 Raft 6 in the form of dissertation chapter 4: members change one at a time.
 
-Servers are added, move, and get or give up their votes here; how they are removed is in
-``test_diss_4_2_removal.py``.
+These tests cover adding and moving servers, and granting and revoking votes. Removal is
+covered in ``test_diss_4_2_removal.py``.
 """
 
 from __future__ import annotations
@@ -28,18 +28,17 @@ from tests.raft.answers import accept, beat, converse, lapse, leading
 from tests.raft.one_server import lead, member, save, server
 
 
-def test_what_is_so_already_is_no_change() -> None:
-    """A member can be added again as it is, and the log stays as it was."""
+def test_adding_an_existing_member_again_leaves_the_log_unchanged() -> None:
     leader = leading()
     last = leader.log.last_index
     assert leader.add_server(member("b")) is None
     assert leader.log.last_index == last
 
 
-def test_ongaro_2015_no_change_before_an_entry_of_the_term_is_committed() -> None:
-    """There may be an unfinished one of an earlier leader (Ongaro, raft-dev 2015)."""
+def test_ongaro_2015_no_change_before_the_leader_commits_in_its_term() -> None:
+    """An earlier leader's change may be unfinished (Ongaro, raft-dev 2015)."""
     core = server()
-    # It has learned that all it holds is committed, from the leader before.
+    # The previous leader has told this server that its whole log is committed.
     core.handle(AppendEntries(1, "b", 1, 1, (), 1))
     calls = lead(core)
     assert core.commit_index == core.log.configuration_index == 1
@@ -72,18 +71,19 @@ def test_a_learner_votes_if_it_is_asked() -> None:
     assert core.handle(RequestVote(5, "x", 2, 1)).vote_granted
 
 
-def test_who_is_no_member_as_far_as_it_knows_gives_no_vote() -> None:
+def test_server_that_is_not_a_member_by_its_own_log_does_not_vote() -> None:
     """
-    A server that was removed, and returns with an empty disk, gives no vote.
+    A removed server that returns with an empty disk does not vote.
 
-    c does not know of the removal. With that vote it would lead beside the majority
-    that has removed the server, and committed entries would be overwritten.
+    c does not know about the removal. With that vote it would become a second leader
+    alongside the majority that removed the server, and committed entries would be
+    overwritten.
     """
     core = server("b", (), voters="")
     for pre_vote in (True, False):
         assert not core.handle(RequestVote(5, "c", 1, 1, pre_vote)).vote_granted
     assert not save(core).must_save
-    # With its data it has the entry that let it in, and votes as the logs allow.
+    # With its data, the server has the entry that added it, and votes normally.
     removed = server("b", (1,), voters="abc")
     removal = removed.configuration.without("b")
     removed.handle(AppendEntries(1, "a", 1, 1, (Entry(2, 1, removal),), 1))
@@ -94,14 +94,15 @@ def test_who_is_no_member_as_far_as_it_knows_gives_no_vote() -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_who_begins_with_nothing_does_not_go_by_what_is_long_over(
+def test_server_with_an_empty_disk_ignores_obsolete_configurations(
     restarts: bool,
 ) -> None:
     """
-    A server that receives the log from its beginning ignores old configurations.
+    A server that receives the log from the start ignores old configurations.
 
-    It was the only voter once, was removed, and returns with an empty disk. By the
-    first entry of the log it would be the only voter again, and elect itself.
+    This server was once the only voter, was removed, and returns with an empty disk.
+    According to the first log entry it would be the only voter again, and would elect
+    itself.
     """
     core = server("a", (), voters="")
     first = Entry(1, 1, Configuration((member("a"),)))
@@ -116,7 +117,7 @@ def test_who_begins_with_nothing_does_not_go_by_what_is_long_over(
         save(core)
     assert (core.current_term, core.led_term) == (7, None)
     assert not core.handle(RequestVote(8, "c", 20, 7)).vote_granted
-    # What was committed by then has come, and says that it votes.
+    # The entries that were committed by then have arrived, and they make it a voter.
     others = tuple(Entry(index, 7, NoOp()) for index in range(2, 9))
     assert core.handle(AppendEntries(8, "c", 1, 1, others, 8)).success
     save(core)
@@ -126,8 +127,8 @@ def test_who_begins_with_nothing_does_not_go_by_what_is_long_over(
     assert core.led_term is not None
 
 
-def test_a_newcomer_is_promoted_with_what_was_there_when_it_first_answered() -> None:
-    """It gives its vote only from then on, however long ago it was added."""
+def test_learner_is_promoted_only_after_catching_up() -> None:
+    """It needs the log as of its first response, however long ago it was added."""
     core = leading(timing=Timing(max_append_bytes=1))
     core.add_server(member("d"))
     for _ in range(5):
@@ -146,8 +147,8 @@ def test_a_newcomer_is_promoted_with_what_was_there_when_it_first_answered() -> 
 # Members that do not vote, and members that move.
 
 
-def test_a_voter_becomes_a_learner() -> None:
-    """The leader can take a vote. The member catches up again before it votes again."""
+def test_leader_can_demote_a_voter_to_a_learner() -> None:
+    """The member has to catch up before it votes again."""
     core = leading("abcd")
     core.take_vote("d")
     assert core.configuration.get("d") == member("d", Suffrage.LEARNER)
@@ -160,15 +161,14 @@ def test_a_voter_becomes_a_learner() -> None:
 
 
 def test_the_only_voter_keeps_its_vote() -> None:
-    """Somebody has to vote, and only a leader takes votes."""
+    """A cluster needs a voter, and only a leader can revoke a vote."""
     with pytest.raises(MembershipConflict, match="is the only voter"):
         Configuration((member("a"),)).without_vote("a")
     with pytest.raises(NotLeader):
         server().take_vote("b")
 
 
-def test_the_driver_lets_a_learner_wait() -> None:
-    """A learner that has caught up becomes a voter when the driver agrees."""
+def test_learner_is_promoted_only_when_the_driver_agrees() -> None:
     core = leading()
     core.may_add_voter = lambda: False
     core.add_server(member("d"))

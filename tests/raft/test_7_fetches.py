@@ -1,8 +1,8 @@
 """
 Raft 7: what a leader reads from its own disk for a follower that is far behind.
 
-One leader alone, of which the test plays the peers and the disk. Whole transfers are in
-``tests/scenarios``.
+Each test runs a single leader and plays the part of its peers and its disk. Complete
+transfers are in ``tests/scenarios``.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ def behind(*, compacted: bool) -> tuple[ConsensusModule, Fetch]:
     return core, fetch
 
 
-def test_a_piece_that_is_not_there_is_looked_for_from_the_beginning() -> None:
-    """The disk may have another snapshot by now; the next sign of life is a reason."""
+def test_transfer_restarts_from_the_beginning_if_a_piece_is_missing() -> None:
+    """The disk may have a newer snapshot. The leader retries after a response."""
     core, first = behind(compacted=True)
     core.fetched(first, b"1234")
     piece = only("c", save(core).early_calls)
@@ -69,8 +69,8 @@ def test_a_piece_that_is_not_there_is_looked_for_from_the_beginning() -> None:
     assert again.offset == 0
 
 
-def test_entries_that_left_the_memory_are_read_and_sent() -> None:
-    """Up to the last that is not in memory, and about as many as a message holds."""
+def test_entries_evicted_from_memory_are_read_from_disk_and_sent() -> None:
+    """The read covers only evicted entries, and about as many as fit in a message."""
     core, fetch = behind(compacted=False)
     assert isinstance(fetch, FetchEntries)
     assert (fetch.first, fetch.last, fetch.max_bytes) == (2, 5, 100)
@@ -82,8 +82,8 @@ def test_entries_that_left_the_memory_are_read_and_sent() -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_what_was_compacted_while_it_was_read_is_not_sent(compacted: bool) -> None:
-    """A newer snapshot stands for it, and is read instead (openraft 1795)."""
+def test_data_compacted_during_the_read_is_not_sent(compacted: bool) -> None:
+    """The newer snapshot that covers it is read instead (openraft 1795)."""
     core, fetch = behind(compacted=compacted)
     newer = snapshot(core, 5)
     core.compact(newer, 6)

@@ -1,8 +1,8 @@
 """
 InstallSnapshot RPC, receiver implementation (figure 13), and what its sender learns.
 
-One server alone, of which the test plays the peers. Whole transfers are in
-``tests/scenarios``.
+Each test runs a single server and plays the part of its peers. Complete transfers are
+in ``tests/scenarios``.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def at(
 def requests(
     snapshot: Snapshot, content: tuple[bytes, ...] = CONTENT, *, term: int = 3
 ) -> list[InstallSnapshot]:
-    """Return the requests with which b, the leader of that term, sends it."""
+    """Return the requests that b, as leader of ``term``, sends for a snapshot."""
     made: list[InstallSnapshot] = []
     offset = 0
     for data in content:
@@ -62,7 +62,7 @@ def requests(
 
 
 def send(core: ConsensusModule, *some: InstallSnapshot) -> list[int]:
-    """Have a server handle these; return which offset it says to need after each."""
+    """Deliver the requests; return the offset that each response asks for."""
     needed: list[int] = []
     for request in some:
         answer = core.handle(request)
@@ -75,7 +75,7 @@ def send(core: ConsensusModule, *some: InstallSnapshot) -> list[int]:
 def append(
     core: ConsensusModule, prev: tuple[int, int], *new: Entry, commit: int = 0
 ) -> None:
-    """Have b, the leader of term 3, append entries; it must succeed."""
+    """Send entries from b, the leader of term 3, and assert that they are accepted."""
     answer = core.handle(AppendEntries(3, "b", *prev, new, commit))
     assert answer == AppendEntriesResponse(3, True)
 
@@ -97,7 +97,7 @@ def test_step_1_an_older_term_is_refused() -> None:
 
 
 def test_steps_2_to_4_pieces_are_written_as_they_come() -> None:
-    """Each is on disk before the response, which says where the next one begins."""
+    """Each piece is saved before the response, which gives the next offset."""
     core = server()
     first, second, third = requests(at(5, 2))
     assert send(core, first) == [5]
@@ -114,8 +114,7 @@ def test_steps_2_to_4_pieces_are_written_as_they_come() -> None:
     assert ready.entries == ()
 
 
-def test_pieces_that_come_together_are_written_together() -> None:
-    """Pieces that arrive during a save are saved together in the next one."""
+def test_pieces_that_arrive_during_a_save_are_saved_together() -> None:
     core = server()
     append(core, (1, 1), make(2, 3))
     busy = core.ready()
@@ -128,8 +127,8 @@ def test_pieces_that_come_together_are_written_together() -> None:
     assert ready.snapshot == at(5, 2)
 
 
-def test_steps_5_to_8_the_snapshot_takes_the_place_of_the_log() -> None:
-    """In memory at once, and on disk with the next save."""
+def test_steps_5_to_8_snapshot_replaces_the_log() -> None:
+    """The log is replaced in memory immediately, and on disk with the next save."""
     core = server(log=(1, 1), term=3)
     append(core, (2, 1), commit=2)
     snapshot = at(5, 2, configuration=ABCD)
@@ -148,8 +147,8 @@ def test_steps_5_to_8_the_snapshot_takes_the_place_of_the_log() -> None:
     assert core.ready().committed == (make(6, 3),)
 
 
-def test_step_6_what_follows_the_snapshot_stays() -> None:
-    """Entries after the snapshot's last entry stay if the log has that entry."""
+def test_step_6_entries_after_the_snapshot_are_kept() -> None:
+    """They are kept only if the log contains the snapshot's last entry."""
     core = server(log=(1, 1, 2, 2, 3), term=3)
     append(core, (5, 3), commit=1)
     send(core, *requests(at(4, 2)))
@@ -163,7 +162,7 @@ def test_step_6_what_follows_the_snapshot_stays() -> None:
 
 @pytest.mark.parametrize("last", [(3, 1), (4, 3), (6, 2)])
 def test_step_7_a_log_that_differs_is_discarded(last: tuple[int, int]) -> None:
-    """All of it, and what the disk has after it."""
+    """The whole log is discarded, including later entries on disk."""
     core = server(log=(1, 1, 2, 2, 2), term=3)
     send(core, *requests(at(*last)))
     assert (core.log.last_index, core.log.last_term) == last
@@ -173,10 +172,10 @@ def test_step_7_a_log_that_differs_is_discarded(last: tuple[int, int]) -> None:
     assert core.stable_index == last[0]
 
 
-# Who sends.
+# The sender's identity.
 
 
-def test_the_sender_is_the_leader() -> None:
+def test_sender_of_a_piece_is_recognised_as_the_leader() -> None:
     """A piece restarts the election timer, and can bring a later term."""
     core = server(term=2)
     stand(core)
@@ -191,8 +190,8 @@ def test_the_sender_is_the_leader() -> None:
     assert core.role == Follower("b")
 
 
-def test_nobody_believes_in_two_leaders_of_a_term() -> None:
-    """A piece of a second leader of the term is an error, at the leader too."""
+def test_piece_from_a_second_leader_of_the_term_is_an_error() -> None:
+    """It is an error even when the receiver is the leader."""
     core = server(term=3)
     append(core, (1, 1))
     [request, *_] = requests(at(5, 2))
@@ -205,11 +204,11 @@ def test_nobody_believes_in_two_leaders_of_a_term() -> None:
     assert not save(core).pieces
 
 
-# What does not come as it should.
+# Unexpected pieces.
 
 
-def test_a_piece_that_does_not_follow_is_not_taken() -> None:
-    """The response says which one is needed."""
+def test_piece_that_is_out_of_order_is_refused() -> None:
+    """The response says which piece is needed."""
     core = server()
     first, second, third = requests(at(5, 2))
     assert send(core, second, third) == [0, 0]
@@ -220,8 +219,8 @@ def test_a_piece_that_does_not_follow_is_not_taken() -> None:
     assert [piece.data for piece in save(core).pieces] == [b"second", b"third"]
 
 
-def test_logcabin_174_after_a_restart_the_beginning_is_needed() -> None:
-    """What was received before a restart is of no use (LogCabin 174)."""
+def test_logcabin_174_transfer_starts_over_after_a_restart() -> None:
+    """Pieces received before a restart are useless (LogCabin 174)."""
     first, second, third = requests(at(5, 2))
     core = server()
     assert send(core, first, second) == [5, 11]
@@ -250,8 +249,7 @@ def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
 
 
 @pytest.mark.parametrize("wrong_one", [0, 1, 2])
-def test_what_is_not_its_digest_is_thrown_away(wrong_one: int) -> None:
-    """A snapshot whose content has another digest is not installed."""
+def test_snapshot_with_the_wrong_digest_is_discarded(wrong_one: int) -> None:
     core = server()
     good = requests(at(5, 2))
     bad = good[:]
@@ -274,7 +272,7 @@ def test_what_is_not_its_digest_is_thrown_away(wrong_one: int) -> None:
 @pytest.mark.parametrize(
     ("number", "data", "done"),
     [
-        # Empty; too much; the last, but not so called; not the last, but so called.
+        # Empty; too long; the last piece without ``done``; ``done`` too early.
         (0, b"", False),
         (1, b"x" * 12, False),
         (1, b"x" * 12, True),
@@ -282,8 +280,9 @@ def test_what_is_not_its_digest_is_thrown_away(wrong_one: int) -> None:
         (1, b"second", True),
     ],
 )
-def test_pieces_that_no_leader_sends(number: int, data: bytes, done: bool) -> None:
-    """Impossible pieces are refused, and the pieces before them are given up."""
+def test_malformed_piece_is_refused_and_aborts_the_transfer(
+    number: int, data: bytes, done: bool
+) -> None:
     core = server()
     good = requests(at(5, 2))
     send(core, *good[:number])
@@ -297,8 +296,8 @@ def test_pieces_that_no_leader_sends(number: int, data: bytes, done: bool) -> No
 
 
 @pytest.mark.parametrize("last", [(1, 1), (3, 2)])
-def test_hashicorp_ec99ca3_a_snapshot_that_is_not_needed(last: tuple[int, int]) -> None:
-    """It counts as installed, and is ignored (hashicorp ec99ca3)."""
+def test_hashicorp_ec99ca3_unneeded_snapshot_is_ignored(last: tuple[int, int]) -> None:
+    """The response still reports it as installed (hashicorp ec99ca3)."""
     core = server(log=(1, 1, 2, 2), term=3)
     append(core, (4, 2), commit=3)
     for request in requests(at(*last)):
@@ -308,7 +307,7 @@ def test_hashicorp_ec99ca3_a_snapshot_that_is_not_needed(last: tuple[int, int]) 
     assert (core.log.snapshot, core.log.last_index) == (None, 4)
 
 
-def test_what_is_received_is_forgotten_when_entries_came_instead() -> None:
+def test_partial_snapshot_is_dropped_when_entries_arrive_instead() -> None:
     """The leader may send entries instead of the rest of a snapshot."""
     core = server(log=(1,))
     first, second, _ = requests(at(3, 2))
@@ -320,7 +319,7 @@ def test_what_is_received_is_forgotten_when_entries_came_instead() -> None:
     assert send(core, later[1]) == [0]
 
 
-def test_camunda_3573_an_older_snapshot_after_a_newer_one() -> None:
+def test_camunda_3573_older_snapshot_does_not_replace_a_newer_one() -> None:
     """It would leave a gap between itself and the log (camunda 3573)."""
     core = server()
     send(core, *requests(at(9, 3)))
@@ -331,11 +330,10 @@ def test_camunda_3573_an_older_snapshot_after_a_newer_one() -> None:
     assert core.log.snapshot == at(9, 3)
 
 
-# A save or a restore that is under way.
+# Snapshots that arrive during a save or a restore.
 
 
-def test_a_snapshot_before_the_one_before_is_written() -> None:
-    """A second snapshot that arrives during the save of the first is saved after it."""
+def test_snapshot_that_arrives_while_another_is_being_saved_is_saved_next() -> None:
     core = server()
     send(core, *requests(at(5, 2)))
     first = core.ready()
@@ -357,7 +355,7 @@ def test_a_snapshot_before_the_one_before_is_written() -> None:
     assert core.ready().committed == (make(10, 3),)
 
 
-def test_two_snapshots_in_one_save() -> None:
+def test_two_snapshots_can_arrive_during_one_save() -> None:
     core = server()
     append(core, (1, 1), make(2, 3))
     busy = core.ready()
@@ -374,8 +372,8 @@ def test_two_snapshots_in_one_save() -> None:
     assert core.stable_index == 10
 
 
-def test_a_save_that_ends_after_an_install_that_kept_its_entries() -> None:
-    """What it wrote is in the log still; it is written again with the snapshot."""
+def test_entries_kept_by_an_install_are_saved_again_with_the_snapshot() -> None:
+    """The earlier save ends after the install, and its entries are still in the log."""
     core = server(log=(1, 1), term=3)
     append(core, (2, 1), make(3, 3), make(4, 3), make(5, 3))
     busy = core.ready()
@@ -390,8 +388,8 @@ def test_a_save_that_ends_after_an_install_that_kept_its_entries() -> None:
     assert not core.ready().must_save
 
 
-def test_what_follows_may_be_truncated_while_the_snapshot_is_written() -> None:
-    """Only the snapshot is stable then, and the new entries are written."""
+def test_log_can_be_truncated_while_the_snapshot_is_being_saved() -> None:
+    """Only the snapshot becomes stable, and the new entries are then written."""
     core = server(log=(1, 1, 2, 2, 2), term=2)
     send(core, *requests(at(3, 2)))
     first = core.ready()
@@ -403,7 +401,7 @@ def test_what_follows_may_be_truncated_while_the_snapshot_is_written() -> None:
 
 
 def test_a_server_that_has_not_restored_yet_can_vote_and_lead() -> None:
-    """What it has in its log counts, not what it has applied; it applies it later."""
+    """What counts is its log, not what it has applied; it applies the log later."""
     core = server(voters="abc")
     snapshot = at(5, 2)
     send(core, *requests(snapshot))
@@ -425,11 +423,11 @@ def test_a_server_that_has_not_restored_yet_can_vote_and_lead() -> None:
     assert [entry.index for entry in core.ready().committed] == [6]
 
 
-# A log behind a snapshot.
+# The log after a snapshot.
 
 
-def test_openraft_510_requests_that_begin_behind_an_installed_snapshot() -> None:
-    """What is older than the snapshot is no conflict, and what is new is taken."""
+def test_openraft_510_request_may_start_before_an_installed_snapshot() -> None:
+    """Entries older than the snapshot do not conflict, and new ones are appended."""
     core = server()
     send(core, *requests(at(5, 2)))
     save(core)
@@ -441,8 +439,8 @@ def test_openraft_510_requests_that_begin_behind_an_installed_snapshot() -> None
     assert [entry.index for entry in save(core).entries] == [6]
 
 
-def test_a_leader_that_contradicts_a_snapshot_is_not_believed() -> None:
-    """Its last entry is committed like any other before it (5.4)."""
+def test_request_that_contradicts_a_snapshot_is_refused() -> None:
+    """The snapshot's last entry is committed, like all entries before it (5.4)."""
     core = server()
     send(core, *requests(at(5, 2)))
     save(core)
@@ -450,8 +448,8 @@ def test_a_leader_that_contradicts_a_snapshot_is_not_believed() -> None:
         core.handle(AppendEntries(3, "b", 5, 3, (), 5))
 
 
-def test_a_rejection_does_not_look_behind_the_snapshot() -> None:
-    """The conflict begins with the first entry that can conflict."""
+def test_conflict_index_never_points_into_the_snapshot() -> None:
+    """The conflict starts at the first entry that is able to conflict."""
     snapshot = at(5, 2)
     log = Log([make(6, 2), make(7, 2)], snapshot)
     core = ConsensusModule("a", HardState(3), log, server()._rng)
@@ -468,7 +466,7 @@ SENT = at(4, 1, configuration=Configuration(tuple(map(member, "ab"))))
 
 
 def sender() -> tuple[ConsensusModule, FetchPiece]:
-    """Return a leader with a snapshot at 4 that b needs, and what it reads for b."""
+    """Return a leader whose snapshot at 4 b needs, and its first fetch for b."""
     core = server(log=(1, 1, 1, 1, 1), voters="ab")
     [probe] = lead(core)
     core.commit_to(5)
@@ -481,7 +479,7 @@ def sender() -> tuple[ConsensusModule, FetchPiece]:
 
 
 def flowing() -> tuple[ConsensusModule, Call, Call]:
-    """Return a leader whose first piece was accepted, and the two that it sent then."""
+    """Return a leader whose first piece was accepted, and its next two calls."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
     accept(core, *save(core).early_calls)
@@ -494,7 +492,7 @@ def flowing() -> tuple[ConsensusModule, Call, Call]:
     return core, second, last
 
 
-def test_pieces_follow_each_other_without_waiting() -> None:
+def test_pieces_are_sent_without_waiting_for_responses() -> None:
     core, second, last = flowing()
     assert (second.request.piece.offset, last.request.piece.offset) == (5, 11)
     accept(core, second)
@@ -503,7 +501,7 @@ def test_pieces_follow_each_other_without_waiting() -> None:
     assert core.match_index("b") == 4
 
 
-def test_after_a_refused_piece_the_others_in_flight_are_awaited() -> None:
+def test_sender_waits_for_pieces_in_flight_after_a_refusal() -> None:
     core, second, last = flowing()
     core.response_received(last, InstallSnapshotResponse(2, 0))
     assert save(core).fetches == ()
@@ -513,8 +511,7 @@ def test_after_a_refused_piece_the_others_in_flight_are_awaited() -> None:
     assert core.check_leader().progress["b"].is_fetching
 
 
-def test_where_the_sender_goes_on() -> None:
-    """The leader sends the piece that the follower asks for, and then entries."""
+def test_sender_continues_at_the_requested_offset_and_then_sends_entries() -> None:
     core, fetch = sender()
     assert (fetch.to, fetch.snapshot, fetch.offset) == ("b", SENT, 0)
     for needed in (11, 5, 0, 11):
@@ -538,7 +535,7 @@ def test_where_the_sender_goes_on() -> None:
     assert [entry.index for entry in call.request.entries] == [5, 6]
 
 
-def test_a_receiver_that_has_it_all_says_so_at_once() -> None:
+def test_transfer_ends_early_if_the_receiver_needs_no_snapshot() -> None:
     """A follower that needs no snapshot says so after the first piece (etcd)."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
@@ -550,8 +547,9 @@ def test_a_receiver_that_has_it_all_says_so_at_once() -> None:
 
 
 @pytest.mark.parametrize(("needed", "match"), [(5, 0), (16, 4)])
-def test_an_answer_about_an_older_snapshot(needed: int, match: int) -> None:
-    """A response about an older snapshot counts only if that one is installed."""
+def test_response_about_an_older_snapshot_counts_only_if_it_was_installed(
+    needed: int, match: int
+) -> None:
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
     [call] = save(core).early_calls
@@ -564,8 +562,8 @@ def test_an_answer_about_an_older_snapshot(needed: int, match: int) -> None:
     assert (fetch.snapshot, fetch.offset) == (newer, 0)
 
 
-def test_an_answer_about_what_is_not_being_sent_any_more() -> None:
-    """A response about one snapshot does not move the offset in another (smg 837)."""
+def test_response_about_another_snapshot_does_not_move_the_offset() -> None:
+    """Otherwise pieces of two snapshots could be mixed (smg 837)."""
     older, newer = SENT, at(5, 1, (b"other", b"content"))
     [request, *_] = requests(older)
     progress = Progress(next_index=2, last_contact=0, round_target=1, round_start=0)
@@ -578,8 +576,8 @@ def test_an_answer_about_what_is_not_being_sent_any_more() -> None:
     assert (progress.match_index, progress.next_index) == (4, 5)
 
 
-def test_a_failed_piece_waits_for_a_sign_of_life() -> None:
-    """After a piece has failed, the follower gets only heartbeats until it answers."""
+def test_only_heartbeats_are_sent_after_a_failed_piece() -> None:
+    """The transfer resumes when the follower responds."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
     [call] = save(core).early_calls
@@ -596,8 +594,7 @@ def test_a_failed_piece_waits_for_a_sign_of_life() -> None:
     assert again.offset == 0
 
 
-def test_answers_of_another_term_or_to_no_leader_change_nothing() -> None:
-    """Responses to pieces of an earlier term are ignored."""
+def test_responses_to_pieces_from_an_earlier_term_are_ignored() -> None:
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
     [call] = save(core).early_calls

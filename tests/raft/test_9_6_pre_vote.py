@@ -1,7 +1,8 @@
 """
 Dissertation 9.6 and 4.2.3: pre-vote, and the lease on votes.
 
-Nobody is disturbed by a server that was away, cannot hear, or cannot win.
+A server that was away, cannot receive messages, or cannot win does not disrupt the
+cluster.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from hraftd.raft.roles import Candidate, Follower, PreCandidate
 from tests.raft.one_server import campaign, lead, save, server, stand
 
 
-def test_a_pre_vote_changes_nothing_at_the_voter() -> None:
-    """No term, no vote and no timer moves, and many may be told yes (9.6)."""
+def test_pre_vote_does_not_change_the_voters_state() -> None:
+    """Term, vote and timer stay the same, and many candidates may get a yes (9.6)."""
     core = server()
     for candidate in "bcb":
         answer = core.handle(RequestVote(9, candidate, 1, 1, pre_vote=True))
@@ -40,15 +41,15 @@ def test_a_pre_vote_changes_nothing_at_the_voter() -> None:
     [
         (4, (2, 3), True),
         (9, (9, 3), True),
-        # It would not get the vote in a term that is over or given away.
+        # It would not get the vote in a term that is over, or whose vote has been cast.
         (3, (2, 3), False),
         (2, (2, 3), False),
-        # Nor with a log that is behind.
+        # Nor would it with a log that is behind.
         (4, (1, 3), False),
         (9, (9, 2), False),
     ],
 )
-def test_a_pre_vote_is_given_where_the_vote_would_be(
+def test_pre_vote_is_granted_only_if_the_real_vote_would_be(
     term: int, last: tuple[int, int], granted: bool
 ) -> None:
     """The candidate's "log is sufficiently up-to-date" and its term later (9.6)."""
@@ -58,8 +59,8 @@ def test_a_pre_vote_is_given_where_the_vote_would_be(
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_the_lease_on_votes(pre_vote: bool) -> None:
-    """While a leader is heard, no vote is given and no term adopted (4.2.3)."""
+def test_votes_are_refused_while_the_leader_is_being_heard(pre_vote: bool) -> None:
+    """The voter does not adopt the candidate's term either (4.2.3)."""
     core = server()
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
     for _ in range(core.timing.election_timeout):
@@ -71,8 +72,8 @@ def test_the_lease_on_votes(pre_vote: bool) -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_a_leader_gives_no_vote(pre_vote: bool) -> None:
-    """It hears itself: while it has its majority nobody else needs votes (4.2.3)."""
+def test_active_leader_refuses_to_vote(pre_vote: bool) -> None:
+    """While the leader has a majority, no other server needs votes (4.2.3)."""
     core = server()
     lead(core)
     answer = core.handle(RequestVote(9, "b", 9, 9, pre_vote))
@@ -80,8 +81,8 @@ def test_a_leader_gives_no_vote(pre_vote: bool) -> None:
     assert core.led_term == 2
 
 
-def test_hashicorp_605_the_leader_that_restarts_gets_its_votes_back() -> None:
-    """It may ask for votes in spite of its own lease (hashicorp 605)."""
+def test_hashicorp_605_restarted_leader_can_be_elected_again() -> None:
+    """The lease on votes does not block the leader that holds it (hashicorp 605)."""
     core = server()
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
     assert core.handle(RequestVote(2, "b", 1, 1, True)) == RequestVoteResponse(1, True)
@@ -90,7 +91,7 @@ def test_hashicorp_605_the_leader_that_restarts_gets_its_votes_back() -> None:
 
 
 def test_rabbitmq_ra_439_a_candidate_answers_pre_votes_of_its_own_term() -> None:
-    """It tells its term, and then agrees; or else nobody wins (rabbitmq/ra 439)."""
+    """It reports its term and then agrees; otherwise nobody wins (rabbitmq/ra 439)."""
     core = server()
     stand(core)
     answers = [
@@ -100,8 +101,8 @@ def test_rabbitmq_ra_439_a_candidate_answers_pre_votes_of_its_own_term() -> None
     assert isinstance(core.role, Candidate)
 
 
-def test_canonical_raft_279_a_voter_of_an_older_term_is_counted() -> None:
-    """Its pre-vote is not stale, or nobody would get on (canonical/raft 279)."""
+def test_canonical_raft_279_pre_vote_from_an_older_term_is_counted() -> None:
+    """If it were treated as stale, no election could finish (canonical/raft 279)."""
     core = server(log=(1, 2, 5))
     [to_b, _] = campaign(core)
     core.response_received(to_b, RequestVoteResponse(2, True))
@@ -109,8 +110,8 @@ def test_canonical_raft_279_a_voter_of_an_older_term_is_counted() -> None:
     assert core.current_term == 6
 
 
-def test_a_pre_vote_is_not_a_vote() -> None:
-    """Both are about the same term."""
+def test_pre_vote_is_not_counted_as_a_real_vote() -> None:
+    """The two must be told apart even though they name the same term."""
     core = server(voters="abcde")
     calls = campaign(core)
     for call in calls[:2]:
@@ -134,7 +135,7 @@ def test_an_old_pre_vote_is_not_counted_in_a_later_term() -> None:
     assert core.current_term == 7
 
 
-def test_a_pre_vote_refused_for_its_term_teaches_the_term() -> None:
+def test_refused_pre_vote_tells_the_candidate_the_current_term() -> None:
     """A server whose term is behind learns the current one, and asks again."""
     core = server()
     [to_b, _] = campaign(core)
@@ -144,7 +145,7 @@ def test_a_pre_vote_refused_for_its_term_teaches_the_term() -> None:
     assert {call.request.term for call in calls} == {7}
 
 
-def test_who_votes_for_another_asks_no_more() -> None:
+def test_pre_candidate_stops_campaigning_after_voting_for_another() -> None:
     core = server()
     calls = campaign(core)
     assert core.handle(RequestVote(1, "b", 1, 1)).vote_granted

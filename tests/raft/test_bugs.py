@@ -1,4 +1,4 @@
-"""The table in ``bugs.rst`` is true."""
+"""The table in ``bugs.rst`` is accurate."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def what_is_proven(file: str) -> dict[str, str]:
 
 
 def test_each_bug_has_one_test_that_names_its_source() -> None:
-    """Each row names a test that is there, and that says where its bug was met."""
+    """Each row names an existing test whose docstring cites the bug's source."""
     table = (HERE / "bugs.rst").read_text(encoding="utf-8")
     rows = ROW.findall(table)
     assert len(rows) == len(re.findall(r"^\d", table, re.MULTILINE)) > 40

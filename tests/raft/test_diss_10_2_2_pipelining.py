@@ -1,9 +1,9 @@
 """
 Dissertation 10.2.2: pipelining.
 
-Where answers are delayed the leader sends more entries behind those in flight. What
-arrives without what was before it is rejected, and the leader goes back to where the
-logs agree.
+When responses are delayed, the leader sends more entries after those in flight. A
+follower rejects a request whose predecessor is missing, and the leader then backs up to
+where the logs agree.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ REJECTED = AppendEntriesResponse(2, False, 0, 3)
 
 
 def pipeline(core: ConsensusModule, *commands: bytes) -> list[Call]:
-    """Propose one command after the other; each call is delayed when it is sent."""
+    """Propose the commands in turn, marking each call as delayed once it is sent."""
     calls = []
     for command in commands:
         core.propose(command)
@@ -35,7 +35,7 @@ def pipeline(core: ConsensusModule, *commands: bytes) -> list[Call]:
 
 
 def answered(core: ConsensusModule, call: Call) -> tuple[Call, ...]:
-    """Let a call be answered with success; return what the leader sends then."""
+    """Accept a call; return the calls that the leader sends next."""
     accept(core, call)
     return save(core).early_calls
 
@@ -45,7 +45,7 @@ def entries_of(call: Call) -> list[int]:
     return [entry.index for entry in call.request.entries]
 
 
-def test_entries_follow_those_whose_answer_is_delayed() -> None:
+def test_entries_are_pipelined_only_once_a_response_is_delayed() -> None:
     """While a response may still be on time, new entries wait for it, as one batch."""
     core = leading("ab")
     core.propose(b"x")
@@ -61,8 +61,8 @@ def test_entries_follow_those_whose_answer_is_delayed() -> None:
     assert entries_of(third) == [5]
 
 
-def test_which_answers_matter() -> None:
-    """Those that entries wait for, and the next after one that was delayed."""
+def test_leader_tracks_the_calls_whose_delay_matters() -> None:
+    """These are the calls that entries wait for, and the next after a delayed call."""
     core = leading("ab")
     assert list(core.awaited) == []
     core.propose(b"x")
@@ -76,7 +76,7 @@ def test_which_answers_matter() -> None:
     assert list(server("b").awaited) == []
 
 
-def test_only_what_was_answered_counts() -> None:
+def test_only_acknowledged_entries_advance_the_match_index() -> None:
     """A response shows that all earlier requests arrived, too."""
     core = leading("ab")
     first, second, third = pipeline(core, b"x", b"y", b"z")
@@ -89,7 +89,7 @@ def test_only_what_was_answered_counts() -> None:
     assert (core.match_index("b"), core.commit_index) == (5, 5)
 
 
-def test_so_many_requests_may_be_on_their_way() -> None:
+def test_number_of_requests_in_flight_is_limited() -> None:
     """A slow follower costs no memory; it still gets heartbeats."""
     core = leading("ab", timing=Timing(max_in_flight=3))
     first, *_ = pipeline(core, b"1", b"2", b"3")
@@ -101,7 +101,7 @@ def test_so_many_requests_may_be_on_their_way() -> None:
     assert entries_of(fourth) == [6]
 
 
-def test_one_request_at_a_time_if_there_may_be_no_more() -> None:
+def test_in_flight_limit_of_one_disables_pipelining() -> None:
     core = leading("ab", timing=Timing(max_in_flight=1))
     [only] = pipeline(core, b"x")
     core.propose(b"y")
@@ -110,7 +110,7 @@ def test_one_request_at_a_time_if_there_may_be_no_more() -> None:
     assert entries_of(second) == [4]
 
 
-def test_so_many_bytes_may_be_on_their_way() -> None:
+def test_bytes_in_flight_are_limited() -> None:
     size = ENTRY_OVERHEAD + 10
     core = leading("ab", timing=Timing(max_in_flight_bytes=3 * size))
     first, *_ = pipeline(core, *[b"0123456789"] * 3)
@@ -120,7 +120,7 @@ def test_so_many_bytes_may_be_on_their_way() -> None:
     assert entries_of(fourth) == [6]
 
 
-def test_a_rejection_leads_back_to_where_the_logs_agree() -> None:
+def test_rejection_backs_up_to_where_the_logs_agree() -> None:
     """After a lost request the later ones are rejected. All are sent again, once."""
     core = leading("ab")
     lost, second, third = pipeline(core, b"x", b"y", b"z")
@@ -140,7 +140,7 @@ def test_a_rejection_leads_back_to_where_the_logs_agree() -> None:
 
 
 def test_a_heartbeat_may_overtake_the_entries_in_flight() -> None:
-    """It builds on what is confirmed, so a follower that lacks them accepts it."""
+    """It refers to acknowledged entries only, so the follower accepts it."""
     core = leading("ab")
     first, _ = pipeline(core, b"x", b"y")
     [heartbeat] = beat(core)
@@ -149,7 +149,7 @@ def test_a_heartbeat_may_overtake_the_entries_in_flight() -> None:
     assert answered(core, heartbeat) == ()
 
 
-def test_a_distant_follower_is_not_waited_for() -> None:
+def test_entries_to_a_distant_follower_are_pipelined_immediately() -> None:
     core = leading()
     core.distant = frozenset("c")
     core.propose(b"x")
@@ -175,7 +175,7 @@ def test_a_slow_follower_is_told_what_the_others_have_committed() -> None:
     )
 
 
-def test_a_failed_call_leads_back_too() -> None:
+def test_failed_call_makes_the_leader_back_up_and_probe() -> None:
     """After a connection is lost, the leader probes with a heartbeat."""
     core = leading("ab")
     calls = pipeline(core, b"x", b"y", b"z")
@@ -187,8 +187,7 @@ def test_a_failed_call_leads_back_too() -> None:
     assert entries_of(again) == [3, 4, 5]
 
 
-def test_what_was_sent_before_a_failure_holds_back_the_next() -> None:
-    """After a failed call, the delay of a later one changes nothing."""
+def test_delay_of_a_call_sent_before_a_failure_is_ignored() -> None:
     core = leading("ab")
     [failed] = pipeline(core, b"x")
     core.propose(b"y")
@@ -200,8 +199,7 @@ def test_what_was_sent_before_a_failure_holds_back_the_next() -> None:
     assert core.role.progress["b"].next_index == 3
 
 
-def test_a_probe_is_waited_for() -> None:
-    """While the leader probes, it sends no further request."""
+def test_no_further_request_is_sent_while_probing() -> None:
     core = server("a", voters="ab")
     [probe] = lead(core)
     core.propose(b"x")
@@ -209,8 +207,8 @@ def test_a_probe_is_waited_for() -> None:
     assert save(core).early_calls == ()
 
 
-def test_a_delay_that_concerns_nobody() -> None:
-    """The call was answered, or is not this leader's any more."""
+def test_delay_of_a_finished_or_obsolete_call_is_ignored() -> None:
+    """The call was already answered, or belongs to an earlier leadership."""
     core = leading("ab")
     core.propose(b"x")
     [call] = save(core).early_calls

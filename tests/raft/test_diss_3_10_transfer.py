@@ -1,9 +1,9 @@
 """
 Dissertation 3.10: a leader hands its leadership over.
 
-It stops appending, lets the other catch up, and tells it to campaign at once. The votes
-are given though the leader is alive, and only because the candidate says that the
-leader wants it (4.2.3).
+The leader stops appending, lets the target catch up, and tells it to campaign
+immediately. The other servers vote even though the leader is alive, but only because
+the candidate says that the leader asked for the election (4.2.3).
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ NOW = TimeoutNow(2, "a")
 
 
 def told(core: ConsensusModule) -> list[str]:
-    """Return whom the server tells now to campaign."""
+    """Return the servers to which a TimeoutNow is being sent."""
     calls = save(core).early_calls
     return [call.to for call in calls if isinstance(call.request, TimeoutNow)]
 
 
 def following(log: tuple[int, ...] = (1, 2), leader: str = "a") -> ConsensusModule:
-    """Return server ``b``, which has just heard its leader."""
+    """Return server ``b``, which has just heard from its leader."""
     core = server("b", log)
     core.handle(AppendEntries(log[-1], leader, len(log), log[-1], (), len(log)))
     save(core)
@@ -61,7 +61,7 @@ def following(log: tuple[int, ...] = (1, 2), leader: str = "a") -> ConsensusModu
 
 
 def test_a_transfer_does_not_wait_for_the_leaders_disk() -> None:
-    """But the whole log is committed first, so that each client gets its answer."""
+    """The whole log is still committed first, so that every client gets a response."""
     core = leading()
     core.max_unsynced_bytes = 1000
     core.propose(b"x")
@@ -76,8 +76,8 @@ def test_a_transfer_does_not_wait_for_the_leaders_disk() -> None:
     assert NOW in [call.request for call in ready.early_calls if call.to == "b"]
 
 
-def test_a_server_that_needs_a_snapshot_gets_it_first() -> None:
-    """One whose entries are compacted is brought up to date before it leads (etcd)."""
+def test_target_that_needs_a_snapshot_gets_it_first() -> None:
+    """The target is brought up to date even if its entries were compacted (etcd)."""
     core = leading("abc", silent="c")
     core.propose(b"x")
     core.propose(b"y")
@@ -96,8 +96,8 @@ def test_a_server_that_needs_a_snapshot_gets_it_first() -> None:
     assert told(core) == ["c"]
 
 
-def test_nothing_is_appended_meanwhile() -> None:
-    """Or else the target's log would be behind again (3.10; hashicorp 581)."""
+def test_nothing_is_appended_during_a_transfer() -> None:
+    """Otherwise the target's log would fall behind again (3.10; hashicorp 581)."""
     core = leading()
     core.transfer_leadership("b")
     log = core.log.between(1, 2)
@@ -116,7 +116,7 @@ def test_nothing_is_appended_meanwhile() -> None:
     assert told(core) == []
 
 
-def test_a_learner_is_not_promoted_meanwhile() -> None:
+def test_learner_is_not_promoted_during_a_transfer() -> None:
     """Promotion is an entry, too; it waits until the transfer is over."""
     core = leading()
     core.add_server(member("d"))
@@ -133,8 +133,8 @@ def test_a_learner_is_not_promoted_meanwhile() -> None:
     assert core.configuration.is_voter("d")
 
 
-def test_a_target_that_never_catches_up_is_never_told() -> None:
-    """A server that does not catch up is not told to campaign: it could not win."""
+def test_target_that_never_catches_up_is_not_told_to_campaign() -> None:
+    """It could not win the election."""
     core = leading(silent="c")
     core.propose(b"x")
     core.transfer_leadership("c")
@@ -146,8 +146,7 @@ def test_a_target_that_never_catches_up_is_never_told() -> None:
     assert told(core) == []
 
 
-def test_a_call_that_failed_ends_it_at_once() -> None:
-    """If the TimeoutNow fails, the transfer ends at once, without a timeout."""
+def test_failed_timeout_now_ends_the_transfer_immediately() -> None:
     core = leading()
     core.transfer_leadership("b")
     [call] = save(core).early_calls
@@ -158,8 +157,7 @@ def test_a_call_that_failed_ends_it_at_once() -> None:
     assert core.commit_index == 3
 
 
-def test_a_failure_of_an_earlier_attempt_does_not_end_a_later_one() -> None:
-    """The late failure of an earlier TimeoutNow does not end another transfer."""
+def test_late_failure_of_an_earlier_transfer_does_not_end_a_later_one() -> None:
     core = leading()
     core.transfer_leadership("b")
     [late] = save(core).early_calls
@@ -170,7 +168,7 @@ def test_a_failure_of_an_earlier_attempt_does_not_end_a_later_one() -> None:
     assert core.transferring_to == "c"
 
 
-def test_one_at_a_time() -> None:
+def test_only_one_transfer_runs_at_a_time() -> None:
     """During a transfer no other can begin, not even to the same server."""
     core = leading()
     core.transfer_leadership("b")
@@ -186,10 +184,10 @@ def test_one_at_a_time() -> None:
     [("a", "is the leader already"), ("x", "not a voter"), ("d", "not a voter")],
 )
 @pytest.mark.parametrize("suffrage", [Suffrage.LEARNER, Suffrage.NONVOTER])
-def test_to_whom_it_is_not_handed(
+def test_target_must_be_another_voter(
     target: str, sentence: str, suffrage: Suffrage
 ) -> None:
-    """Itself, a stranger, a learner and a nonvoter cannot be the next leader (etcd)."""
+    """The leader itself, non-members, learners and nonvoters are refused (etcd)."""
     core = leading()
     core.add_server(evolve(member("d"), suffrage=suffrage))
     converse(core, silent="d")
@@ -199,8 +197,8 @@ def test_to_whom_it_is_not_handed(
     core.propose(b"x")
 
 
-def test_only_a_leader_hands_over() -> None:
-    """Others name the leader, and hand over nothing."""
+def test_only_a_leader_can_transfer_leadership() -> None:
+    """Other servers refuse, and name the leader."""
     core = following()
     with pytest.raises(NotLeader) as refusal:
         core.transfer_leadership("c")
@@ -208,8 +206,7 @@ def test_only_a_leader_hands_over() -> None:
     assert core.transferring_to is None
 
 
-def test_it_goes_on_replicating_and_hearing() -> None:
-    """Heartbeats are sent, and entries committed, while it hands over."""
+def test_heartbeats_and_commits_continue_during_a_transfer() -> None:
     core = leading()
     core.propose(b"x")
     core.transfer_leadership("b")
@@ -225,8 +222,8 @@ def test_it_goes_on_replicating_and_hearing() -> None:
     assert told(core) == ["b"]
 
 
-def test_a_target_that_is_removed_before_stays_out() -> None:
-    """Though the leader still sends to it."""
+def test_removed_server_cannot_be_the_target() -> None:
+    """It is refused even while the leader still sends requests to it."""
     core = leading()
     core.remove_server("c")
     converse(core, silent="c")
@@ -240,7 +237,7 @@ def test_a_target_that_is_removed_before_stays_out() -> None:
 
 @pytest.mark.parametrize("leader", ["a", "c"])
 def test_raft_rs_234_a_late_timeout_now_does_nothing(leader: str) -> None:
-    """Its election would ignore the lease of a leader that works (raft-rs 234)."""
+    """Its election would ignore the lease of a healthy leader (raft-rs 234)."""
     core = following()
     core.handle(AppendEntries(3, leader, 2, 2, (), 2))
     save(core)
@@ -250,7 +247,7 @@ def test_raft_rs_234_a_late_timeout_now_does_nothing(leader: str) -> None:
     assert save(core).calls == ()
 
 
-def test_a_timeout_now_that_waited_while_the_server_slept_does_nothing() -> None:
+def test_timeout_now_is_ignored_after_the_server_was_suspended() -> None:
     """The leader may have given up the transfer long ago."""
     core = following()
     core.slept()
@@ -260,8 +257,8 @@ def test_a_timeout_now_that_waited_while_the_server_slept_does_nothing() -> None
     assert core.handle(NOW) == TimeoutNowResponse(3)
 
 
-def test_a_timeout_now_that_comes_twice_is_late_the_second_time() -> None:
-    """A repeated TimeoutNow has no effect: the first one has begun another term."""
+def test_duplicate_timeout_now_is_ignored() -> None:
+    """The first TimeoutNow has already started a new term."""
     core = following()
     core.handle(NOW)
     save(core)
@@ -278,8 +275,8 @@ def test_a_timeout_now_of_a_later_term_does_nothing() -> None:
     assert core.hard_state == HardState(2)
 
 
-def test_a_timeout_now_of_who_does_not_lead_does_nothing() -> None:
-    """Who has heard no leader in this term does not know that its log is whole."""
+def test_timeout_now_from_a_server_other_than_the_leader_does_nothing() -> None:
+    """A server that has not heard from this term's leader may lack entries."""
     core = following()
     with pytest.raises(ProtocolViolation, match="c claims to lead term 2"):
         core.handle(TimeoutNow(2, "c"))
@@ -290,7 +287,7 @@ def test_a_timeout_now_of_who_does_not_lead_does_nothing() -> None:
     assert core.current_term == 2
 
 
-def test_a_server_without_a_vote_does_not_campaign_if_told() -> None:
+def test_server_without_a_vote_ignores_timeout_now() -> None:
     core = server("d", (1, 2))
     core.handle(AppendEntries(2, "a", 2, 2, (), 2))
     assert core.handle(NOW) == TimeoutNowResponse(2)
@@ -298,7 +295,7 @@ def test_a_server_without_a_vote_does_not_campaign_if_told() -> None:
 
 
 def test_canonical_raft_203_a_heartbeat_does_not_undo_the_campaign() -> None:
-    """The target is in a later term, and refuses it (canonical/raft 203)."""
+    """The target is in a later term and refuses the heartbeat (canonical/raft 203)."""
     core = following()
     core.handle(NOW)
     answer = core.handle(AppendEntries(2, "a", 2, 2, (), 2))
@@ -309,8 +306,8 @@ def test_canonical_raft_203_a_heartbeat_does_not_undo_the_campaign() -> None:
     assert core.led_term == 3
 
 
-def test_a_save_under_way_holds_back_the_campaign() -> None:
-    """The candidate's requests wait for its vote, which waits for the write before."""
+def test_campaign_waits_for_a_save_in_progress() -> None:
+    """The requests wait for the vote to be saved, which waits for the earlier save."""
     core = following()
     core.handle(AppendEntries(2, "a", 2, 2, (Entry(3, 2, b"x"),), 2))
     first = core.ready()
@@ -324,7 +321,7 @@ def test_a_save_under_way_holds_back_the_campaign() -> None:
     assert {call.to for call in second.calls} == {"a", "c"}
 
 
-# The others.
+# The other voters.
 
 
 @pytest.mark.parametrize(
@@ -334,14 +331,14 @@ def test_a_save_under_way_holds_back_the_campaign() -> None:
         (RequestVote(3, "b", 1, 1, False, True), RequestVoteResponse(3, False)),
         # That term is over.
         (RequestVote(1, "b", 9, 1, False, True), RequestVoteResponse(2, False)),
-        # The vote of that term is given away.
+        # The vote in that term has already been cast.
         (RequestVote(2, "b", 2, 2, False, True), RequestVoteResponse(2, False)),
     ],
 )
-def test_the_leaders_wish_gives_nobody_a_vote(
+def test_transfer_does_not_override_the_other_voting_rules(
     vote: RequestVote, answer: RequestVoteResponse
 ) -> None:
-    """The other rules for votes hold: log, term, one vote (5.2, 5.4.1)."""
+    """The rules on logs, terms and one vote per term still apply (5.2, 5.4.1)."""
     core = server("c", (1, 2), voted_for="a")
     core.handle(AppendEntries(2, "a", 2, 2, (), 2))
     assert core.handle(vote) == answer

@@ -1,8 +1,8 @@
 """
-Dissertation 4.2.2 and 4.2.3: servers leave, the leader among them.
+Dissertation 4.2.2 and 4.2.3: removing servers, including the leader.
 
-A leader that removes itself manages a cluster of which it is no part, until that is
-committed. A server that was removed has to be told, or it campaigns for ever.
+A leader that removes itself manages a cluster that it does not belong to until the
+removal is committed. A removed server has to be told, or it keeps campaigning forever.
 """
 
 from __future__ import annotations
@@ -52,16 +52,15 @@ def restarted(
 
 
 def to(calls: tuple[Call, ...], server_id: str) -> Call:
-    """Return the one call of these that goes to that server."""
+    """Return the only call that is addressed to ``server_id``."""
     [call] = [call for call in calls if call.to == server_id]
     return call
 
 
-# Who leaves.
+# Which servers can be removed.
 
 
-def test_nobody_is_removed_who_is_not_there() -> None:
-    """To remove a server that is no member is an error, and changes nothing."""
+def test_removing_a_non_member_is_an_error_that_changes_nothing() -> None:
     core = leading("abcd")
     core.remove_server("d")
     converse(core)
@@ -73,7 +72,7 @@ def test_nobody_is_removed_who_is_not_there() -> None:
 
 @pytest.mark.parametrize("how", ["remove", "demote"])
 def test_the_only_voter_cannot_leave(how: str) -> None:
-    """Nobody would be left who could ever commit anything, learners or not."""
+    """Nothing could ever be committed again, even if learners remain."""
     core = leading("ab")
     core.add_server(evolve(member("b"), suffrage=Suffrage.NONVOTER))
     converse(core)
@@ -90,8 +89,7 @@ def test_the_only_voter_cannot_leave(how: str) -> None:
     assert core.led_term == 2
 
 
-def test_a_learner_is_removed() -> None:
-    """Also one that has never answered."""
+def test_learner_can_be_removed_even_if_it_never_responded() -> None:
     core = leading("abc")
     core.add_server(member("d"))
     converse(core, silent="d")
@@ -103,8 +101,8 @@ def test_a_learner_is_removed() -> None:
 
 @pytest.mark.parametrize("first", ["add", "remove", "demote", "move", "promote"])
 @pytest.mark.parametrize("second", ["add", "remove", "demote", "move"])
-def test_no_two_changes_at_once(first: str, second: str) -> None:
-    """The second waits until the first is committed, whatever it is (Scylla 30936)."""
+def test_only_one_membership_change_runs_at_a_time(first: str, second: str) -> None:
+    """A second change of any kind waits until the first is committed (Scylla 30936)."""
     changes = {
         "add": lambda: core.add_server(member("x")),
         "remove": lambda: core.remove_server("c"),
@@ -142,8 +140,8 @@ def test_no_two_changes_at_once(first: str, second: str) -> None:
 # The leader leaves.
 
 
-def test_a_leader_leaves_when_its_own_disk_has_its_removal() -> None:
-    """It has to apply it, and all entries before it."""
+def test_leader_steps_down_only_after_saving_its_own_removal() -> None:
+    """It has to apply the removal and all entries before it."""
     core = leading()
     core.remove_server("a")
     saving = core.ready()
@@ -158,7 +156,7 @@ def test_a_leader_leaves_when_its_own_disk_has_its_removal() -> None:
 
 
 def test_a_leader_that_demotes_itself_steps_down() -> None:
-    """It stays a member, which follows and never campaigns."""
+    """It remains a member, as a follower that never campaigns."""
     core = leading()
     core.add_server(evolve(member("a"), suffrage=Suffrage.NONVOTER))
     [to_b, to_c] = save(core).early_calls
@@ -175,7 +173,7 @@ def test_a_leader_that_demotes_itself_steps_down() -> None:
     assert core.configuration.get("a") is not None
 
 
-def test_a_leader_that_leaves_asks_nobody_who_is_silent() -> None:
+def test_departing_leader_does_not_hand_over_to_a_silent_server() -> None:
     core = leading("abc")
     core.remove_server("a")
     calls = save(core).early_calls
@@ -198,11 +196,11 @@ def test_a_leader_that_leaves_asks_nobody_who_is_silent() -> None:
     assert not [c for c in ready.early_calls if isinstance(c.request, TimeoutNow)]
 
 
-# Who was removed is told.
+# Notifying the removed server.
 
 
-def test_a_removed_server_is_told_and_then_let_go() -> None:
-    """Or else it would "time out and start new elections" (4.2.3), again and again."""
+def test_removed_server_is_notified_and_then_forgotten() -> None:
+    """Otherwise it would repeatedly "time out and start new elections" (4.2.3)."""
     core = leading()
     core.remove_server("c")
     ready = save(core)
@@ -226,7 +224,7 @@ def test_a_removed_server_is_told_and_then_let_go() -> None:
     assert save(core).servers is None
 
 
-def test_a_removed_server_that_is_gone_is_let_go() -> None:
+def test_unreachable_removed_server_is_eventually_forgotten() -> None:
     """After ten election timeouts the leader stops sending to a removed server."""
     core = leading()
     core.remove_server("c")
@@ -245,7 +243,7 @@ def test_a_removed_server_that_is_gone_is_let_go() -> None:
     assert core.led_term == 2
 
 
-def test_an_old_answer_does_not_let_it_go() -> None:
+def test_old_response_does_not_end_notification_of_a_removed_server() -> None:
     """An old response does not show that the removed server knows of its removal."""
     core = leading()
     before = beat(core)
@@ -260,7 +258,7 @@ def test_an_old_answer_does_not_let_it_go() -> None:
     accept(core, to_b, to_c)
     assert core.commit_index == 3
     assert core.match_index("c") == 3, "it is still there"
-    # c knows that all is committed, of a log that ends before the entry.
+    # c knows that its whole log is committed, but that log ends before the entry.
     core = leading()
     core.remove_server("c")
     converse(core, silent="c")
@@ -278,8 +276,8 @@ def test_a_removed_server_that_lost_its_log_is_forgotten() -> None:
     assert "c" not in {call.to for call in beat(core)}
 
 
-def test_an_answer_from_before_it_was_removed_says_nothing() -> None:
-    """It may have lost its disk since."""
+def test_response_from_before_the_removal_is_ignored() -> None:
+    """The server may have lost its disk since then."""
     core = leading()
     core.propose(b"x")
     to_b, late = save(core).early_calls
@@ -294,8 +292,8 @@ def test_an_answer_from_before_it_was_removed_says_nothing() -> None:
     assert not core.configuration.is_voter("c")
 
 
-def test_a_new_leader_tells_whom_the_one_before_has_removed() -> None:
-    """Or else d would campaign for ever (4.2.3)."""
+def test_new_leader_notifies_a_server_removed_by_its_predecessor() -> None:
+    """Otherwise d would campaign forever (4.2.3)."""
     core = restarted("a", configuration("abcd"), configuration("abc"))
     core.handle(AppendEntries(1, "b", 2, 1, (), 1))
     assert core.commit_index == 1
@@ -315,7 +313,7 @@ def test_a_new_leader_tells_whom_the_one_before_has_removed() -> None:
     assert {call.to for call in beat(core)} == {"b", "c"}, "it knows, and is let go"
 
 
-def test_a_leader_that_left_is_not_told_by_itself() -> None:
+def test_leader_does_not_notify_itself_of_its_own_removal() -> None:
     core = leading()
     core.remove_server("a")
     ready = save(core)
@@ -323,10 +321,10 @@ def test_a_leader_that_left_is_not_told_by_itself() -> None:
     assert ready.servers == configuration("bc").servers
 
 
-# Who was removed, on its own side.
+# The removed server's own behaviour.
 
 
-def test_cowsql_150_one_outside_its_latest_configuration_campaigns() -> None:
+def test_cowsql_150_server_campaigns_while_its_removal_is_uncommitted() -> None:
     """It may be needed "until the Cnew entry is committed" (4.2.2; cowsql 150)."""
     core = server("a", voters="abcd")
     removal = Entry(2, 1, configuration("bcd"))
@@ -349,8 +347,8 @@ def test_cowsql_150_one_outside_its_latest_configuration_campaigns() -> None:
     assert core.commit_index == 3
 
 
-def test_cowsql_150_after_a_restart() -> None:
-    """Of two servers, one has its own removal on its disk alone (cowsql 150)."""
+def test_cowsql_150_restarted_server_with_an_uncommitted_removal_campaigns() -> None:
+    """Of two servers, only the removed one has the removal on disk (cowsql 150)."""
     core = restarted("a", configuration("ab"), configuration("b"))
     other = restarted("b", configuration("ab"))
     for call in campaign(other):
@@ -364,8 +362,8 @@ def test_cowsql_150_after_a_restart() -> None:
     assert core.led_term == 2
 
 
-def test_a_demoted_server_waits() -> None:
-    """Once it knows that this is committed. It names no leader that is long silent."""
+def test_demoted_server_does_not_campaign_once_the_demotion_is_committed() -> None:
+    """It also stops naming a leader that has been silent for a long time."""
     core = server("c")
     demoted = core.configuration.with_server(
         evolve(member("c"), suffrage=Suffrage.NONVOTER)
@@ -381,7 +379,7 @@ def test_a_demoted_server_waits() -> None:
     assert core.leader_id is None
 
 
-def test_logcabin_56_a_removed_server_disturbs_nobody() -> None:
+def test_logcabin_56_removed_server_does_not_disrupt_the_cluster() -> None:
     """While their leader is alive the others refuse it (4.2.3; LogCabin 56)."""
     core = leading()
     core.remove_server("c")

@@ -1,8 +1,9 @@
 """
-Dissertation 6.4.1: what a leader that reads by lease relies on.
+Dissertation 6.4.1: the guarantees that lease reads rely on.
 
-For an election timeout after a server has answered its leader, it helps nobody else to
-lead, whatever happens to it. The lease itself is in ``tests/server/test_leases.py``.
+For one election timeout after responding to its leader, a server does not help any
+other server become leader, whatever happens to it. The lease itself is tested in
+``tests/server/test_leases.py``.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from tests.raft.one_server import campaign, lead, member, save, server, tick_unt
 
 
 def votes_for_c(core: ConsensusModule) -> bool:
-    """Whether that server would give c its vote, and gives it."""
+    """Ask the server to vote for c; return whether it does."""
     term = core.current_term + 1
     asked, votes = [
         core.handle(RequestVote(term, "c", 9, 9, pre_vote=is_pre_vote)).vote_granted
@@ -46,22 +47,21 @@ def refuses_for_an_election_timeout(core: ConsensusModule) -> None:
     assert votes_for_c(core)
 
 
-def test_a_server_that_has_heard_from_its_leader() -> None:
-    """It refuses."""
+def test_server_withholds_its_vote_after_hearing_from_the_leader() -> None:
     core = server()
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
     refuses_for_an_election_timeout(core)
 
 
-def test_a_server_that_was_restarted() -> None:
-    """It may have heard from a leader right before, and refuses too."""
+def test_server_withholds_its_vote_after_a_restart() -> None:
+    """It may have heard from a leader just before the restart."""
     core = server()
     core.restarted()
     refuses_for_an_election_timeout(core)
 
 
-def test_a_server_that_learns_of_a_later_term() -> None:
-    """An answer to what it asked before, as a candidate, does not release it."""
+def test_server_withholds_its_vote_even_after_learning_of_a_later_term() -> None:
+    """A response to its earlier campaign does not release it from its promise."""
     core = server()
     [call, _] = campaign(core)
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
@@ -75,8 +75,9 @@ def test_a_server_that_learns_of_a_later_term() -> None:
     ("voters", "waits"),
     [(["a"], False), (["ab", "a"], True), (["ab", "a", "a"], False)],
 )
-def test_the_only_voter_by_its_own_log(voters: list[str], waits: bool) -> None:
-    """It waits if the entry that takes the other voter's vote may not be committed."""
+def test_sole_voter_waits_if_the_other_voters_removal_may_be_uncommitted(
+    voters: list[str], waits: bool
+) -> None:
     entries = [
         Entry(index, 1, Configuration(tuple(member(one) for one in ids)))
         for index, ids in enumerate(voters, 1)
@@ -87,8 +88,8 @@ def test_the_only_voter_by_its_own_log(voters: list[str], waits: bool) -> None:
     assert (core.current_term == 1) == waits
 
 
-def test_who_has_answered_since_when() -> None:
-    """Only those count that keep their vote back. Each heartbeat begins a round."""
+def test_leader_tracks_the_last_round_that_each_follower_answered() -> None:
+    """Only followers that withhold their vote count. Each heartbeat starts a round."""
     core = server()
     calls = lead(core)
     assert core.answered_round(lambda _: True) == 0
@@ -100,8 +101,8 @@ def test_who_has_answered_since_when() -> None:
     assert core.answered_round(lambda server_id: server_id != "b") == 0
 
 
-def test_an_answer_that_promises_nothing_new() -> None:
-    """It need not wait for the disk; one that promises an entry or a term has to."""
+def test_response_that_promises_nothing_new_does_not_wait_for_the_disk() -> None:
+    """A response that acknowledges a new entry or term does have to wait."""
     core = server()
     heartbeat = AppendEntries(1, "b", 1, 1, (), 0)
     assert core.is_durable(heartbeat, core.handle(heartbeat))
@@ -115,8 +116,8 @@ def test_an_answer_that_promises_nothing_new() -> None:
     assert not core.is_durable(vote, core.handle(vote))
 
 
-def test_who_was_told_to_campaign_counts_until_it_answers() -> None:
-    """The answer says that it does not campaign; otherwise its term would be higher."""
+def test_transfer_target_is_assumed_to_campaign_until_it_responds() -> None:
+    """The response shows that it is not campaigning, or its term would be higher."""
     core = server()
     lead(core)
     assert core.told_to_campaign == 0
@@ -125,7 +126,7 @@ def test_who_was_told_to_campaign_counts_until_it_answers() -> None:
     core.response_received(call, TimeoutNowResponse(core.current_term))
     assert core.told_to_campaign == 0
     core.check_leader().send_timeout_now("b")
-    # Nobody knows whether it will campaign.
+    # It is unknown whether the target will campaign.
     core.call_failed(call)
     assert core.told_to_campaign == 1
     core.handle(AppendEntries(core.current_term + 1, "b", 1, 1, (), 0))

@@ -23,14 +23,15 @@ def block(language: str) -> str:
     return dedent(found).strip() + "\n"
 
 
-def test_the_program_prints_what_it_says(capsys: pytest.CaptureFixture[str]) -> None:
+def test_example_program_prints_the_documented_output(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     """Three servers elect a leader and apply a command."""
     exec(block("python"), {"__name__": "__main__"})
     assert capsys.readouterr().out == block("text")
 
 
-def test_it_names_all_modules() -> None:
-    """The list of what to read has each module of the package once."""
+def test_introduction_lists_every_module_once() -> None:
     named = re.findall(r"^(?:\d\.|  ) .*", TEXT, re.M)
     modules = re.findall(r":mod:`~hraftd\.raft\.(\w+)`", "\n".join(named))
     files = Path(hraftd.raft.__file__).parent.glob("[a-z]*.py")

@@ -1,8 +1,8 @@
 """
-The properties of figure 3 notice what they are there to notice.
+The checks for the properties of figure 3 detect violations.
 
-Each test breaks a server of a group by hand. What is seen of histories is in
-:mod:`tests.raft.test_observer` and :mod:`tests.raft.test_observer_snapshots`.
+Each test corrupts one server of a group by hand. Checks over whole histories are tested
+in :mod:`tests.raft.test_observer` and :mod:`tests.raft.test_observer_snapshots`.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from tests.raft.snapshots import snapshot_of
 
 
 def test_a_healthy_group_passes() -> None:
-    """Different logs, one leader, some of it committed: nothing is wrong."""
+    """The logs differ, there is one leader, and some entries are committed."""
     a, b, c = trio((1, 1, 3), (1, 1, 2, 2), (1,))
     a._take_role(Leader(a))
     a.commit_index = b.commit_index = 2
     check_group([a, b, c])
 
 
-def test_election_safety() -> None:
+def test_election_safety_violation_is_detected() -> None:
     """There is "at most one leader" in a term (figure 3)."""
     a, b, c = trio((1,), (1,), (1,))
     a._take_role(Leader(a))
@@ -34,14 +34,14 @@ def test_election_safety() -> None:
     check_group([a, b, c])
 
 
-def test_log_matching() -> None:
+def test_log_matching_violation_is_detected() -> None:
     """Two logs that share an entry are the same up to it (figure 3)."""
     with violated("Log Matching: a and c share the term of entry 3 of term 3"):
         check_group(trio((1, 1, 3), (1, 2, 2), (1, 2, 3)))
 
 
-def test_log_matching_compares_what_entries_hold() -> None:
-    """An entry is named by index and term; two of one name are the same."""
+def test_log_matching_compares_payloads() -> None:
+    """Two entries with the same index and term must be identical."""
     a, b, c = trio((1, 1), (1, 1), (1,))
     b.log.truncate(2)
     b.log.append([Entry(2, 1, b"something else")])
@@ -49,16 +49,16 @@ def test_log_matching_compares_what_entries_hold() -> None:
         check_group([a, b, c])
 
 
-def test_log_matching_behind_a_snapshot() -> None:
-    """Compared is what both still hold."""
+def test_log_matching_skips_compacted_entries() -> None:
+    """Only the entries that both logs still hold are compared."""
     a, b, c = trio((1, 1, 1), (1, 1, 1), (1, 1))
     b.log.compact(snapshot_of([b""], 2, 1, b.configuration), first_index=3)
     c.log.forget(2, 0, 0)
     check_group([a, b, c])
 
 
-def test_leader_completeness() -> None:
-    """What is committed is "present in the logs of the leaders" to come (figure 3)."""
+def test_leader_completeness_violation_is_detected() -> None:
+    """Committed entries are "present in the logs of the leaders" to come (figure 3)."""
     a, b, c = trio((1, 3), (1, 2), (1, 2))
     b.commit_index = 2
     a.current_term = 5
@@ -69,8 +69,8 @@ def test_leader_completeness() -> None:
     check_group([a, c])
 
 
-def test_state_machine_safety() -> None:
-    """No two servers apply different entries of one index (figure 3)."""
+def test_state_machine_safety_violation_is_detected() -> None:
+    """No two servers apply different entries at the same index (figure 3)."""
     a, b, c = trio((1, 3), (1, 2), (1, 2))
     a.commit_index = b.commit_index = 2
     with violated("State Machine Safety: entry 2 of term 3 is committed for a"):

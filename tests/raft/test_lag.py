@@ -1,4 +1,4 @@
-"""Members are judged by their progress, not only by their answers."""
+"""Members are judged by their progress, not just by whether they respond."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_a_follower_that_lost_entries_gets_them_again() -> None:
     assert (core.match_index("c"), core.ticks_behind("c")) == (2, 0)
 
 
-def test_a_state_is_as_old_as_the_last_commit_index_that_it_has_reached() -> None:
+def test_staleness_is_the_age_of_the_last_commit_index_applied() -> None:
     core = server("b")
     assert core.ticks_since_current(0) is None
     for commit_index in (1, 5, 9):

@@ -26,7 +26,7 @@ def snapshot(
 
 
 def compacted(*terms: int) -> Log:
-    """Return a log behind a snapshot of 5 entries, the last of term 2."""
+    """Return a log that follows a snapshot of 5 entries, the last in term 2."""
     return Log(
         [Entry(index, term, NoOp()) for index, term in enumerate(terms, start=6)],
         snapshot(5, 2),
@@ -34,7 +34,7 @@ def compacted(*terms: int) -> Log:
 
 
 def test_an_empty_log_ends_at_zero() -> None:
-    """The first index is 1; before it there is 0 of term 0, on which all logs agree."""
+    """The first index is 1. All logs agree on index 0, which has term 0."""
     empty = Log()
     assert (empty.last_index, empty.last_term) == (0, 0)
     assert empty.matches(0, 0)
@@ -43,8 +43,7 @@ def test_an_empty_log_ends_at_zero() -> None:
     assert empty.configuration_index == 0
 
 
-def test_terms_at_indexes() -> None:
-    """An entry is there with its term, and after the last one there is nothing."""
+def test_term_at_returns_each_entrys_term_and_none_past_the_end() -> None:
     some = log(1, 1, 3)
     assert [some.term_at(index) for index in range(5)] == [0, 1, 1, 3, None]
     assert (some.last_index, some.last_term) == (3, 3)
@@ -53,7 +52,7 @@ def test_terms_at_indexes() -> None:
     assert not some.matches(4, 3)
 
 
-def test_etcd_76f1249_nothing_is_known_behind_a_snapshot() -> None:
+def test_etcd_76f1249_compacted_entries_have_no_known_term() -> None:
     """A compacted entry has no term, not even 0, that could match (etcd 76f1249)."""
     some = compacted(2, 3)
     for index in range(5):
@@ -70,23 +69,23 @@ def test_etcd_76f1249_nothing_is_known_behind_a_snapshot() -> None:
     ("index", "term", "enough"),
     [(3, 3, True), (4, 3, True), (2, 3, False), (9, 2, False), (1, 4, True)],
 )
-def test_the_later_term_wins_and_then_the_longer_log(
+def test_up_to_date_check_compares_terms_first_and_then_length(
     index: int, term: int, enough: bool
 ) -> None:
     """5.4.1: "the log with the later term is more up-to-date"; then length decides."""
     assert log(1, 1, 3).is_up_to_date(index, term) is enough
 
 
-def test_a_log_behind_a_snapshot_is_as_long_as_before() -> None:
-    """What a snapshot holds counts for being up-to-date (Raft 7)."""
+def test_compaction_keeps_the_last_index_and_term() -> None:
+    """Entries in a snapshot count in the up-to-date check (Raft 7)."""
     empty = compacted()
     assert (empty.last_index, empty.last_term) == (5, 2)
     assert not empty.is_up_to_date(4, 2)
     assert empty.is_up_to_date(5, 2)
 
 
-def test_the_first_and_last_index_of_a_term() -> None:
-    """What a rejection says, and where the leader goes on from it (end of 5.3)."""
+def test_first_and_last_index_of_a_term_are_found() -> None:
+    """Rejections use them, and so does the leader when it backs up (end of 5.3)."""
     some = log(1, 1, 4, 4, 4, 6)
     assert [some.first_index_of_term(i) for i in range(1, 7)] == [1, 1, 3, 3, 3, 6]
     assert [some.last_index_of_term(term) for term in range(1, 8)] == [
@@ -100,8 +99,7 @@ def test_the_first_and_last_index_of_a_term() -> None:
     ]
 
 
-def test_terms_behind_a_snapshot_are_not_looked_for() -> None:
-    """The first index of a term is never one that the snapshot covers."""
+def test_first_index_of_a_term_is_never_inside_the_snapshot() -> None:
     some = compacted(2, 2, 3)
     assert some.first_index_of_term(7) == 6
     assert some.last_index_of_term(2) == 7
@@ -111,7 +109,7 @@ def test_terms_behind_a_snapshot_are_not_looked_for() -> None:
 
 
 def test_slices_include_both_ends() -> None:
-    """From first to last, and nothing where last comes before first."""
+    """A slice is empty if its last index is before its first."""
     some = log(1, 2, 3)
     assert [entry.term for entry in some.between(1, 3)] == [1, 2, 3]
     assert [entry.index for entry in some.between(2, 2)] == [2]
@@ -120,8 +118,7 @@ def test_slices_include_both_ends() -> None:
     assert [entry.index for entry in compacted(2, 3).between(6, 7)] == [6, 7]
 
 
-def test_no_slice_begins_behind_the_snapshot() -> None:
-    """To ask for compacted entries is an error, and never gives a shorter result."""
+def test_slicing_compacted_entries_raises_instead_of_returning_fewer() -> None:
     some = compacted(2, 3)
     with pytest.raises(LookupError):
         some.between(5, 7)
@@ -129,8 +126,8 @@ def test_no_slice_begins_behind_the_snapshot() -> None:
         some.batch(5, 1000)
 
 
-def test_a_batch_is_as_large_as_allowed() -> None:
-    """The bytes of commands and a little for each entry count."""
+def test_batch_is_filled_up_to_the_size_limit() -> None:
+    """The size is the bytes of the commands plus a small overhead per entry."""
     some = Log(
         [
             Entry(1, 1, ABC),
@@ -149,14 +146,14 @@ def test_a_batch_is_as_large_as_allowed() -> None:
     assert [entry.index for entry in some.batch(1, three - 1, last=3)] == [1, 2]
 
 
-def test_an_entry_that_is_too_large_goes_alone() -> None:
-    """A large value is sent like any other; a limit that stops it would for ever."""
+def test_oversized_entry_gets_a_batch_of_its_own() -> None:
+    """If the limit blocked a large entry, it would block it forever."""
     some = Log([Entry(1, 1, b"x" * 1000), Entry(2, 1, b"y")])
     assert [entry.index for entry in some.batch(1, 10)] == [1]
 
 
 def test_only_the_next_entry_can_be_appended() -> None:
-    """A log has no gaps and no index twice."""
+    """A log has no gaps and no duplicate indexes."""
     some = log(1, 1)
     for index in (1, 2, 4):
         with pytest.raises(ValueError, match=f"entry {index} does not follow entry 2"):
@@ -164,8 +161,8 @@ def test_only_the_next_entry_can_be_appended() -> None:
     assert some.last_index == 2
 
 
-def test_a_configuration_is_in_force_from_its_entry_on() -> None:
-    """The latest in the log counts, committed or not (dissertation 4.1)."""
+def test_configuration_takes_effect_as_soon_as_it_is_appended() -> None:
+    """The latest configuration counts, committed or not (dissertation 4.1)."""
     some = Log([Entry(1, 1, ABC), Entry(2, 1, b"x")])
     assert (some.configuration, some.configuration_index) == (ABC, 1)
     some.append([Entry(3, 1, ABCD), Entry(4, 1, b"y")])
@@ -173,7 +170,7 @@ def test_a_configuration_is_in_force_from_its_entry_on() -> None:
 
 
 def test_truncation_deletes_an_entry_and_all_that_follow() -> None:
-    """5.3: a conflicting entry goes, and everything behind it."""
+    """A conflicting entry is deleted along with everything after it (5.3)."""
     some = log(1, 1, 2, 2)
     some.truncate(3)
     assert some.last_index == 2
@@ -181,8 +178,8 @@ def test_truncation_deletes_an_entry_and_all_that_follow() -> None:
     assert (some.last_index, some.last_term) == (0, 0)
 
 
-def test_nothing_behind_the_snapshot_is_truncated() -> None:
-    """What a snapshot holds is committed."""
+def test_entries_in_the_snapshot_cannot_be_truncated() -> None:
+    """Everything in a snapshot is committed."""
     some = compacted(2, 3)
     with pytest.raises(LookupError):
         some.truncate(5)
@@ -195,8 +192,8 @@ def test_nothing_behind_the_snapshot_is_truncated() -> None:
 # Snapshots of this server.
 
 
-def test_a_snapshot_takes_the_place_of_the_log_before_it() -> None:
-    """Raft 7: the prefix goes, its last index and term stay, and the log goes on."""
+def test_snapshot_replaces_the_log_up_to_its_last_index() -> None:
+    """The prefix is dropped, but its last index and term are kept (Raft 7)."""
     some = log(1, 1, 2, 3)
     some.compact(snapshot(3, 2), first_index=4)
     assert (some.snapshot_index, some.snapshot_term) == (3, 2)
@@ -211,7 +208,7 @@ def test_a_snapshot_takes_the_place_of_the_log_before_it() -> None:
 
 
 def test_a_snapshot_of_everything_leaves_an_empty_log() -> None:
-    """Its last index and term are where the next entry has to follow."""
+    """The next entry has to follow the snapshot's last index and term."""
     some = log(1, 1, 2)
     some.compact(snapshot(3, 2), first_index=4)
     assert (some.last_index, some.last_term) == (3, 2)
@@ -222,7 +219,7 @@ def test_a_snapshot_of_everything_leaves_an_empty_log() -> None:
 
 @pytest.mark.parametrize("first_index", [2, 3, 4])
 def test_trailing_entries_stay_for_slow_followers(first_index: int) -> None:
-    """The first of them only by its term, which a request for the next one names."""
+    """Only the first one's term is kept, as the request for the next entry needs it."""
     some = log(1, 1, 2, 2, 3)
     some.compact(snapshot(4, 2), first_index)
     assert some.first_index == first_index + 1
@@ -235,8 +232,8 @@ def test_trailing_entries_stay_for_slow_followers(first_index: int) -> None:
     assert some.last_index_of_term(1) == (2 if first_index == 2 else None)
 
 
-def test_a_log_starts_again_as_it_was_before() -> None:
-    """The first trailing entry is known by its term alone."""
+def test_log_is_the_same_after_a_restart() -> None:
+    """Only the term of the first trailing entry is known."""
     before = log(1, 1, 2, 2, 3)
     disk = before.between(3, 5)
     before.compact(snapshot(4, 2), first_index=3)
@@ -250,8 +247,8 @@ def test_a_log_starts_again_as_it_was_before() -> None:
             some.term_at(2)
 
 
-def test_a_snapshot_stands_for_entries_that_are_there() -> None:
-    """It ends within the log, at an entry of its term."""
+def test_snapshot_must_end_at_an_entry_in_the_log() -> None:
+    """That entry must have the snapshot's last term."""
     some = log(1, 1)
     for wrong in (snapshot(3, 1), snapshot(2, 2)):
         with pytest.raises(ValueError, match="the log does not hold entry"):
@@ -259,8 +256,8 @@ def test_a_snapshot_stands_for_entries_that_are_there() -> None:
     assert (some.snapshot_index, some.first_index) == (0, 1)
 
 
-def test_a_disk_that_ends_before_its_snapshot_is_damaged() -> None:
-    """So is one with a gap behind it: nothing may be missing (camunda 3573)."""
+def test_log_that_ends_before_its_snapshot_is_rejected() -> None:
+    """So is a log with a gap after the snapshot (camunda 3573)."""
     with pytest.raises(ValueError, match="ends at 2, before its snapshot's last entry"):
         Log(entries((1, 1), "abc"), snapshot(3, 1))
     with pytest.raises(ValueError, match="entry 5 does not follow entry 3"):
@@ -269,8 +266,8 @@ def test_a_disk_that_ends_before_its_snapshot_is_damaged() -> None:
         Log([Entry(2, 1, NoOp())])
 
 
-def test_the_configuration_outlives_its_entry() -> None:
-    """A compacted one is in force until a later one, and again if that one goes."""
+def test_configuration_survives_compaction_of_its_entry() -> None:
+    """It applies until a later one is appended, and again if that one is truncated."""
     some = Log([Entry(1, 1, ABC), Entry(2, 1, ABCD), Entry(3, 1, b"x")])
     some.append([Entry(4, 1, ABCD.with_voter("d"))])
     some.compact(snapshot(3, 1, ABCD), first_index=4)
@@ -279,8 +276,8 @@ def test_the_configuration_outlives_its_entry() -> None:
     assert (some.configuration, some.configuration_index) == (ABCD, 3)
 
 
-def test_canonical_raft_250_the_configuration_at_an_entry() -> None:
-    """A later one may never be committed: no snapshot has it (canonical/raft 250)."""
+def test_canonical_raft_250_configuration_at_an_index_ignores_later_ones() -> None:
+    """A later one may never commit, so no snapshot may hold it (canonical/raft 250)."""
     some = Log([Entry(1, 1, ABC), Entry(2, 1, b"x"), Entry(3, 1, ABCD)])
     assert [some.configuration_at(index) for index in range(5)] == [
         Configuration(),
@@ -295,7 +292,7 @@ def test_canonical_raft_250_the_configuration_at_an_entry() -> None:
         some.configuration_at(1)
 
 
-def test_pysyncobj_133_configurations_among_trailing_entries_are_history() -> None:
+def test_pysyncobj_133_configurations_in_trailing_entries_are_ignored() -> None:
     """The snapshot has the members that count after a restart (PySyncObj 133)."""
     disk = [Entry(1, 1, ABC), Entry(2, 1, ABCD), Entry(3, 1, ABC), Entry(4, 1, b"x")]
     some = Log(disk, snapshot(4, 1, ABC))
@@ -306,7 +303,7 @@ def test_pysyncobj_133_configurations_among_trailing_entries_are_history() -> No
 
 
 def test_an_installed_snapshot_keeps_what_follows_it() -> None:
-    """Figure 13, step 6: "retain log entries following it", if the last one is here."""
+    """Figure 13, step 6: "retain log entries following it" if the logs match."""
     some = log(1, 1, 2, 2, 3)
     some.install(snapshot(3, 2, ABCD))
     assert (some.first_index, some.last_index, some.last_term) == (4, 5, 3)
@@ -317,8 +314,8 @@ def test_an_installed_snapshot_keeps_what_follows_it() -> None:
 
 
 @pytest.mark.parametrize("last", [(3, 3), (5, 4), (6, 3), (9, 9)])
-def test_an_installed_snapshot_discards_what_differs(last: tuple[int, int]) -> None:
-    """Figure 13, step 7: "discard the entire log", or what there is of it."""
+def test_installed_snapshot_discards_a_conflicting_log(last: tuple[int, int]) -> None:
+    """Figure 13, step 7: "discard the entire log"."""
     some = log(1, 1, 2, 2, 3)
     some.install(snapshot(*last))
     assert (some.last_index, some.last_term) == last
@@ -327,8 +324,8 @@ def test_an_installed_snapshot_discards_what_differs(last: tuple[int, int]) -> N
         some.term_at(last[0] - 1)
 
 
-def test_a_configuration_behind_an_installed_snapshot_is_in_force() -> None:
-    """What follows the snapshot may have changed the members again."""
+def test_configuration_after_an_installed_snapshot_stays_in_effect() -> None:
+    """Entries after the snapshot may have changed the members again."""
     some = Log([Entry(1, 1, ABC), Entry(2, 1, b"x"), Entry(3, 1, ABCD)])
     some.install(snapshot(2, 1))
     assert (some.configuration, some.configuration_index) == (ABCD, 3)
@@ -339,8 +336,7 @@ def test_a_configuration_behind_an_installed_snapshot_is_in_force() -> None:
 # Memory.
 
 
-def test_what_is_forgotten_is_still_known() -> None:
-    """The terms and configurations of entries that are only on disk are still known."""
+def test_terms_and_configurations_of_evicted_entries_are_still_known() -> None:
     some = log(1, 1, 2, 2, 3)
     some.forget(4, max_entries=2, max_bytes=1000)
     assert (some.first_index, some.memory_index, some.last_index) == (1, 3, 5)
@@ -362,28 +358,28 @@ def test_what_is_forgotten_is_still_known() -> None:
 @pytest.mark.parametrize(
     ("index", "max_entries", "max_bytes", "kept"),
     [
-        # All may be forgotten: the limits decide. Each of these has 36 bytes.
+        # Every entry may be evicted, so the limits decide. Each entry has 36 bytes.
         (5, 5, 180, 5),
         (5, 4, 180, 4),
         (5, 5, 179, 4),
         (5, 5, 73, 2),
         (5, 0, 180, 0),
-        # What is not applied stays, however large.
+        # Entries that have not been applied are kept, however large.
         (2, 0, 0, 3),
         (0, 0, 0, 5),
     ],
 )
-def test_the_memory_has_limits(
+def test_applied_entries_are_evicted_beyond_the_count_and_size_limits(
     index: int, max_entries: int, max_bytes: int, kept: int
 ) -> None:
-    """Applied entries stay in memory up to a number and a size; others always do."""
+    """Entries that have not been applied always stay in memory."""
     some = Log([Entry(i, 1, bytes(20)) for i in range(1, 6)])
     for _ in range(2):
         some.forget(index, max_entries, max_bytes)
         assert some.last_index - some.memory_index == kept
 
 
-def test_a_long_log_is_not_moved_for_a_few() -> None:
+def test_long_log_is_evicted_in_large_steps() -> None:
     """A million applied entries leave the memory in a few steps."""
     some = Log([Entry(i, 1, b"") for i in range(1, 1601)])
     kept = []
@@ -395,8 +391,8 @@ def test_a_long_log_is_not_moved_for_a_few() -> None:
     assert sum(not count for count in kept) < len(kept) / 2
 
 
-def test_bytes_are_counted_through_everything() -> None:
-    """Or else a log would forget too much, or nothing (etcd a370b6f)."""
+def test_byte_count_stays_correct_through_every_operation() -> None:
+    """Otherwise the log would evict too much, or nothing (etcd a370b6f)."""
 
     def make(index: int) -> Entry:
         return Entry(index, 1, bytes(10 * index))
@@ -414,8 +410,7 @@ def test_bytes_are_counted_through_everything() -> None:
     assert some.memory_index == 7
 
 
-def test_a_compacted_entry_that_was_forgotten() -> None:
-    """What is in memory stays there when older ones go from the disk."""
+def test_compacting_evicted_entries_keeps_those_in_memory() -> None:
     some = log(1, 1, 2, 2, 3)
     some.forget(4, max_entries=1, max_bytes=1000)
     some.compact(snapshot(3, 2), first_index=2)

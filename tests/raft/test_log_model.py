@@ -1,4 +1,4 @@
-"""The log against the plainest description of it, on logs that nobody thought of."""
+"""The log compared with a simple model, on randomly generated inputs."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ rows = st.lists(st.integers(1, 7), max_size=20).map(lambda row: [1, *sorted(row)
 
 @given(rows, st.data())
 @settings(max_examples=150, deadline=None)
-def test_the_log_is_a_list(row: list[int], data: st.DataObject) -> None:
-    """It finds what a search through a plain list of its terms finds."""
+def test_log_lookups_agree_with_a_plain_list(
+    row: list[int], data: st.DataObject
+) -> None:
     log = Log([Entry(index, term, b"x") for index, term in enumerate(row, start=1)])
     compacted = data.draw(st.integers(0, len(row)))
     known = 0
@@ -82,10 +83,10 @@ def diverging(draw: st.DrawFn) -> tuple[list[int], list[int]]:
 
 @given(diverging())
 @settings(max_examples=150, deadline=None)
-def test_logs_converge_in_one_rejection_a_term(
+def test_logs_converge_with_one_rejection_per_term(
     pair: tuple[list[int], list[int]],
 ) -> None:
-    """One more is for the length of the follower's log (end of Raft 5.3)."""
+    """One more rejection is needed for the follower's log length (end of Raft 5.3)."""
     mine, theirs = pair
     newest = max(*mine, *theirs)
     leader = server("a", mine, voters="ab", term=newest)

@@ -1,7 +1,8 @@
 """
-The observer notices what is wrong about terms, votes, entries and commitment.
+The observer detects violations that involve terms, votes, entries and commits.
 
-Each test breaks a server by hand, or shows the observer what no correct server does.
+Each test corrupts a server by hand, or shows the observer something that no correct
+server does.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from tests.raft.observing import NOTHING, violated, watched
 from tests.raft.one_server import entries, member, server
 
 
-def test_two_leaders_of_one_term_at_different_times() -> None:
-    """Election Safety is remembered."""
+def test_two_successive_leaders_in_one_term_are_detected() -> None:
+    """The observer remembers earlier leaders when it checks Election Safety."""
     observer, a, b, _ = watched((1,), (1,), (1,))
     a._take_role(Leader(a))
     observer.observe(a)
@@ -42,10 +43,10 @@ def test_two_leaders_of_one_term_at_different_times() -> None:
     ("votes", "is_elected"),
     [("aab", True), ("abb", False), ("a--", False), ("-aa", True)],
 )
-def test_who_leads_has_the_votes_of_a_majority_on_disks(
+def test_leader_must_have_a_majority_of_votes_on_disk(
     votes: str, is_elected: bool
 ) -> None:
-    """Not only their word (Raft 5.2)."""
+    """Votes that were granted but not saved are not enough (Raft 5.2)."""
     observer = Observer()
     cores = [
         server(server_id, term=2, voted_for=None if vote == "-" else vote)
@@ -60,8 +61,7 @@ def test_who_leads_has_the_votes_of_a_majority_on_disks(
             observer.elected(cores[0])
 
 
-def test_who_was_wiped_is_another_one() -> None:
-    """To come back with nothing is a fault, unless the disk was taken away."""
+def test_server_may_restart_empty_only_if_its_disk_was_wiped() -> None:
     observer, *_ = watched((1, 1), (1,), (1,))
     empty = server("a", (), voters="")
     with violated("a did not start with what its disk holds"):
@@ -72,7 +72,9 @@ def test_who_was_wiped_is_another_one() -> None:
 
 
 @pytest.mark.parametrize("is_deposed", [True, False])
-def test_what_a_leader_knows_of_a_disk_that_is_gone(is_deposed: bool) -> None:
+def test_only_a_deposed_leader_may_be_unaware_of_a_wiped_server(
+    is_deposed: bool,
+) -> None:
     """Only a deposed leader may not have heard that a server was removed and wiped."""
     observer, a, _, c = watched((1, 1), (1, 1), (1, 1))
     a._take_role(Leader(a))
@@ -91,7 +93,7 @@ def test_what_a_leader_knows_of_a_disk_that_is_gone(is_deposed: bool) -> None:
             observer.observe(a)
 
 
-def test_leader_append_only() -> None:
+def test_leader_append_only_violation_is_detected() -> None:
     """A leader "never overwrites or deletes entries in its log" (figure 3)."""
     observer, a, *_ = watched((1, 1, 2), (1,), (1,))
     a._take_role(Leader(a))
@@ -108,8 +110,8 @@ def test_leader_append_only() -> None:
         observer.observe(a)
 
 
-def test_log_matching_by_induction() -> None:
-    """A new entry is compared, and so is the term of the one before it."""
+def test_log_matching_is_checked_for_each_new_entry() -> None:
+    """The entry is compared, and so is the term of the entry before it."""
     observer, _, b, _ = watched((1, 1, 3), (1, 2), (1,))
     b.log.append([Entry(3, 3, b"3 of 3")])
     with violated("Log Matching: there are two of entry 3 of term 3"):
@@ -117,8 +119,7 @@ def test_log_matching_by_induction() -> None:
 
 
 @pytest.mark.parametrize("term", [1, 9])
-def test_terms_of_entries_are_in_order(term: int) -> None:
-    """They never decrease along a log, and none is of a term to come."""
+def test_entry_terms_must_not_decrease_or_be_in_the_future(term: int) -> None:
     observer, a, *_ = watched((1, 2), (1,), (1,))
     a.log.append([Entry(3, term, b"")])
     with violated(f"a holds entry 3 of term {term} after one of term 2, in term 4"):
@@ -133,8 +134,10 @@ def test_terms_of_entries_are_in_order(term: int) -> None:
         (HardState(4, "b"), HardState(4, "c")),
     ],
 )
-def test_terms_and_votes_stand(before: HardState, after: HardState) -> None:
-    """A term never goes back, and a vote is given once in it (5.1, 5.2)."""
+def test_term_must_not_decrease_and_vote_must_not_change(
+    before: HardState, after: HardState
+) -> None:
+    """A server votes at most once per term (5.1, 5.2)."""
     observer = Observer()
     a = server(term=4, voted_for=before.voted_for)
     observer.observe(a)
@@ -144,7 +147,7 @@ def test_terms_and_votes_stand(before: HardState, after: HardState) -> None:
 
 
 def test_the_commit_index_never_goes_back() -> None:
-    """What is committed stays so while a server lives (PySyncObj 166)."""
+    """An entry stays committed for as long as the server runs (PySyncObj 166)."""
     observer, a, *_ = watched((1, 4), (1, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -154,8 +157,7 @@ def test_the_commit_index_never_goes_back() -> None:
         observer.observe(a)
 
 
-def test_the_commit_index_lies_within_the_log() -> None:
-    """What is not there is not committed."""
+def test_commit_index_must_lie_within_the_log() -> None:
     observer, a, *_ = watched((1,), (1,), (1,))
     a.commit_index = 2
     with violated("the commit index of a went from 0 to 2, .* from behind 0 to 1"):
@@ -163,7 +165,7 @@ def test_the_commit_index_lies_within_the_log() -> None:
 
 
 def test_only_leaders_commit() -> None:
-    """A follower learns what is committed, after its leader has decided it."""
+    """A follower learns of a commit only after its leader has decided it."""
     observer, a, *_ = watched((1, 1), (1, 1), (1, 1))
     a.commit_index = 2
     with violated("a takes entry 1 of term 1 for committed, which no leader"):
@@ -171,7 +173,7 @@ def test_only_leaders_commit() -> None:
 
 
 def test_a_committed_entry_is_on_the_disks_of_a_majority() -> None:
-    """Not in their memories: this is what an answer to a client promises."""
+    """Memory is not enough, because a response to a client promises durability."""
     observer, a, *_ = watched((1, 4), (1,), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -179,8 +181,8 @@ def test_a_committed_entry_is_on_the_disks_of_a_majority() -> None:
         observer.observe(a)
 
 
-def test_a_leader_counts_entries_of_its_own_term() -> None:
-    """Figure 8: the last entry that a count commits is of the leader's term."""
+def test_leader_commits_by_counting_only_entries_of_its_own_term() -> None:
+    """See figure 8."""
     observer, a, *_ = watched((1, 2), (1, 2), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -188,8 +190,8 @@ def test_a_leader_counts_entries_of_its_own_term() -> None:
         observer.observe(a)
 
 
-def test_committed_entries_agree() -> None:
-    """State Machine Safety, before anything is applied."""
+def test_committed_entries_must_agree_across_servers() -> None:
+    """State Machine Safety is checked before anything is applied."""
     observer, a, _, c = watched((1, 4), (1, 4), (1, 3))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -199,8 +201,8 @@ def test_committed_entries_agree() -> None:
         observer.observe(c)
 
 
-def test_a_new_leader_has_what_was_committed() -> None:
-    """Leader Completeness, at the moment of the election."""
+def test_new_leader_must_have_all_committed_entries() -> None:
+    """Leader Completeness is checked at the time of the election."""
     observer, a, _, c = watched((1, 4), (1, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -212,7 +214,7 @@ def test_a_new_leader_has_what_was_committed() -> None:
 
 
 def test_an_older_leader_need_not_have_what_was_committed_later() -> None:
-    """It was elected before, and does not know of its successor."""
+    """It was elected earlier, and does not know about its successor."""
     observer, a, _, c = watched((1, 4), (1, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -223,8 +225,8 @@ def test_an_older_leader_need_not_have_what_was_committed_later() -> None:
     observer.observe(c)
 
 
-def test_what_is_committed_is_in_the_logs_of_later_leaders() -> None:
-    """Leader Completeness, at the moment of the commitment by an older leader."""
+def test_newly_committed_entry_must_be_in_the_logs_of_later_leaders() -> None:
+    """Leader Completeness is also checked when an older leader commits."""
     observer, a, _, c = watched((1, 4), (1, 4), (1,))
     c.current_term = 5
     c._take_role(Leader(c))
@@ -236,7 +238,7 @@ def test_what_is_committed_is_in_the_logs_of_later_leaders() -> None:
 
 
 def test_the_configuration_in_force_is_in_the_log() -> None:
-    """A configuration whose entry is gone, or another one, is not in force (4.1)."""
+    """A configuration whose entry was deleted or replaced must not apply (4.1)."""
     observer, a, *_ = watched((1, 1), (1,), (1,))
     newer = a.configuration.with_server(member("d"))
     a.log.append([Entry(3, 4, newer)])
@@ -252,16 +254,16 @@ def test_the_configuration_in_force_is_in_the_log() -> None:
 @pytest.mark.parametrize(
     ("log", "commit_index", "is_allowed"),
     [
-        # Nothing is committed; only an entry of an older term is; one of this is.
+        # Nothing is committed; only an older term's entry is; this term's entry is.
         ((1, 4), 0, False),
         ((1, 4), 1, False),
         ((1, 4), 2, True),
     ],
 )
-def test_no_change_before_the_first_commitment(
+def test_no_membership_change_before_the_leaders_first_commit(
     log: tuple[int, ...], commit_index: int, is_allowed: bool
 ) -> None:
-    """A leader has committed in its own term before it begins one (raft-dev 2015)."""
+    """A leader must first commit an entry in its own term (raft-dev 2015)."""
     observer, a, *_ = watched(log, log, (1,))
     # An earlier leader had committed them.
     observer.committed = {entry.index: entry for entry in a.log.between(1, 2)}
@@ -279,8 +281,8 @@ def test_no_change_before_the_first_commitment(
             observer.observe(a)
 
 
-def test_one_change_at_a_time() -> None:
-    """A leader begins a change when the one before is committed (4.1)."""
+def test_overlapping_membership_changes_are_detected() -> None:
+    """A leader starts a change only once the previous one is committed (4.1)."""
     observer, a, *_ = watched((1, 4), (1, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -293,7 +295,7 @@ def test_one_change_at_a_time() -> None:
 
 
 def test_stable_entries_are_on_disk() -> None:
-    """A server that takes an entry for saved that is not would promise it."""
+    """A server that wrongly thinks an entry is saved would acknowledge it."""
     observer, a, *_ = watched((1,), (1,), (1,))
     a.log.append([Entry(2, 4, b"")])
     a.stable_index = 2
@@ -319,14 +321,13 @@ def test_a_server_starts_with_what_its_disk_holds() -> None:
 @pytest.mark.parametrize(
     "wrong",
     [
-        # Not the next one, not the one that is committed, not committed.
+        # Not the next entry; not the committed entry; not committed.
         entries((1, 4), "abc")[1],
         Entry(1, 1, b"other"),
         Entry(3, 4, b"3 of 4"),
     ],
 )
-def test_what_is_applied_is_next_and_committed(wrong: Entry) -> None:
-    """Entries are applied in order, and only when they are committed."""
+def test_entries_must_be_applied_in_order_and_only_once_committed(wrong: Entry) -> None:
     observer, a, *_ = watched((1, 4, 4), (1, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -336,7 +337,7 @@ def test_what_is_applied_is_next_and_committed(wrong: Entry) -> None:
     observer.handed_out(a, evolve(NOTHING, committed=a.log.between(1, 2)))
 
 
-def test_what_is_applied_is_on_disk() -> None:
+def test_applied_entries_must_be_on_disk() -> None:
     observer, a, _, c = watched((1, 4), (1, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -348,16 +349,14 @@ def test_what_is_applied_is_on_disk() -> None:
         observer.handed_out(c, evolve(NOTHING, committed=a.log.between(1, 2)))
 
 
-def test_a_disk_loses_no_vote() -> None:
-    """What was saved in a term is not saved differently."""
+def test_saved_vote_must_not_be_overwritten_in_the_same_term() -> None:
     observer, *_ = watched((1,), (1,), (1,))
     observer.saved("a", evolve(NOTHING, hard_state=HardState(5, "b")))
     with violated("a was in term 5 with a vote for b, and is in term 5 with one for c"):
         observer.saved("a", evolve(NOTHING, hard_state=HardState(5, "c")))
 
 
-def test_a_disk_loses_no_committed_entry() -> None:
-    """Truncation reaches only what was never committed."""
+def test_committed_entries_must_not_be_truncated_on_disk() -> None:
     observer, a, *_ = watched((1, 4), (1, 4, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
@@ -376,10 +375,10 @@ def test_a_disk_loses_no_committed_entry() -> None:
         TimeoutNow(5, "a"),
     ],
 )
-def test_nobody_speaks_in_a_term_that_is_not_on_disk(
+def test_requests_must_not_use_a_term_that_is_not_on_disk(
     request_: RequestVote | AppendEntries | TimeoutNow,
 ) -> None:
-    """Candidates and leaders have voted for themselves, on disk, before they speak."""
+    """Candidates and leaders save their vote for themselves before sending anything."""
     observer, *_ = watched((1,), (1,), (1,))
     for saved in (None, HardState(5, None), HardState(5, "b")):
         observer, *_ = watched((1,), (1,), (1,))
@@ -394,7 +393,7 @@ def test_nobody_speaks_in_a_term_that_is_not_on_disk(
     observer.called("a", request_)
 
 
-def test_no_vote_is_told_before_it_is_on_disk() -> None:
+def test_vote_must_be_on_disk_before_it_is_granted() -> None:
     """It is "updated on stable storage before responding to RPCs" (figure 2)."""
     observer, *_ = watched((1,), (1,), (1,))
     request = RequestVote(5, "b", 1, 1)
@@ -410,7 +409,7 @@ def test_no_vote_is_told_before_it_is_on_disk() -> None:
 
 
 def test_no_entry_is_accepted_before_it_is_on_disk() -> None:
-    """Neither those of the request nor the one before them."""
+    """The rule covers the entries in the request and the entry before them."""
     observer, *_ = watched((1, 2), (1,), (1,))
     yes = AppendEntriesResponse(4, True)
     new = Entry(3, 4, b"")
@@ -430,14 +429,13 @@ def test_no_entry_is_accepted_before_it_is_on_disk() -> None:
     observer.answered("a", AppendEntries(4, "b", 2, 2, (new,), 0), yes)
 
 
-def test_no_entry_is_left_out_on_disk() -> None:
+def test_gap_in_the_log_on_disk_is_detected() -> None:
     observer, *_ = watched((1, 1), (1,), (1,))
     with violated("a leaves a gap on its disk behind entry 2"):
         observer.saved("a", evolve(NOTHING, entries=(Entry(4, 1, b""),)))
 
 
-def test_an_event_costs_what_it_changed() -> None:
-    """A long log is not read again when nothing, or one entry, has changed."""
+def test_observer_does_not_reread_unchanged_entries() -> None:
 
     class CountedLog(Log):
         reads = 0

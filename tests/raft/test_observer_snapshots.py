@@ -1,4 +1,4 @@
-"""The observer notices what is wrong about snapshots, memory and reads."""
+"""The observer detects violations that involve snapshots, memory and reads."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.raft.snapshots import snapshot_at, snapshot_of
 
 
 def history(*, committed: int = 4) -> tuple[Observer, ConsensusModule, ConsensusModule]:
-    """Return an observer, and two of three servers that have committed as much."""
+    """Return an observer and two of three servers, with ``committed`` entries."""
     observer, a, b, _ = watched((1, 4, 4, 4, 4), (1, 4, 4, 4, 4), (1,))
     a._take_role(Leader(a))
     a.commit_index = committed
@@ -32,8 +32,8 @@ def history(*, committed: int = 4) -> tuple[Observer, ConsensusModule, Consensus
     return observer, a, b
 
 
-def test_a_snapshot_in_place_of_the_log_is_in_order() -> None:
-    """Taken by one server, sent, installed, restored, and the log goes on."""
+def test_correct_snapshot_lifecycle_passes() -> None:
+    """A snapshot is taken, sent, installed and restored, and the log continues."""
     observer, a, b = history()
     snapshot, pieces = snapshot_at(a, 4)
     observer.compacted("a", snapshot, pieces, 3)
@@ -61,8 +61,8 @@ def test_a_snapshot_in_place_of_the_log_is_in_order() -> None:
     observer.handed_out(b, evolve(NOTHING, committed=b.log.between(5, 5)))
 
 
-def test_nothing_is_compacted_that_was_not_applied() -> None:
-    """A snapshot of a state stands for the entries that are in it."""
+def test_only_applied_entries_may_be_compacted() -> None:
+    """A snapshot covers exactly the entries that were applied to its state."""
     observer, _, b = history()
     b.commit_index = 4
     observer.observe(b)
@@ -71,10 +71,10 @@ def test_nothing_is_compacted_that_was_not_applied() -> None:
 
 
 @pytest.mark.parametrize(("last_index", "last_term"), [(4, 3), (5, 4)])
-def test_a_snapshot_stands_for_what_is_committed(
+def test_snapshot_must_end_at_a_committed_entry(
     last_index: int, last_term: int
 ) -> None:
-    """Its last entry is committed, in the term that it names."""
+    """That entry must have the term that the snapshot names."""
     observer, _, b = history()
     b.log.install(snapshot_of([b""], last_index, last_term, b.configuration))
     b.commit_to(last_index)
@@ -85,7 +85,7 @@ def test_a_snapshot_stands_for_what_is_committed(
 
 
 def test_canonical_raft_250_a_snapshot_has_a_committed_configuration() -> None:
-    """It has that of its own last entry, not one before or after it."""
+    """It holds the configuration as of its last entry, not an earlier or later one."""
     observer, a, b = history()
     older = a.configuration
     newer = older.with_server(member("d"))
@@ -98,8 +98,8 @@ def test_canonical_raft_250_a_snapshot_has_a_committed_configuration() -> None:
         observer.observe(b)
 
 
-def test_the_configuration_behind_a_snapshot_is_the_one_in_it() -> None:
-    """A server whose log has none goes by that of its snapshot (dissertation 5.1)."""
+def test_configuration_after_compaction_must_come_from_the_snapshot() -> None:
+    """The rule applies if the log holds no configuration (dissertation 5.1)."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     observer.compacted("a", snapshot, pieces, 5)
@@ -111,8 +111,7 @@ def test_the_configuration_behind_a_snapshot_is_the_one_in_it() -> None:
 
 
 @pytest.mark.parametrize("how", ["content", "cut off", "configuration"])
-def test_a_snapshot_is_all_there(how: str) -> None:
-    """What is on disk has the digest and the size that name it."""
+def test_snapshot_on_disk_must_match_its_digest_and_size(how: str) -> None:
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     wrong = snapshot, pieces[:-1]
@@ -124,8 +123,8 @@ def test_a_snapshot_is_all_there(how: str) -> None:
         observer.compacted("a", *wrong, 5)
 
 
-def test_pieces_are_never_cut_or_joined() -> None:
-    """Where the same content is in other pieces, a transfer could not go on."""
+def test_pieces_must_not_be_split_or_merged() -> None:
+    """A transfer could not resume if the same content had other piece boundaries."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     observer.compacted("a", snapshot, pieces, 5)
@@ -135,7 +134,7 @@ def test_pieces_are_never_cut_or_joined() -> None:
 
 
 def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
-    """Each piece follows the one before, of the same snapshot (smg 837)."""
+    """Each piece follows the previous piece of the same snapshot (smg 837)."""
     observer, a, _ = history()
     snapshot, (first, second) = snapshot_at(a, 4)
     with violated(f"b puts the piece at {second.offset} of a snapshot behind 0 bytes"):
@@ -151,7 +150,7 @@ def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
 
 
 def test_received_pieces_do_not_outlive_a_restart() -> None:
-    """A transfer to a server that starts again begins anew."""
+    """A transfer starts over when the receiver restarts."""
     observer, a, _ = history()
     _, (first, second) = snapshot_at(a, 4)
     observer.saved("b", evolve(NOTHING, pieces=(first,)))
@@ -161,7 +160,7 @@ def test_received_pieces_do_not_outlive_a_restart() -> None:
 
 
 def test_camunda_3573_no_older_snapshot_after_a_newer_one() -> None:
-    """Neither on disk nor in memory, where it would leave a gap (camunda 3573)."""
+    """It would leave a gap, whether on disk or in memory (camunda 3573)."""
     for last_index in (3, 4):
         observer, a, _ = history()
         observer.compacted("a", *snapshot_at(a, 4), 5)
@@ -179,15 +178,14 @@ def test_camunda_3573_no_older_snapshot_after_a_newer_one() -> None:
         observer.observe(a)
 
 
-def test_nothing_behind_a_snapshot_is_deleted_with_the_log() -> None:
-    """Compaction leaves whatever the snapshot does not stand for."""
+def test_compaction_must_keep_entries_after_the_snapshot() -> None:
     observer, a, _ = history()
     with violated("a has deleted entry 5 of term 4, which is not in its snapshot at 4"):
         observer.compacted("a", *snapshot_at(a, 4), 6)
 
 
-def test_an_install_deletes_nothing_committed_behind_it() -> None:
-    """What follows the snapshot is written again with it (figure 13)."""
+def test_install_must_keep_committed_entries_after_the_snapshot() -> None:
+    """Those entries are written again together with the snapshot (figure 13)."""
     observer, a, _ = history(committed=5)
     snapshot, pieces = snapshot_at(a, 4)
     with violated("b has deleted entry 5 of term 4 from its disk, which is committed"):
@@ -199,8 +197,8 @@ def test_an_install_deletes_nothing_committed_behind_it() -> None:
         observer.saved("b", gap)
 
 
-def test_a_snapshot_is_not_taken_to_be_on_disk_before_it_is() -> None:
-    """Nor is what it stands for."""
+def test_snapshot_must_not_count_as_stable_before_it_is_saved() -> None:
+    """Nor may the entries that it covers."""
     observer, a, _ = history()
     snapshot, _ = snapshot_at(a, 4)
     c = server("c", (1,), term=4)
@@ -214,7 +212,7 @@ def test_a_snapshot_is_not_taken_to_be_on_disk_before_it_is() -> None:
 
 
 def test_the_commit_index_is_not_behind_the_snapshot() -> None:
-    """All that a snapshot stands for is committed."""
+    """Every entry that a snapshot covers is committed."""
     observer, a, b = history()
     b.log.install(snapshot_at(a, 4)[0])
     with violated("the commit index of b went from 0 to 0, .* from behind 4 to 5"):
@@ -222,7 +220,7 @@ def test_the_commit_index_is_not_behind_the_snapshot() -> None:
 
 
 def test_no_snapshot_is_accepted_before_it_is_on_disk() -> None:
-    """The last answer says that it is installed; the earlier ones promise nothing."""
+    """The last response says that it is installed; earlier ones promise nothing."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     request = InstallSnapshot(4, "a", snapshot, pieces[-1], True)
@@ -236,8 +234,8 @@ def test_no_snapshot_is_accepted_before_it_is_on_disk() -> None:
         observer.answered("c", later, InstallSnapshotResponse(5, snapshot.size))
 
 
-def test_only_pieces_of_a_snapshot_are_sent() -> None:
-    """A piece is sent as it is on some disk, and the last one is sent as the last."""
+def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
+    """The final piece must also be marked as final."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     observer.saved("a", evolve(NOTHING, hard_state=HardState(4, "a")))
@@ -255,8 +253,8 @@ def test_only_pieces_of_a_snapshot_are_sent() -> None:
             observer.called("a", wrong)
 
 
-def test_what_is_restored_is_on_disk_and_a_step_forward() -> None:
-    """A state never goes back, and what it came from is not lost in a crash."""
+def test_restored_snapshot_must_be_on_disk_and_newer_than_the_state() -> None:
+    """A state never moves backwards, and its source must survive a crash."""
     observer, a, b = history()
     snapshot, pieces = snapshot_at(a, 3)
     with violated("b has applied up to 0 and restores a snapshot at 3; on disk is one"):
@@ -267,8 +265,8 @@ def test_what_is_restored_is_on_disk_and_a_step_forward() -> None:
 
 
 @pytest.mark.parametrize("first", [4, 6])
-def test_nothing_is_left_out_or_applied_twice_around_an_install(first: int) -> None:
-    """What is applied after a restore is what follows the snapshot."""
+def test_no_entry_is_skipped_or_applied_twice_around_an_install(first: int) -> None:
+    """After a restore, the next entry to apply is the one that follows the snapshot."""
     observer, a, b = history()
     snapshot, pieces = snapshot_at(a, 4)
     b.log.install(snapshot)
@@ -287,7 +285,7 @@ def test_nothing_is_left_out_or_applied_twice_around_an_install(first: int) -> N
 
 
 def test_a_server_starts_with_the_snapshot_on_its_disk() -> None:
-    """Neither with another one, nor with a log that reaches back behind it."""
+    """It may not start with another snapshot, or a log that reaches further back."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     observer.compacted("a", snapshot, pieces, 3)
@@ -305,8 +303,8 @@ def test_a_server_starts_with_the_snapshot_on_its_disk() -> None:
     observer.observe(start(Log(disk, snapshot)))
 
 
-def test_the_memory_is_bounded() -> None:
-    """What is applied and on disk need not all be in memory."""
+def test_entries_in_memory_must_stay_within_the_limit() -> None:
+    """Entries that are applied and on disk need not all stay in memory."""
     observer = Observer()
     a = server("a", (1, 4, 4, 4), term=4, timing=Timing(memory_entries=3), voters="a")
     observer.observe(a)
@@ -321,8 +319,8 @@ def test_the_memory_is_bounded() -> None:
 # Reads.
 
 
-def test_no_read_is_stale() -> None:
-    """A read sees what was committed, anywhere, when it was asked for (6.4)."""
+def test_stale_read_is_detected() -> None:
+    """A read must see every entry committed anywhere before it was requested (6.4)."""
     observer, a, b = history()
     b.current_term = 5
     b._take_role(Leader(b))
@@ -339,8 +337,7 @@ def test_no_read_is_stale() -> None:
         observer.handed_out(a, future)
 
 
-def test_rounds_of_reads_end_with_the_term() -> None:
-    """The same number in another term is another round."""
+def test_read_round_numbers_are_scoped_to_a_term() -> None:
     observer, a, _ = history()
     observer.asked(a, 1)
     a._take_role(server().role)

@@ -1,8 +1,8 @@
 """
-The contract between the algorithm and whoever drives it: Ready and advance.
+The contract between the algorithm and its driver: Ready and advance.
 
-What waits for the disk, what need not, and what an acknowledged write still means after
-the log has changed (Raft figure 2; dissertation 3.8 and 10.2.1).
+These tests cover what has to wait for the disk, what does not, and what an acknowledged
+write means once the log has changed (Raft figure 2; dissertation 3.8 and 10.2.1).
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ def append(
     *new: Entry,
     commit: int = 0,
 ) -> None:
-    """Have the leader of that term append entries behind ``prev``; it must succeed."""
+    """Send entries after ``prev`` from the leader of ``term``; assert success."""
     request = AppendEntries(term, f"leader {term}", *prev, new, commit)
     assert core.handle(request) == AppendEntriesResponse(term, True)
 
 
-def test_what_a_server_began_with_is_on_disk_already() -> None:
-    """After a start there is nothing to save; the Ready only has the members."""
+def test_nothing_needs_saving_after_a_start() -> None:
+    """The first Ready holds only the members."""
     core = server(log=(1, 1))
     ready = core.ready()
     assert not ready.must_save
@@ -78,7 +78,7 @@ def test_a_bootstrapped_server_writes_its_first_entry() -> None:
 
 
 def test_nothing_is_written_twice() -> None:
-    """What a Ready held and ``advance`` acknowledged is not handed out again."""
+    """Anything that ``advance`` has acknowledged is not handed out again."""
     core = server()
     append(core, 3, (1, 1), make(2, 3))
     ready = core.ready()
@@ -87,8 +87,7 @@ def test_nothing_is_written_twice() -> None:
     assert not core.ready().must_save
 
 
-def test_entries_replace_what_follows_on_disk() -> None:
-    """The first entry to be written is the one that replaces another."""
+def test_save_starts_at_the_first_replaced_entry() -> None:
     core = server(log=(1, 1, 1, 1))
     append(core, 3, (2, 1), make(3, 3))
     assert core.stable_index == 2
@@ -96,8 +95,8 @@ def test_entries_replace_what_follows_on_disk() -> None:
     assert core.stable_index == 3
 
 
-def test_while_a_save_is_under_way_no_other_begins() -> None:
-    """What must be saved, or wait for it, is withheld until then."""
+def test_only_one_save_runs_at_a_time() -> None:
+    """Anything that needs a save is withheld until the current save ends."""
     core = server()
     append(core, 3, (1, 1), make(2, 3))
     first = core.ready()
@@ -116,7 +115,7 @@ def test_while_a_save_is_under_way_no_other_begins() -> None:
 
 
 def test_calls_are_withheld_while_saving() -> None:
-    """A request for votes speaks of a log and a vote that are to be on disk."""
+    """A vote request refers to a log and a vote that must be on disk first."""
     core = server()
     for call in campaign(core):
         core.response_received(call, RequestVoteResponse(1, True))
@@ -133,8 +132,8 @@ def test_calls_are_withheld_while_saving() -> None:
     assert all(call.request.pre_vote for call in core.ready().calls)
 
 
-def test_only_the_save_under_way_is_acknowledged() -> None:
-    """An acknowledgement of anything else is an error of the driver."""
+def test_only_the_save_in_progress_can_be_acknowledged() -> None:
+    """Acknowledging anything else is a bug in the driver."""
     core = server()
     with pytest.raises(ValueError, match="not the Ready that is being saved"):
         core.advance(core.ready())
@@ -146,7 +145,7 @@ def test_only_the_save_under_way_is_acknowledged() -> None:
 
 
 def test_a_majority_without_the_leader_commits() -> None:
-    """Its own disk may be the last, but it applies the entry only then (10.2.1)."""
+    """The leader's disk may be the slowest; it applies the entry only then (10.2.1)."""
     core = server()
     probes = lead(core)
     for probe in probes:
@@ -166,7 +165,7 @@ def test_a_majority_without_the_leader_commits() -> None:
     assert core.ready().committed == (entry,)
 
 
-def test_etcd_14370_a_cluster_of_one_commits_when_its_disk_has_it() -> None:
+def test_etcd_14370_single_server_commits_only_after_its_own_save() -> None:
     """A leader that is a majority on its own waits for its own write (etcd 14370)."""
     core = server(voters="a")
     core.tick()
@@ -187,8 +186,8 @@ def test_etcd_14370_a_cluster_of_one_commits_when_its_disk_has_it() -> None:
     assert core.ready().committed == (later,)
 
 
-def test_a_candidate_counts_its_own_vote_when_its_disk_has_it() -> None:
-    """A vote is a promise like that of any other voter (5.2)."""
+def test_candidate_counts_its_own_vote_only_once_it_is_saved() -> None:
+    """Its own vote is a promise like any other voter's (5.2)."""
     core = server(voters="a")
     core.tick()
     ready = core.ready()
@@ -197,14 +196,14 @@ def test_a_candidate_counts_its_own_vote_when_its_disk_has_it() -> None:
     assert isinstance(core.role, Leader)
 
 
-def test_a_save_of_an_older_term_is_not_a_vote_in_this_one() -> None:
+def test_save_from_an_older_term_does_not_count_as_the_candidates_vote() -> None:
     """Only the write that holds the vote makes it count."""
     core = server(voters="ab")
     core.handle(RequestVote(4, "b", 0, 0))
     older = core.ready()
     assert older.hard_state == HardState(4, None)
     tick_until(core, lambda: isinstance(core.role, PreCandidate))
-    # Its request waits for the disk; say that it was granted all the same.
+    # The request is waiting for the disk; pretend that it was granted anyway.
     [call] = core.calls
     core.response_received(call, RequestVoteResponse(4, True))
     assert core.hard_state == HardState(5, "a")
@@ -214,8 +213,8 @@ def test_a_save_of_an_older_term_is_not_a_vote_in_this_one() -> None:
     assert core.role == Candidate({"a"})
 
 
-def test_etcd_897e1cf_an_acknowledgement_after_a_truncation() -> None:
-    """A save of entries that were replaced makes no new one stable (etcd 897e1cf)."""
+def test_etcd_897e1cf_saving_replaced_entries_does_not_make_new_ones_stable() -> None:
+    """The entries were truncated while the save was in progress (etcd 897e1cf)."""
     core = server()
     append(core, 2, (1, 1), make(2, 2), make(3, 2), make(4, 2))
     old = core.ready()
@@ -230,8 +229,7 @@ def test_etcd_897e1cf_an_acknowledgement_after_a_truncation() -> None:
     assert [entry.index for entry in core.ready().committed] == [3, 4, 5]
 
 
-def test_an_acknowledgement_after_a_truncation_of_all_of_it() -> None:
-    """Nothing of what was written is in the log any more: nothing becomes stable."""
+def test_save_of_entirely_truncated_entries_makes_nothing_stable() -> None:
     core = server(log=(1, 1))
     append(core, 2, (2, 1), make(3, 2), make(4, 2))
     old = core.ready()
@@ -241,8 +239,8 @@ def test_an_acknowledgement_after_a_truncation_of_all_of_it() -> None:
     assert save(core).entries == (make(2, 3),)
 
 
-def test_an_acknowledgement_of_entries_that_came_back() -> None:
-    """ABA: replaced and put back during the write, they are on disk after all."""
+def test_entries_replaced_and_restored_during_a_save_become_stable() -> None:
+    """In this ABA case, the entries are on disk after all."""
     core = server()
     append(core, 2, (1, 1), make(2, 2), make(3, 2))
     old = core.ready()
@@ -253,7 +251,7 @@ def test_an_acknowledgement_of_entries_that_came_back() -> None:
     assert save(core).entries == ()
 
 
-def test_what_was_stable_and_came_back_is_written_again() -> None:
+def test_stable_entries_that_are_replaced_and_restored_are_saved_again() -> None:
     """The disk may hold the replacement by then."""
     core = server(log=(1, 1, 1))
     append(core, 2, (1, 1), make(2, 2))
@@ -266,8 +264,8 @@ def test_what_was_stable_and_came_back_is_written_again() -> None:
     assert core.stable_index == 3
 
 
-def test_committed_entries_wait_for_the_disk_of_a_follower() -> None:
-    """Applied entries are stable: what is applied is never lost from the log."""
+def test_follower_applies_committed_entries_only_after_saving_them() -> None:
+    """As a result, an applied entry is never lost from the log."""
     core = server()
     append(core, 2, (1, 1), make(2, 2), make(3, 2), commit=3)
     ready = core.ready()
@@ -278,8 +276,7 @@ def test_committed_entries_wait_for_the_disk_of_a_follower() -> None:
     assert core.ready().committed == ()
 
 
-def test_entries_are_handed_out_while_another_save_is_under_way() -> None:
-    """Entries that are on disk are handed out to be applied during another save."""
+def test_saved_entries_are_handed_out_for_applying_during_another_save() -> None:
     core = server(log=(1, 1))
     append(core, 2, (2, 1), make(3, 2))
     core.ready()
@@ -287,8 +284,8 @@ def test_entries_are_handed_out_while_another_save_is_under_way() -> None:
     assert [entry.index for entry in core.ready().committed] == [1, 2]
 
 
-def test_the_servers_are_told_when_they_change() -> None:
-    """A Ready has the members when a configuration is appended or truncated."""
+def test_ready_reports_the_members_when_the_configuration_changes() -> None:
+    """That happens when a configuration is appended or truncated."""
     core = server()
     older = core.configuration
     assert core.ready().servers == older.servers
@@ -300,8 +297,7 @@ def test_the_servers_are_told_when_they_change() -> None:
     assert save(core).servers == older.servers
 
 
-def test_what_was_not_sent_is_forgotten_with_the_campaign() -> None:
-    """Requests of a campaign that has ended are not sent."""
+def test_unsent_requests_are_dropped_when_the_campaign_ends() -> None:
     core = server()
     stand(core)
     tick_until(core, lambda: not isinstance(core.role, Candidate))
@@ -309,16 +305,16 @@ def test_what_was_not_sent_is_forgotten_with_the_campaign() -> None:
     assert save(core).calls == ()
 
 
-def test_what_is_no_request_is_an_error_of_the_driver() -> None:
-    """Whatever a peer sends is one of the four requests before it comes here."""
+def test_handling_something_other_than_a_request_is_an_error() -> None:
+    """By this point, anything from a peer is one of the four request types."""
     core = server()
     with pytest.raises(AssertionError):
         core.handle(AppendEntriesResponse(1, True))  # type: ignore[arg-type]
     assert not core.ready().must_save
 
 
-def test_has_ready() -> None:
-    """That it is never wrong is checked in each :func:`tests.raft.one_server.take`."""
+def test_has_ready_tells_whether_there_is_work() -> None:
+    """:func:`tests.raft.one_server.take` also checks this on every call."""
     core = server()
     to_b, _ = lead(core)
     assert not core.has_ready()
@@ -335,8 +331,7 @@ def test_has_ready() -> None:
     assert core.has_ready()
 
 
-def test_must_save() -> None:
-    """A term or an entry has to be written; nothing else has."""
+def test_must_save_is_true_only_for_a_new_term_or_entry() -> None:
     core = server()
     calls = campaign(core)
     assert calls
@@ -350,7 +345,7 @@ def test_must_save() -> None:
 
 
 def test_a_piece_and_a_snapshot_must_be_saved() -> None:
-    """Each on its own is something to write."""
+    """Either one alone requires a save."""
     piece, snapshot = Piece(0, b"state"), snapshot_of([b"state"], 5, 1, Configuration())
     assert evolve(NOTHING, pieces=(piece,)).must_save
     assert evolve(NOTHING, snapshot=snapshot).must_save

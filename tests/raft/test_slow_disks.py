@@ -10,8 +10,8 @@ from tests.raft.answers import accept, leading
 from tests.raft.one_server import save, server, take
 
 
-def test_committed_entries_are_applied_before_the_own_disk_has_them() -> None:
-    """Only up to a limit, and they stay in memory until they are saved."""
+def test_leader_applies_committed_entries_before_its_own_disk_has_them() -> None:
+    """It does so only up to a limit, and keeps them in memory until they are saved."""
     core = leading(timing=Timing(memory_entries=0))
     core.max_unsynced_bytes = 2 * (ENTRY_OVERHEAD + 1)
     core.propose(b"1")
@@ -43,7 +43,7 @@ def test_a_save_counts_as_hung_after_the_stall_timeout() -> None:
     assert Timing(election_timeout=400).stall_timeout == 800
 
 
-def test_the_election_timer_stands_still_while_a_vote_is_saved() -> None:
+def test_election_timer_is_paused_while_a_vote_is_being_saved() -> None:
     core = server("b")
     core.handle(RequestVote(2, "a", 1, 1))
     saving, left = take(core), core.ticks_to_election

@@ -13,8 +13,8 @@ from hraftd.raft.snapshot_digest import SnapshotDigest
 CONTENT = b"one two three"
 
 
-def test_it_is_blake2b_of_all_pieces() -> None:
-    """Disks hold it, and nodes of other versions compute it: it must never change."""
+def test_digest_is_blake2b_of_all_pieces() -> None:
+    """It is stored on disk and computed by other versions, so it must never change."""
     digest = SnapshotDigest(b"one ")
     digest.update(b"two ")
     digest.update(b"three")
@@ -24,8 +24,7 @@ def test_it_is_blake2b_of_all_pieces() -> None:
     assert SnapshotDigest().digest.hex().startswith("0e5751c026e543b2e8ab2eb06099daa1")
 
 
-def test_a_copy_goes_its_own_way() -> None:
-    """What is added to the one is not in the other."""
+def test_copy_of_a_digest_is_independent_of_the_original() -> None:
     digest = SnapshotDigest(b"one ")
     copy = digest.copy()
     copy.update(b"two three")
@@ -42,9 +41,8 @@ def test_a_copy_goes_its_own_way() -> None:
         (CONTENT[::-1], len(CONTENT), False),
     ],
 )
-def test_it_matches_the_whole_content_alone(
+def test_digest_matches_only_the_exact_size_and_content(
     data: bytes, size: int, is_whole: bool
 ) -> None:
-    """Neither another size nor other bytes are taken for the content of a snapshot."""
     snapshot = Snapshot(1, 1, Configuration(), size, SnapshotDigest(CONTENT).digest)
     assert SnapshotDigest(data).matches(snapshot) is is_whole
