@@ -1,4 +1,4 @@
-"""A state machine that shows what a server asks of it."""
+"""A state machine that records the calls a server makes to it."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ class Journal(KeyValueStore):
     """
     A state machine that keeps all commands, and refuses them out of order.
 
-    Its snapshots have a first piece of their own, and then one for each command. What
-    it inherits is for the node around it, and stays empty.
+    Its snapshots consist of a header piece and one piece per command. The inherited
+    key-value store is there only for the surrounding node, and stays empty.
     """
 
     def __init__(self) -> None:

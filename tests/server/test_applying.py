@@ -1,4 +1,4 @@
-"""Long commands: a server applies them in steps, and does other work between."""
+"""Long commands: a server applies them in steps, and does other work in between."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
 
-#: Seconds from one step to the next: a reactor waits for whole milliseconds.
+#: Seconds between steps. A reactor waits for whole milliseconds.
 STEP = 0.001
 
 
 class SlowJournal(Journal):
-    """A journal that takes a step for each letter of a command with ``long``."""
+    """A journal that takes one step per byte of a command that starts with ``long``."""
 
-    #: How many commands have been given up.
+    #: The number of commands that were abandoned.
     given_up = 0
 
-    #: How many steps it takes for a letter.
+    #: The number of steps per byte.
     pace = 1
 
     def apply_in_steps(
         self, index: int, command: bytes
     ) -> Generator[None, None, object] | None:
-        """Remember a long command in the last of many steps."""
+        """Record a long command in the last of many steps."""
         return self._steps(index, command) if command.startswith(b"long") else None
 
     def _steps(self, index: int, command: bytes) -> Generator[None, None, object]:
@@ -72,8 +72,7 @@ class LongCommandTests(SynchronousTestCase):
         for _ in range(count):
             self.group.clock.advance(STEP)
 
-    def test_in_order(self) -> None:
-        """Nothing behind a long command is applied before it, and all are answered."""
+    def test_commands_after_a_long_command_are_applied_in_order(self) -> None:
         answers = self.propose(b"before", b"long" * 5, b"behind", b"long", b"end")
         [before, *others] = answers
         self.successResultOf(before)
@@ -87,8 +86,7 @@ class LongCommandTests(SynchronousTestCase):
         assert results == [Applied(first + number, 2 + number) for number in range(5)]
         assert self.server.counts.entries_applied == self.server.status().last_applied
 
-    def test_reads_wait(self) -> None:
-        """A read that needs a long command waits for its last step."""
+    def test_read_waits_for_the_last_step_of_a_long_command(self) -> None:
         [answer] = self.propose(b"long" * 5)
         index = self.server.status().last_applied + 1
         applied = self.server.until_applied(index)
@@ -99,8 +97,7 @@ class LongCommandTests(SynchronousTestCase):
         self.successResultOf(applied)
         self.successResultOf(fresh)
 
-    def test_snapshot_in_between(self) -> None:
-        """A snapshot that is taken meanwhile ends before the long command."""
+    def test_snapshot_taken_during_a_long_command_excludes_it(self) -> None:
         self.propose(b"before", b"long" * 300)
         before = self.server.status().last_applied
         taken = self.server.take_snapshot()
@@ -108,8 +105,7 @@ class LongCommandTests(SynchronousTestCase):
         assert self.successResultOf(taken).last_index == before
         assert self.journal.commands == [b"before"]
 
-    def test_overtaken_by_a_snapshot(self) -> None:
-        """A follower that gets a later state from its leader gives the command up."""
+    def test_follower_abandons_a_long_command_when_it_installs_a_snapshot(self) -> None:
         for name in "bc":
             self.group.join(name)
         journal = self.group.stores["b"]
@@ -130,8 +126,7 @@ class LongCommandTests(SynchronousTestCase):
         assert journal.given_up == 1
         assert not self.group.failures
 
-    def test_stopped(self) -> None:
-        """A server that stops gives the command up, and leaves no timer."""
+    def test_stopping_abandons_a_long_command_and_leaves_no_timer(self) -> None:
         [answer, behind] = self.propose(b"long" * 5, b"long")
         self.successResultOf(self.group.settled(self.server.stopService()))
         self.failureResultOf(answer, LeadershipLost)
@@ -140,8 +135,7 @@ class LongCommandTests(SynchronousTestCase):
         assert not self.group.clock.getDelayedCalls()
         assert not self.journal.applied
 
-    def test_stopped_by_an_answer(self) -> None:
-        """A server can be stopped by the client of the command before."""
+    def test_callback_of_the_previous_command_can_stop_the_server(self) -> None:
         before = self.server.propose(b"before")
         before.addCallback(lambda _: self.server.stopService())
         [answer] = self.propose(b"long")
@@ -150,8 +144,7 @@ class LongCommandTests(SynchronousTestCase):
         self.group.ticks(1)
         assert not self.group.clock.getDelayedCalls()
 
-    def test_failed(self) -> None:
-        """A command that cannot be applied ends the server, at whichever step."""
+    def test_failure_in_any_step_of_a_command_stops_the_server(self) -> None:
         [answer] = self.propose(b"long!")
         self.take_steps()
         self.failureResultOf(answer, LeadershipLost)

@@ -1,4 +1,4 @@
-"""Nodes without data agree on the one that begins their cluster."""
+"""Nodes without data agree on which of them bootstraps the cluster."""
 
 from __future__ import annotations
 
@@ -34,8 +34,10 @@ from tests.servers import Group, member
         pytest.param("b/1", {"a": "", "c": "c/7"}, "b/1", id="it stands"),
     ],
 )
-def test_whom_a_node_promises(mine: str, seen: dict[str, str], next_one: str) -> None:
-    """Node b decides by what it sees of the others; three are expected."""
+def test_node_chooses_a_founder_from_the_promises_that_it_sees(
+    mine: str, seen: dict[str, str], next_one: str
+) -> None:
+    """The node is b, and three nodes are expected."""
     assert next_promise("b/1", mine, seen, 3) == next_one
 
 
@@ -68,8 +70,8 @@ class FoundingTests(SynchronousTestCase):
         self.group.turn()
         return self.successResultOf(considered)
 
-    def test_one_begins(self) -> None:
-        """The lowest one stands, the others promise it, and it begins the cluster."""
+    def test_node_with_the_lowest_id_bootstraps_the_cluster(self) -> None:
+        """It nominates itself, and the other nodes promise to follow it."""
         assert self.promises() == dict.fromkeys("abc", UNDECIDED)
         assert not any(map(self.consider, "cba"))
         assert not any(map(self.consider, "cb"))
@@ -87,8 +89,8 @@ class FoundingTests(SynchronousTestCase):
             assert server.founder is None
         assert a.status().configuration.voter_ids == set("abc")
 
-    def test_a_promise_is_told_when_it_is_on_disk(self) -> None:
-        """Nobody hears of a promise before, and a restart does not change it."""
+    def test_promise_is_announced_only_once_it_is_on_disk(self) -> None:
+        """A restart does not change the promise."""
         a = self.group.servers["a"]
         self.group.disk("a").hold()
         considered = Deferred.fromCoroutine(
@@ -106,8 +108,7 @@ class FoundingTests(SynchronousTestCase):
         a = self.group.servers["a"]
         assert (a.founder, a.is_joining, a.cluster_id) == (promise, True, None)
 
-    def test_who_takes_no_part(self) -> None:
-        """A server that was only told to join says nothing, nor does an ended one."""
+    def test_joining_and_stopped_servers_make_no_promise(self) -> None:
         server = self.group.start("x")
         server.mark_joining()
         assert server.founder is None

@@ -1,4 +1,4 @@
-"""What ends a server in the middle of a turn; the turn itself is in ``turn.txt``."""
+"""Errors that stop a server in mid-turn. Normal turns are tested in ``turn.txt``."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ class AloneTests(SynchronousTestCase):
         self.group = Group()
         self.server = self.group.first("a")
 
-    def test_a_failed_save_ends_the_server(self) -> None:
-        """Nothing is answered after the disk refused; the reason is told once."""
+    def test_failed_save_stops_the_server(self) -> None:
+        """Nothing is answered after the disk fails, and the reason is reported once."""
         self.group.disk("a").hold()
         answer = self.server.propose(set_command("k", "v"))
         self.group.turn()
@@ -31,8 +31,8 @@ class AloneTests(SynchronousTestCase):
         self.group.ticks(100)
         assert self.group.failures == ["the disk is full"]
 
-    def test_a_command_that_cannot_be_applied_ends_the_server(self) -> None:
-        """A server never leaves out a committed command."""
+    def test_command_that_cannot_be_applied_stops_the_server(self) -> None:
+        """A server never skips a committed command."""
         answer = self.server.propose(b"\xffno command")
         self.group.turn()
         self.failureResultOf(answer, LeadershipLost)
@@ -47,8 +47,7 @@ class AloneTests(SynchronousTestCase):
         self.group.turn()
         assert called == [1]
 
-    def test_storage_that_raises(self) -> None:
-        """A storage that refuses at once, instead of later, is as fatal."""
+    def test_synchronous_storage_error_stops_the_server(self) -> None:
 
         def refuse(*_: object, **__: object) -> None:
             raise ValueError("this does not follow")
@@ -61,10 +60,10 @@ class AloneTests(SynchronousTestCase):
 
 
 @pytest.mark.parametrize("step", ["tick", "ready", "response_received", "call_failed"])
-def test_an_error_in_any_step_ends_the_server(
+def test_error_in_any_step_stops_the_server(
     step: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Half of it was done, so what the server has in memory cannot be trusted."""
+    """The step was left half done, so the state in memory cannot be trusted."""
 
     def fail(*_: object) -> None:
         raise ValueError(f"half of {step}")
@@ -73,7 +72,7 @@ def test_an_error_in_any_step_ends_the_server(
     a = group.first("a")
     group.join("b")
     monkeypatch.setattr(ConsensusModule, step, fail)
-    # The monitor has its own.
+    # The monitor has replaced this method on the instance, so remove its version.
     vars(a.consensus).pop(step, None)
     if step == "call_failed":
         group.cut("b")

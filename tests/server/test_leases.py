@@ -1,4 +1,4 @@
-"""Reads by lease: when a leader may answer without asking anybody."""
+"""Lease reads: when a leader may answer without contacting other servers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
     from tests.servers import Message
 
-#: Ticks of an election timeout, and for how many of them the lease lasts.
+#: The election timeout and the duration of the lease, in ticks.
 TIMEOUT = 20
 LEASE_TICKS = 18
 
@@ -26,7 +26,7 @@ class LeaseTests(SynchronousTestCase):
     """Three servers; a leads."""
 
     def setUp(self) -> None:
-        #: The servers of a version that does not know leases.
+        #: The servers that run a version without leases.
         self.earlier: set[str] = set()
         self.patch(
             SimulatedPeers, "honours_leases", lambda _, one: one not in self.earlier
@@ -39,7 +39,7 @@ class LeaseTests(SynchronousTestCase):
         assert self.group.failures == []
 
     def reads_at_once(self, server: RaftServer) -> bool:
-        """Whether a read by lease is answered before any message arrives."""
+        """Return whether a lease read is answered before any message arrives."""
         indexes: list[int] = []
         index = server.read_index(ReadConfirmation.LEASE)
         index.addCallbacks(indexes.append, lambda failure: failure.trap(Exception))
@@ -47,15 +47,15 @@ class LeaseTests(SynchronousTestCase):
         return bool(indexes)
 
     def ticks_of_lease(self) -> int:
-        """Return after how many ticks a leader that hears nobody loses its lease."""
+        """Return the number of ticks until an isolated leader loses its lease."""
         for ticks in range(2 * TIMEOUT):
             if not self.reads_at_once(self.a):
                 return ticks
             self.group.ticks(1)
         raise AssertionError("the lease never ends")
 
-    def test_a_leader_asks_nobody(self) -> None:
-        """It answers at once, also after a long time without any other request."""
+    def test_leader_with_a_lease_answers_reads_immediately(self) -> None:
+        """It does so even after a long time without any other request."""
         for _ in range(3 * TIMEOUT):
             assert self.reads_at_once(self.a)
             assert self.a.is_fresh()
@@ -64,25 +64,24 @@ class LeaseTests(SynchronousTestCase):
             assert len(self.group.sent) == before
             self.group.ticks(1)
 
-    def test_it_ends_before_others_can_vote(self) -> None:
-        """It runs from the last message that was answered, less the drift."""
+    def test_lease_expires_before_other_servers_can_vote(self) -> None:
+        """It runs from the last acknowledged message, minus the clock drift."""
         self.group.cut("a")
         ticks = self.ticks_of_lease()
-        # The last heartbeat was sent within the four ticks before.
+        # The last heartbeat was sent within the previous four ticks.
         assert (LEASE_TICKS - 4) / 1.05 - 1 <= ticks <= LEASE_TICKS / 1.05 + 1
         assert self.a.leads
         assert not self.a.is_fresh()
 
-    def test_a_leader_that_stood_still(self) -> None:
-        """After a pause, the first read does not rely on what was known before."""
+    def test_lease_is_not_trusted_after_the_process_was_paused(self) -> None:
         assert self.reads_at_once(self.a)
-        # Nothing that was due in the meantime has happened yet.
+        # The timers that became due during the pause have not fired yet.
         self.group.world.pause(self.group.machines["a"].running.process)
         self.group.ticks(TIMEOUT)
         assert not self.reads_at_once(self.a)
 
-    def test_a_machine_that_was_suspended(self) -> None:
-        """The lease follows the clock that goes on then, not the one of the timers."""
+    def test_lease_expires_while_the_machine_is_suspended(self) -> None:
+        """The lease uses a clock that keeps running then, unlike the timers' clock."""
         asleep = [0.0]
         policy = LeasePolicy(seconds=lambda: group.clock.seconds() + asleep[0])
         group = Group(leases=policy)
@@ -93,8 +92,7 @@ class LeaseTests(SynchronousTestCase):
         asleep[0] = 10.0
         assert not self.reads_at_once(a)
 
-    def test_a_new_leader(self) -> None:
-        """It has no lease before it has committed an entry, whoever answers it."""
+    def test_new_leader_has_no_lease_until_it_commits_an_entry(self) -> None:
         group = Group()
         group.first("a")
         disks = [group.disk(server_id) for server_id in "bc"]
@@ -118,8 +116,7 @@ class LeaseTests(SynchronousTestCase):
         group.ticks(10)
         assert self.reads_at_once(leader)
 
-    def test_a_leader_that_hands_over(self) -> None:
-        """It gives its lease up before it tells the next one to campaign."""
+    def test_leader_gives_up_its_lease_before_transferring_leadership(self) -> None:
         assert self.reads_at_once(self.a)
         told = []
 
@@ -134,8 +131,8 @@ class LeaseTests(SynchronousTestCase):
         assert told == [False]
         assert not self.reads_at_once(self.a)
 
-    def test_servers_of_an_earlier_version(self) -> None:
-        """Their answers do not count, as they forget their leader when they restart."""
+    def test_servers_of_an_earlier_version_do_not_count_towards_the_lease(self) -> None:
+        """They forget their leader when they restart."""
         self.earlier.add("b")
         assert self.reads_at_once(self.a)
         self.group.cut("a")
@@ -145,8 +142,7 @@ class LeaseTests(SynchronousTestCase):
         self.group.ticks(10)
         assert not self.reads_at_once(self.a)
 
-    def test_a_follower_asks_for_what_the_leader_knows(self) -> None:
-        """A leader of an earlier version is asked to make sure of a majority."""
+    def test_follower_asks_an_older_leader_for_a_majority_read_instead(self) -> None:
         read = self.b.read_barrier(ReadConfirmation.LEASE)
         self.group.turn()
         self.successResultOf(read)
@@ -164,14 +160,13 @@ class LeaseTests(SynchronousTestCase):
 
 
 @pytest.mark.parametrize("drift", [-0.1, float("inf"), float("nan")])
-def test_a_policy_that_makes_no_sense(drift: float) -> None:
-    """It is refused."""
+def test_negative_or_non_finite_drift_is_refused(drift: float) -> None:
     with pytest.raises(ValueError, match="drift"):
         LeasePolicy(drift)
 
 
-def test_followers_that_write_for_a_long_time() -> None:
-    """They answer heartbeats all the same, so that the leader and its lease remain."""
+def test_lease_survives_followers_with_slow_disks() -> None:
+    """They keep answering heartbeats while they write."""
     group = Group()
     a = group.first("a")
     for server_id in "bc":

@@ -1,5 +1,5 @@
 """
-Changes of the cluster that a transcript cannot show.
+Membership changes that a transcript cannot show.
 
 The others are in ``changes.txt`` and ``transfers.txt``.
 """
@@ -49,10 +49,9 @@ def nonvoter(server_id: str) -> Server:
 
 
 class WishTests(SynchronousTestCase):
-    """Which configuration is the one that somebody wants."""
+    """Whether a configuration satisfies a requested change."""
 
-    def test_as_it_was_to_be(self) -> None:
-        """A member is as wanted if its suffrage and the given addresses are."""
+    def test_addition_is_done_when_suffrage_and_addresses_match(self) -> None:
         learner = evolve(member("d"), suffrage=Suffrage.LEARNER)
         for wanted, there, is_so in (
             (member("d"), member("d"), True),
@@ -68,8 +67,7 @@ class WishTests(SynchronousTestCase):
             configuration = Configuration((member("a"), there))
             assert Change("d", wanted).is_done(configuration) is is_so, (wanted, there)
 
-    def test_gone(self) -> None:
-        """A server that is to be removed must not be a member of any kind."""
+    def test_removal_is_done_when_the_server_is_not_a_member_of_any_kind(self) -> None:
         configuration = Configuration((member("a"), nonvoter("d")))
         assert not Change("d", None).is_done(configuration)
         assert Change("e", None).is_done(configuration)
@@ -102,8 +100,7 @@ class ChangesTestCase(SynchronousTestCase):
 class AddingTests(ChangesTestCase):
     """A server becomes a member, or another kind of member."""
 
-    def test_again_is_nothing_to_do(self) -> None:
-        """Adding a member as it already is succeeds at once and changes nothing."""
+    def test_adding_an_existing_member_succeeds_without_a_change(self) -> None:
         before = self.a.status().last_log_index
         index = self.successResultOf(self.a.add_server(member("b")))
         assert index <= before
@@ -111,19 +108,19 @@ class AddingTests(ChangesTestCase):
         assert self.a.status().last_log_index == before
         assert self.member("b") == member("b")
 
-    def test_new_http_address(self) -> None:
-        """A member that is told to have another HTTP address is not probed for it."""
+    def test_new_http_address_is_accepted_without_a_probe(self) -> None:
         self.group.cut("b")
         wanted = evolve(member("b"), http="b:11999")
         self.done(self.a.add_server(wanted), 3)
         assert self.member("b") == wanted
 
-    def test_giving_up_is_no_sign_that_it_is_gone(self) -> None:
-        """A client that gives up while the old address is probed moves nobody."""
+    def test_cancelling_while_the_old_address_is_probed_does_not_move_the_member(
+        self,
+    ) -> None:
         self.group.network.block("a", "b")
         moving = self.a.add_server(evolve(member("b"), raft="elsewhere:1"))
         self.assertNoResult(self.group.settled(moving))
-        # Somebody answers at the new one.
+        # A server responds at the new address.
         self.group.machines["b"].elsewhere = "elsewhere:1"
         moving.cancel()
         self.group.heal()
@@ -131,8 +128,8 @@ class AddingTests(ChangesTestCase):
         moving.addErrback(lambda _: None)
         assert self.member("b") == member("b")
 
-    def test_stopped_while_the_old_address_is_probed(self) -> None:
-        """Nobody would answer the next probe, or the client."""
+    def test_stopping_while_the_old_address_is_probed_fails_the_change(self) -> None:
+        """Otherwise neither the next probe nor the client would get a response."""
         self.group.network.block("a", "b")
         moving = self.group.settled(
             self.a.add_server(evolve(member("b"), raft="elsewhere:1"))
@@ -141,8 +138,7 @@ class AddingTests(ChangesTestCase):
         self.group.ticks(100)
         self.failureResultOf(moving, Stopped)
 
-    def test_the_leader_does_not_move_because_others_say_so(self) -> None:
-        """A leader refuses another server's request to change the leader's address."""
+    def test_leader_refuses_another_servers_request_to_change_its_address(self) -> None:
         before = self.a.status().configuration
         elsewhere = AddServer(evolve(member("a"), raft="elsewhere:1"))
         asked = self.b.ask_leader(elsewhere, 5.0)
@@ -150,8 +146,7 @@ class AddingTests(ChangesTestCase):
         self.failureResultOf(asked, MembershipConflict, UnreachableServer)
         assert self.a.status().configuration == before
 
-    def test_cancelled_while_probing(self) -> None:
-        """Nothing is changed if the client gives up while the new server is probed."""
+    def test_cancelling_while_the_new_server_is_probed_changes_nothing(self) -> None:
         self.group.start("d")
         self.group.disk("d").hold()
         added = self.a.add_server(member("d"))
@@ -177,8 +172,7 @@ class RemovingTests(ChangesTestCase):
             if "was removed from the cluster" in (event.get("log_format") or "")
         ]
 
-    def test_a_follower(self) -> None:
-        """The others commit the removal; the removed server learns and logs it."""
+    def test_removed_follower_learns_of_its_removal_and_logs_it(self) -> None:
         index = self.done(self.a.remove_server("b"), 3)
         assert index == self.a.status().commit_index
         assert self.a.status().configuration.get("b") is None
@@ -188,23 +182,22 @@ class RemovingTests(ChangesTestCase):
         assert self.removals_logged() == ["b"]
         self.write(self.a)
 
-    def test_a_restarted_member_was_not_removed(self) -> None:
-        """A server that starts again reads old configurations, and logs nothing."""
+    def test_restarted_member_does_not_log_a_removal(self) -> None:
+        """It reads old configurations again when it starts."""
         c = self.group.start("c")
         self.group.until(lambda: c.status().last_applied > 2)
         self.group.ticks(5)
         assert c.status().role == "follower"
         assert self.removals_logged() == []
 
-    def test_removed_and_added_again(self) -> None:
-        """A server that was removed can be let in again, and told so again."""
+    def test_removed_server_can_be_added_again(self) -> None:
+        """It is then notified again."""
         self.done(self.a.remove_server("c"))
         self.done(self.a.add_server(member("c")))
         self.done(self.a.remove_server("c"))
         assert self.removals_logged() == ["c", "c"]
 
-    def test_cancelled(self) -> None:
-        """Cancelling the Deferred does not cancel the change."""
+    def test_cancelling_the_deferred_does_not_cancel_the_removal(self) -> None:
         removed = self.a.remove_server("b")
         removed.cancel()
         self.failureResultOf(removed, CancelledError)
@@ -215,10 +208,11 @@ class RemovingTests(ChangesTestCase):
 
 
 class TransferTests(ChangesTestCase):
-    """Leadership goes to another server."""
+    """Leadership is transferred to another server."""
 
-    def test_bounded(self) -> None:
-        """Only so many writes wait for a transfer, in number and in bytes."""
+    def test_writes_waiting_for_a_transfer_are_limited_in_number_and_bytes(
+        self,
+    ) -> None:
         self.patch(proposals, "MAX_PENDING", 3)
         self.group.holds = lambda message: isinstance(message.request, TimeoutNow)
         self.a.transfer_leadership("c").addErrback(lambda _: None)
@@ -236,10 +230,10 @@ class TransferTests(ChangesTestCase):
 
 
 class HandingOverTests(ChangesTestCase):
-    """A leader that is about to stop lets another one lead."""
+    """A leader that is about to stop hands its leadership over."""
 
-    def test_to_another(self) -> None:
-        """It is done when another one leads, and nobody had to wait for an election."""
+    def test_hand_over_finishes_when_another_server_leads(self) -> None:
+        """Nobody has to wait for an election timeout."""
         handed_over = self.a.hand_over(1.0)
         self.assertNoResult(handed_over)
         self.group.turn()
@@ -247,15 +241,13 @@ class HandingOverTests(ChangesTestCase):
         assert self.group.has_leader()
         assert self.group.leader() is not self.a
 
-    def test_nothing_to_do(self) -> None:
-        """Who does not lead, or not any more, has nothing to hand over."""
+    def test_hand_over_does_nothing_on_a_server_that_is_not_the_leader(self) -> None:
         self.successResultOf(self.b.hand_over(1.0))
         assert self.a.status().role == "leader"
         self.a.stopService()
         assert self.successResultOf(self.a.hand_over(1.0)) is None
 
-    def test_in_time(self) -> None:
-        """Handing over ends at its time limit."""
+    def test_hand_over_ends_at_its_time_limit(self) -> None:
         self.group.holds = lambda message: isinstance(message.request, TimeoutNow)
         handed_over = self.a.hand_over(0.2)
         self.group.ticks(7)
@@ -264,13 +256,13 @@ class HandingOverTests(ChangesTestCase):
             self.group.ticks(2)
         assert self.successResultOf(handed_over) is None
         assert formatEvent(logged[-1]).endswith("took over within 0.2 s")
-        # What comes of it later is answered to nobody, and hurts nobody.
+        # The late outcome is reported to nobody and does no harm.
         self.group.ticks(30)
         self.write(self.a)
 
 
 class AskingTests(ChangesTestCase):
-    """What a server asks the leader for, over one hop."""
+    """Requests that a server forwards to the leader, over one hop."""
 
     def requests(self) -> list[object]:
         self.group.start("d")
@@ -282,8 +274,9 @@ class AskingTests(ChangesTestCase):
             TransferLeadership("c"),
         ]
 
-    def test_each(self) -> None:
-        """Each request is done by the leader, and answered as the leader answers it."""
+    def test_every_kind_of_request_is_forwarded_and_answered_by_the_leader(
+        self,
+    ) -> None:
         answers = []
         for request in self.requests():
             answer = self.b.ask_leader(request, 5.0)
@@ -300,15 +293,16 @@ class AskingTests(ChangesTestCase):
         assert self.c.status().role == "leader"
         assert term == self.c.status().term
 
-    def test_one_hop(self) -> None:
-        """A server that does not lead refuses the request, and does not forward it."""
+    def test_follower_refuses_a_forwarded_request_instead_of_forwarding_it(
+        self,
+    ) -> None:
         for request in self.requests():
             failure = self.failureResultOf(self.c.serve(request), NotLeader)
             assert failure.value.leader == member("a")
         assert self.group.sent_by("c", LeaderRequest) == []
 
-    def test_nobody_to_ask(self) -> None:
-        """Without a leader, as the leader, and when stopped, nobody is asked."""
+    def test_forwarding_fails_without_another_server_as_leader(self) -> None:
+        """The server knows no leader, is the leader itself, or has stopped."""
         request = ReadIndex(ReadConfirmation.NONE)
         self.failureResultOf(self.a.ask_leader(request, 5.0), LeaderUnreachable)
         assert self.group.sent_by("a", LeaderRequest) == []
@@ -322,7 +316,7 @@ class AskingTests(ChangesTestCase):
 
 
 class FoundPeersTests(SynchronousTestCase):
-    """Members that are dialled where they were found; the simulator moves them all."""
+    """Members are dialled at their discovered addresses, as when all of them move."""
 
     def setUp(self) -> None:
         self.links = Mock(is_linked=lambda _: False)
@@ -334,7 +328,9 @@ class FoundPeersTests(SynchronousTestCase):
         _, (_, b) = self.links.configure.call_args.args
         return b.raft
 
-    def test_until_the_configuration_knows_better(self) -> None:
+    def test_discovered_address_is_used_until_the_configuration_is_updated(
+        self,
+    ) -> None:
         """The algorithm's next configuration may still have the old address."""
         assert self.dialled() == "new-b:12000"
         self.peers.configure("cluster", (member("a"), member("b")))
@@ -343,8 +339,9 @@ class FoundPeersTests(SynchronousTestCase):
         self.peers.configure("cluster", (member("a"), moved))
         assert self.dialled() == "newer-b:12000"
 
-    def test_until_it_is_gone_from_there(self) -> None:
-        """One that cannot be reached there any more is dialled at its old address."""
+    def test_unreachable_discovered_address_falls_back_to_the_configured_one(
+        self,
+    ) -> None:
         for _ in range(MISSED_POLLS):
             self.peers.poll()
             assert self.dialled() == "new-b:12000"

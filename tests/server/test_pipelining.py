@@ -12,7 +12,7 @@ from hraftd.raft.ready import Timing
 from hraftd.server.timers import PIPELINE_SECONDS
 from tests.servers import Group, set_command
 
-#: Seconds that pass at a time.
+#: Seconds by which the clock advances in each step.
 STEP = 0.001
 
 
@@ -47,19 +47,19 @@ class PipeliningTests(SynchronousTestCase):
         return seconds
 
     def test_each_write_takes_one_round_trip(self) -> None:
-        """No write waits for the answer to the one before, except for a moment."""
+        """A write waits only briefly for the response to the previous write."""
         self.start(0.050)
         first, second, *others = self.write(20, pause=0.010)
         assert second < 0.050 + PIPELINE_SECONDS + 2 * STEP
         assert max(first, *others) < 0.050 + 2 * STEP
 
-    def test_without_pipelining_writes_take_up_to_two(self) -> None:
+    def test_without_pipelining_writes_take_up_to_two_round_trips(self) -> None:
         """With one request in flight, a write waits for the one before it."""
         self.start(0.050, Timing(max_in_flight=1))
         assert max(self.write(20, pause=0.010)) >= 0.080
 
-    def test_writes_that_come_close_together(self) -> None:
-        """They wait for some milliseconds, so that one request has several."""
+    def test_writes_that_arrive_close_together_share_a_request(self) -> None:
+        """They wait for a few milliseconds so that they can be batched."""
         self.start(0.050)
         self.group.sent.clear()
         seconds = self.write(50, pause=STEP)
@@ -67,22 +67,21 @@ class PipeliningTests(SynchronousTestCase):
         assert self.batches() <= 50 * STEP / PIPELINE_SECONDS + 1
 
     def batches(self) -> int:
-        """Return how many requests have brought entries to b."""
+        """Return the number of requests that have carried entries to b."""
         return sum(
             message.receiver == "b" and bool(message.request.entries)
             for message in self.group.sent
             if message.response is None and isinstance(message.request, AppendEntries)
         )
 
-    def test_where_answers_come_soon_they_are_waited_for(self) -> None:
-        """On a fast network entries wait for the last answer, and share requests."""
+    def test_entries_are_not_pipelined_on_a_fast_network(self) -> None:
+        """They wait for the previous response, and are then sent together."""
         self.start(0.004)
         self.group.sent.clear()
         assert max(self.write(40, pause=STEP)) < 0.008 + 2 * STEP
         assert self.batches() <= 40 * STEP / 0.004 + 1
 
-    def test_who_stops_waits_for_no_answer(self) -> None:
-        """Nothing is left to be called later."""
+    def test_stopping_with_requests_in_flight_leaves_no_timer(self) -> None:
         self.start(0.050)
         for value in "vw":
             self.leader.propose(set_command("k", value)).addErrback(lambda _: None)

@@ -1,4 +1,4 @@
-"""The outcomes that clients are told, and how many commands may wait."""
+"""The outcomes that clients receive, and the limits on pending commands."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from hraftd.server.proposals import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: So many of these fit, and no more.
+#: Exactly two commands of this size fit.
 HALF = MAX_PENDING_BYTES // 2
 
 
@@ -36,19 +36,18 @@ def wait(proposals: Proposals, entry: Entry, size: int) -> Deferred[Applied]:
 
 
 class AnswerTests(SynchronousTestCase):
-    """What becomes of a command is told once, and to the one who asked."""
+    """A command's outcome is reported once, to the client that proposed it."""
 
     def setUp(self) -> None:
         self.proposals = Proposals()
 
-    def test_another_leaders_entry_took_its_place(self) -> None:
-        """An index does not say that a command was applied; its term does, too."""
+    def test_proposal_fails_if_another_leaders_entry_replaces_it(self) -> None:
+        """A command was applied only if both the index and the term match."""
         answer = wait(self.proposals, entry(3, term=1), 1)
         self.proposals.applied(entry(3, term=2), "another's")
         self.failureResultOf(answer, LeadershipLost)
 
-    def test_leadership_lost(self) -> None:
-        """All proposed in an earlier term fail; those of the new one wait on."""
+    def test_losing_leadership_fails_only_proposals_from_earlier_terms(self) -> None:
         old = wait(self.proposals, entry(3, term=1), 1)
         new = wait(self.proposals, entry(4, term=3), 1)
         self.proposals.fail("no leader", but_of_term=3)
@@ -57,8 +56,7 @@ class AnswerTests(SynchronousTestCase):
         self.proposals.fail("no leader")
         self.failureResultOf(new, LeadershipLost)
 
-    def test_postponed_again_while_resumed(self) -> None:
-        """A command that is postponed again waits for the next time."""
+    def test_command_postponed_again_waits_for_the_next_resume(self) -> None:
         again: list[Deferred[None]] = []
         self.proposals.postpone(1).addCallback(
             lambda _: again.append(self.proposals.postpone(1))
@@ -69,8 +67,7 @@ class AnswerTests(SynchronousTestCase):
         self.proposals.resume()
         self.successResultOf(waiting)
 
-    def test_one_that_is_resumed_gives_another_up(self) -> None:
-        """A postponed command may be cancelled by what the one before it leads to."""
+    def test_resumed_command_can_cancel_another_postponed_command(self) -> None:
         second: list[Deferred[None]] = []
         first = self.proposals.postpone(1)
         first.addCallback(lambda _: second[0].cancel())
@@ -79,8 +76,8 @@ class AnswerTests(SynchronousTestCase):
         self.failureResultOf(second[0], CancelledError)
         self.proposals.check_room(MAX_PENDING_BYTES)
 
-    def test_when_empty(self) -> None:
-        """Fires when all are answered, postponed ones included; at once if none is."""
+    def test_when_empty_fires_once_all_proposals_are_answered(self) -> None:
+        """Postponed proposals count too. It fires at once if none are pending."""
         self.successResultOf(self.proposals.when_empty())
         answer = wait(self.proposals, entry(1), 1)
         postponed = self.proposals.postpone(1)
@@ -92,16 +89,14 @@ class AnswerTests(SynchronousTestCase):
         self.successResultOf(postponed)
         self.successResultOf(empty)
 
-    def test_when_empty_and_all_fail(self) -> None:
-        """Proposals that have failed no longer count as waiting."""
+    def test_when_empty_fires_when_all_proposals_fail(self) -> None:
         answer = wait(self.proposals, entry(1), 1)
         empty = self.proposals.when_empty()
         self.proposals.fail("gone")
         self.failureResultOf(answer, LeadershipLost)
         self.successResultOf(empty)
 
-    def test_waiting_for_it_is_given_up(self) -> None:
-        """A cancelled wait is not answered; the others are."""
+    def test_cancelling_one_when_empty_call_does_not_affect_the_others(self) -> None:
         answer = wait(self.proposals, entry(1), 1)
         cancelled = self.proposals.when_empty()
         empty = self.proposals.when_empty()
@@ -113,13 +108,12 @@ class AnswerTests(SynchronousTestCase):
 
 
 class RoomTests(SynchronousTestCase):
-    """What waits is bounded, in number and in bytes."""
+    """Pending commands are limited in number and in bytes."""
 
     def setUp(self) -> None:
         self.proposals = Proposals()
 
-    def test_bytes(self) -> None:
-        """As many as are allowed, and not one more."""
+    def test_pending_bytes_are_limited_exactly(self) -> None:
         wait(self.proposals, entry(1), HALF)
         self.proposals.check_room(HALF)
         self.proposals.postpone(HALF)
@@ -127,8 +121,8 @@ class RoomTests(SynchronousTestCase):
         with pytest.raises(Overloaded):
             self.proposals.check_room(1)
 
-    def test_number(self) -> None:
-        """As many commands, however small, postponed or proposed."""
+    def test_number_of_pending_commands_is_limited(self) -> None:
+        """Postponed and proposed commands both count, however small they are."""
         for index in range(1, MAX_PENDING // 2 + 1):
             wait(self.proposals, entry(index), 0)
             self.proposals.check_room(0)
@@ -136,12 +130,12 @@ class RoomTests(SynchronousTestCase):
         with pytest.raises(Overloaded):
             self.proposals.check_room(0)
 
-    def test_etcd_a370b6f_what_has_ended_leaves_room(self) -> None:
+    def test_etcd_a370b6f_finished_proposals_release_their_bytes(self) -> None:
         """
-        However a command ends, its bytes are given back (etcd a370b6f).
+        A command's bytes are released however it ends (etcd a370b6f).
 
-        If one way out forgets that, the count grows for months until every proposal is
-        refused, on a server that does nothing (etcd a370b6f).
+        If one code path forgets to release them, the count grows for months until an
+        idle server refuses every proposal.
         """
 
         def applied() -> Deferred[Applied]:
@@ -199,5 +193,5 @@ class RoomTests(SynchronousTestCase):
                 outcome: list[object] = []
                 way().addBoth(outcome.append)
                 assert len(outcome) == 1, way
-            # There is room for this only if nothing is counted.
+            # This fits only if the count is zero.
             self.proposals.check_room(MAX_PENDING_BYTES)

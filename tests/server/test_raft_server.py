@@ -1,7 +1,7 @@
 """
-What can be asked of a server, alone and in a group.
+The public interface of a server, alone and in a group.
 
-Its turns are tested in test_turn.
+Its turns are tested in ``test_driver.py`` and ``turn.txt``.
 """
 
 from __future__ import annotations
@@ -31,13 +31,12 @@ class OneServerTests(SynchronousTestCase):
         self.server = self.group.first("a")
         self.disk = self.group.disk("a")
 
-    def test_too_large_a_command(self) -> None:
-        """A command that no peer would take is refused at once."""
+    def test_oversized_command_is_refused_immediately(self) -> None:
+        """No peer would accept it."""
         with pytest.raises(ValueError, match="cannot exceed"):
             self.server.propose(bytes(MAX_COMMAND_BYTES + 1))
 
-    def test_overload(self) -> None:
-        """More proposals than allowed, in number or in bytes, are refused."""
+    def test_proposals_beyond_the_count_or_byte_limit_are_refused(self) -> None:
         self.disk.hold()
         self.patch(proposals, "MAX_PENDING", 3)
         taken = [self.server.propose(set_command("k", "v")) for _ in range(3)]
@@ -50,8 +49,7 @@ class OneServerTests(SynchronousTestCase):
         self.failureResultOf(self.server.propose(bytes(101)), Overloaded)
         self.server.propose(set_command("k", "v"))
 
-    def test_restart_finds_everything(self) -> None:
-        """A server that starts again applies its log when it leads again."""
+    def test_restarted_server_applies_its_log_when_it_leads_again(self) -> None:
         self.server.propose(set_command("k", "v"))
         self.group.turn()
         cluster_id, term = self.server.cluster_id, self.server.status().term
@@ -62,13 +60,12 @@ class OneServerTests(SynchronousTestCase):
         self.group.until(lambda: self.group.stores["a"].get("k") is not None)
         assert again.status().term > term
 
-    def test_bootstrap_only_once(self) -> None:
-        """A server that has a log does not begin another cluster."""
+    def test_server_with_a_log_cannot_bootstrap_again(self) -> None:
         with pytest.raises(ValueError, match="already"):
             self.server.bootstrap(member("a"))
 
     def test_stopping_waits_for_the_save(self) -> None:
-        """A stop answers who waits, and closes the storage after the save under way."""
+        """Stopping answers waiting clients, and closes the storage after the save."""
         self.disk.hold()
         answer = self.server.propose(set_command("k", "v"))
         self.group.turn()
@@ -81,8 +78,7 @@ class OneServerTests(SynchronousTestCase):
         self.successResultOf(again)
         self.failureResultOf(self.server.propose(b""), Stopped)
 
-    def test_drain(self) -> None:
-        """A drained server has answered what it took, and takes no more."""
+    def test_drain_finishes_accepted_proposals_and_refuses_new_ones(self) -> None:
         self.disk.hold()
         answer = self.server.propose(set_command("k", "v"))
         self.group.turn()
@@ -93,8 +89,7 @@ class OneServerTests(SynchronousTestCase):
         self.successResultOf(answer)
         self.successResultOf(drained)
 
-    def test_drain_gives_up(self) -> None:
-        """A drain ends after its time, whatever the disk does."""
+    def test_drain_times_out_even_if_the_disk_hangs(self) -> None:
         self.disk.hold()
         answer = self.server.propose(set_command("k", "v"))
         self.group.turn()
@@ -106,8 +101,7 @@ class OneServerTests(SynchronousTestCase):
         self.assertNoResult(answer)
         self.disk.finish()
 
-    def test_message_of_its_own_term(self) -> None:
-        """A claim to lead the term that this server leads is refused, and survived."""
+    def test_leader_refuses_and_survives_a_rival_claim_to_its_term(self) -> None:
         term = self.server.status().term
         claim = AppendEntries(term, "b", 0, 0, (), 0)
         self.failureResultOf(self.server.handle(claim), ProtocolViolation)
@@ -115,8 +109,7 @@ class OneServerTests(SynchronousTestCase):
         self.group.turn()
         self.successResultOf(answer)
 
-    def test_before_turn(self) -> None:
-        """The hook is called before each turn, which takes what the hook proposes."""
+    def test_before_turn_hook_can_add_proposals_to_the_turn(self) -> None:
         proposed = []
         told = []
 
@@ -137,16 +130,15 @@ class OneServerTests(SynchronousTestCase):
         self.server.stopService()
         assert told[-1]
 
-    def test_before_turn_by_its_name_in_0_1(self) -> None:
-        """``collect_with`` sets the same hook."""
+    def test_collect_with_still_sets_the_before_turn_hook(self) -> None:
+        """That was its name in version 0.1."""
         told: list[bool] = []
         self.server.collect_with(collect=told.append)
         self.server.wake()
         self.group.turn()
         assert told
 
-    def test_not_running(self) -> None:
-        """A server that has stopped answers nobody."""
+    def test_stopped_server_refuses_all_requests(self) -> None:
         self.successResultOf(self.group.settled(self.server.stopService()))
         vote = RequestVote(9, "b", 9, 9)
         self.failureResultOf(self.server.handle(vote), Stopped)
@@ -161,8 +153,7 @@ class JoiningTests(SynchronousTestCase):
         self.group = Group()
         self.a = self.group.first("a")
 
-    def test_newcomer_of_another_cluster(self) -> None:
-        """A server that began a cluster of its own is not taken into another."""
+    def test_server_from_another_cluster_is_not_added(self) -> None:
         platter = self.group.disk("b").platter
         platter.load()
         platter.save(None, (), "another")
@@ -171,14 +162,12 @@ class JoiningTests(SynchronousTestCase):
         error = self.failureResultOf(added, UnreachableServer)
         assert "belongs to cluster" in str(error.value)
 
-    def test_newcomer_that_does_not_want_to(self) -> None:
-        """A server that asked for nothing is not taken in."""
+    def test_server_that_did_not_ask_to_join_is_not_added(self) -> None:
         self.group.start("b").expect_cluster("")
         added = self.group.settled(self.a.add_server(member("b")))
         self.failureResultOf(added, UnreachableServer)
 
-    def test_cluster_is_on_disk_before_the_welcome(self) -> None:
-        """A joiner's cluster id is synced before its Hello is answered."""
+    def test_joiner_saves_the_cluster_id_before_answering_hello(self) -> None:
         disk = self.group.disk("b")
         b = self.group.start("b")
         b.expect_cluster("one")
@@ -195,8 +184,7 @@ class JoiningTests(SynchronousTestCase):
         self.successResultOf(vote)
         assert b.cluster_id == "one"
 
-    def test_a_joiner_may_change_its_mind(self) -> None:
-        """A server without a log may expect another cluster than before."""
+    def test_joiner_without_a_log_can_switch_to_another_cluster(self) -> None:
         b = self.group.start("b")
         b.expect_cluster("one")
         one = b.admit("one")

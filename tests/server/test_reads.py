@@ -1,4 +1,4 @@
-"""Who waits for a read, and for how long; see also ``reads.txt``."""
+"""Waiting for reads, and its limits. See also ``reads.txt``."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from tests.servers import Group, set_command
 class WaitersTests(SynchronousTestCase):
     """Callers wait, each with a key."""
 
-    def test_answered_by_key(self) -> None:
-        """Callers whose keys are answered are told in order; the others wait on."""
+    def test_waiters_are_answered_by_key_and_in_order(self) -> None:
+        """Waiters with other keys keep waiting."""
         waiting: Waiters[str, int] = Waiters()
         order: list[int] = []
         for key in (3, 1, 2, 1):
@@ -27,7 +27,7 @@ class WaitersTests(SynchronousTestCase):
         assert order == [1, 2, 1, 3]
         assert not waiting
 
-    def test_an_error_is_for_each(self) -> None:
+    def test_error_is_delivered_to_every_waiter(self) -> None:
         waiting: Waiters[str, int] = Waiters()
         answers = [waiting.add(key) for key in range(3)]
         waiting.answer(ValueError("no"))
@@ -35,8 +35,7 @@ class WaitersTests(SynchronousTestCase):
             self.failureResultOf(answer, ValueError)
         assert not waiting
 
-    def test_cancelled_by_the_one_before(self) -> None:
-        """A caller that is cancelled by another's answer is not answered as well."""
+    def test_waiter_cancelled_by_an_earlier_callback_is_not_answered(self) -> None:
         waiting: Waiters[str, int] = Waiters()
         first, second = waiting.add(1), waiting.add(2)
         first.addCallback(lambda _: second.cancel())
@@ -44,16 +43,15 @@ class WaitersTests(SynchronousTestCase):
         self.successResultOf(first)
         self.failureResultOf(second, CancelledError)
 
-    def test_added_by_the_one_before(self) -> None:
-        """Who calls while others are answered does not get this answer."""
+    def test_waiter_added_by_a_callback_waits_for_the_next_answer(self) -> None:
         waiting: Waiters[str, int] = Waiters()
         late: list[Deferred[str]] = []
         waiting.add(1).addCallback(lambda _: late.append(waiting.add(1)))
         waiting.answer("now")
         self.assertNoResult(late[0])
 
-    def test_bound(self) -> None:
-        """So many may wait; a caller that is answered or gives up makes room."""
+    def test_number_of_waiters_is_limited(self) -> None:
+        """A waiter that is answered or cancelled frees its slot."""
         self.patch(waiters, "MAX_WAITING", 2)
         waiting: Waiters[str, int] = Waiters()
         first, second = waiting.add(1), waiting.add(2)
@@ -85,8 +83,7 @@ class ServerTests(SynchronousTestCase):
     def value_at_b(self) -> str:
         return self.group.stores["b"].get("k").value
 
-    def test_hears_of_a_commitment_soon(self) -> None:
-        """A follower soon learns what is committed; at once if a read asks."""
+    def test_follower_learns_of_a_commit_soon_or_at_once_for_a_read(self) -> None:
         self.write("new")
         assert self.value_at_b() == "old"
         self.group.tell()
@@ -97,12 +94,12 @@ class ServerTests(SynchronousTestCase):
         self.successResultOf(barrier)
         assert self.value_at_b() == "newer"
 
-    def test_needs_no_more_of_the_disk_than_it_reads(self) -> None:
-        """What is committed and on the own disk is read while that writes more."""
+    def test_read_does_not_wait_for_later_writes_to_the_disk(self) -> None:
+        """Committed entries that are saved locally can be read during another save."""
         self.write("new")
         for name in "ab":
             self.group.disk(name).hold()
-        # It tells b that the one before is committed; only c's disk takes it.
+        # This entry tells b that the previous one is committed; only c's disk saves it.
         self.a.propose(set_command("k", "newer"))
         self.group.turn()
         assert self.value_at_b() == "old"
@@ -111,8 +108,8 @@ class ServerTests(SynchronousTestCase):
         self.successResultOf(barrier)
         assert self.value_at_b() == "new"
 
-    def test_too_many(self) -> None:
-        """Past a number of waiting reads more are refused, until those are answered."""
+    def test_reads_beyond_the_waiting_limit_are_refused(self) -> None:
+        """New reads are accepted again once the waiting ones are answered."""
         self.patch(waiters, "MAX_WAITING", 3)
         taken = [self.a.read_barrier(ReadConfirmation.MAJORITY) for _ in range(3)]
         self.failureResultOf(self.a.read_barrier(ReadConfirmation.MAJORITY), Overloaded)
@@ -125,8 +122,7 @@ class ServerTests(SynchronousTestCase):
         self.group.turn()
         self.successResultOf(again)
 
-    def test_cancelled(self) -> None:
-        """Who gives up waits no more and makes room, wherever it waited."""
+    def test_cancelled_read_frees_its_slot_at_every_stage(self) -> None:
         self.patch(waiters, "MAX_WAITING", 1)
 
         def give_up(barrier: Deferred[None]) -> None:
@@ -135,15 +131,15 @@ class ServerTests(SynchronousTestCase):
             self.failureResultOf(barrier, CancelledError)
 
         for _ in range(3):
-            # For a round.
+            # Waiting for a round.
             give_up(self.a.read_barrier(ReadConfirmation.MAJORITY))
-            # For the leader's answer.
+            # Waiting for the leader's response.
             give_up(self.b.read_barrier(ReadConfirmation.MAJORITY))
         self.group.turn()
         self.group.disk("b").hold()
         self.write("new")
         for _ in range(3):
-            # For its own state.
+            # Waiting for its own state machine.
             barrier = self.b.read_barrier(ReadConfirmation.MAJORITY)
             self.group.turn()
             give_up(barrier)

@@ -1,4 +1,4 @@
-"""A cluster runs at the speed of its fastest disks, and says which are slow."""
+"""A cluster runs at the speed of its fastest disks, and reports the slow ones."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_large_saves_get_more_time(seconds: float, expected: list[str]) -> None:
     assert [problem for problem, _ in slow_parts(group.servers["b"])] == expected
 
 
-def test_hung_followers_are_not_taken_for_broken_links(logged) -> None:
+def test_hung_followers_are_not_mistaken_for_broken_links(logged) -> None:
     group = cluster()
     leader = group.leader()
     for name in "bc":

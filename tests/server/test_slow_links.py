@@ -1,4 +1,4 @@
-"""Links that are thin, long or half broken."""
+"""Links with low bandwidth or high latency, and links that are partly broken."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MEGABIT = 1_000_000 / 8
 
 
 def move_apart(group: Group, round_trip: float) -> None:
-    """Make all links this long, and give the leader time to notice."""
+    """Give all links this round-trip time, and let the leader notice."""
     for pair in permutations(group.machines, 2):
         path = group.network.path(*pair)
         path.fastest = path.slowest = round_trip / 2
@@ -30,7 +30,7 @@ def is_large(message: Message) -> bool:
     return any(isinstance(one.payload, bytes) for one in entries)
 
 
-def test_a_large_value_on_thin_links_causes_no_election() -> None:
+def test_large_value_on_low_bandwidth_links_causes_no_election() -> None:
     group = cluster()
     for name in "bc":
         group.network.path("a", name).bandwidth = MEGABIT
@@ -38,7 +38,7 @@ def test_a_large_value_on_thin_links_causes_no_election() -> None:
     assert group.leader().status().term == 2
 
 
-def test_a_follower_catches_up_over_a_thin_link() -> None:
+def test_follower_catches_up_over_a_low_bandwidth_link() -> None:
     group = cluster(timing=Timing(max_append_bytes=100_000))
     leader, follower = group.leader(), group.servers["c"]
     group.network.path("a", "c").bandwidth = MEGABIT
@@ -70,7 +70,7 @@ def test_a_snapshot_takes_few_round_trips() -> None:
     assert follower.counts.snapshots_restored == 1
 
 
-def test_a_link_that_drops_large_packets_is_named() -> None:
+def test_link_that_drops_large_packets_is_reported() -> None:
     group = cluster()
     group.holds = lambda message: message.receiver == "c" and is_large(message)
     write(group)
@@ -91,7 +91,7 @@ def test_a_leader_whose_entries_reach_nobody_steps_down() -> None:
     write(group)
 
 
-def test_a_follower_names_a_leader_that_it_cannot_connect_to() -> None:
+def test_follower_reports_a_leader_that_it_cannot_connect_to() -> None:
     group = cluster()
     group.machines["a"].elsewhere = "behind-a-firewall:1"
     for connection in list(group.network.connections):
@@ -102,7 +102,7 @@ def test_a_follower_names_a_leader_that_it_cannot_connect_to() -> None:
     assert slow_parts(group.servers["b"]) == [("one_way_link", "a")]
 
 
-def test_a_dead_leader_is_not_taken_for_a_firewall() -> None:
+def test_dead_leader_is_not_mistaken_for_a_firewall() -> None:
     group = cluster(timing=Timing(election_timeout=400))
     group.kill("a")
     group.ticks(300)
@@ -124,7 +124,7 @@ def test_a_long_round_trip_needs_a_longer_timeout(
 @pytest.mark.parametrize(
     ("round_trip", "gap"), [(0.0, None), (0.002, 0.0), (0.08, 0.002), (0.3, 0.005)]
 )
-def test_batches_are_paced_by_the_distance(
+def test_gap_between_batches_depends_on_the_round_trip_time(
     round_trip: float, gap: float | None
 ) -> None:
     group = cluster()
@@ -145,7 +145,7 @@ def test_one_distant_follower_does_not_change_the_pace() -> None:
     ("names", "reader", "round_trips"),
     [("abc", "a", 1), ("abc", "b", 1), ("abcde", "a", 1), ("abcde", "b", 2)],
 )
-def test_round_trips_of_overlapping_reads(
+def test_overlapping_reads_take_no_extra_round_trips(
     names: str, reader: str, round_trips: int
 ) -> None:
     group = cluster(names)

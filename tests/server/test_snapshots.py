@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 
     from hraftd.raft.messages import Piece, Snapshot
 
-#: Nothing is taken unless a test asks for it, and no entry stays behind it.
+#: Snapshots are taken only when a test asks for one, and keep no trailing entries.
 ON_DEMAND = SnapshotPolicy(1 << 30, 1 << 40, 0, 0)
 
 
 class SnapshotsTestCase(SynchronousTestCase):
     """A group of servers that keep journals; a leads."""
 
-    #: Of every server.
+    #: The settings of every server.
     policy = ON_DEMAND
     timing = Timing()
     names: Sequence[str] = "abc"
@@ -68,7 +68,7 @@ class SnapshotsTestCase(SynchronousTestCase):
         return self.successResultOf(self.group.settled(taken))
 
     def be_level(self, ticks: int = 400) -> None:
-        """Let time pass until all have applied the same; check that it is."""
+        """Tick until all servers have applied the same entries; compare the states."""
         servers = self.group.servers.values()
 
         def is_level() -> bool:
@@ -94,8 +94,7 @@ class EntryThresholdTests(AloneTestCase):
 
     policy = SnapshotPolicy(10, 1 << 40, 3, 1 << 40)
 
-    def test_taken_when_due(self) -> None:
-        """It is taken with the tenth entry, not before, and again ten entries later."""
+    def test_snapshot_is_taken_every_ten_entries(self) -> None:
         status = self.a.status()
         self.write(9 - status.last_applied)
         self.group.ticks(5)
@@ -112,8 +111,9 @@ class EntryThresholdTests(AloneTestCase):
         assert self.a.status().snapshot_index == 20
         assert [one.last_index for one in self.disk.compacted] == [10, 20]
 
-    def test_what_it_says(self) -> None:
-        """A snapshot has term, configuration and state of its last entry."""
+    def test_snapshot_has_the_term_configuration_and_state_of_its_last_entry(
+        self,
+    ) -> None:
         self.write(12)
         self.group.ticks(5)
         snapshot = self.disk.compacted[0]
@@ -127,22 +127,21 @@ class EntryThresholdTests(AloneTestCase):
         )
         assert self.journal.being_read == 0
 
-    def test_busy(self) -> None:
-        """While one is taken no other is begun, however many entries come."""
+    def test_no_second_snapshot_starts_while_one_is_being_taken(self) -> None:
         self.disk.hold("snapshot")
         self.write(40)
         assert self.journal.being_read == 1
         self.disk.release()
         self.group.ticks(10)
-        # What came meanwhile is enough for another one.
+        # Enough entries arrived in the meantime for another snapshot.
         assert [one.last_index for one in self.disk.compacted] == [
             10,
             self.a.status().last_applied,
         ]
 
     @patch("hraftd.server.snapshots._SMALL_BYTES", 0)
-    def test_full_disk(self) -> None:
-        """Then one is only taken on demand, if there is room, and keeps no old log."""
+    def test_full_disk_allows_snapshots_only_on_demand(self) -> None:
+        """The snapshot is taken only if it fits, and keeps no trailing entries."""
         self.a.free_disk_bytes = 100
         self.write(20)
         self.group.ticks(5)
@@ -159,8 +158,7 @@ class ByteThresholdTests(AloneTestCase):
 
     policy = SnapshotPolicy(1 << 30, 10_000, 1 << 30, 5_000, expansion_factor=0)
 
-    def test_taken_when_due(self) -> None:
-        """It is taken when the entries have so many bytes, and again after as many."""
+    def test_snapshot_is_taken_whenever_the_byte_threshold_is_reached(self) -> None:
         for _ in range(9):
             self.propose(1000)
         assert self.disk.compacted == []
@@ -178,8 +176,9 @@ class LargeStateTests(AloneTestCase):
 
     policy = SnapshotPolicy(10, 1 << 40, 3, 1 << 40, expansion_factor=2.0)
 
-    def test_when_the_log_is_as_large(self) -> None:
-        """Ten entries make the next one due, but only with a log twice as large."""
+    def test_next_snapshot_waits_until_the_log_is_twice_the_size_of_the_state(
+        self,
+    ) -> None:
         self.write(9 - self.a.status().last_applied)
         self.propose(20_000)
         (first,) = self.disk.compacted
@@ -194,10 +193,9 @@ class LargeStateTests(AloneTestCase):
 
 
 class OnDemandTests(AloneTestCase):
-    """A snapshot is taken because somebody wants one."""
+    """A snapshot is taken on request."""
 
-    def test_now(self) -> None:
-        """It holds everything that is applied, and takes the place of the log."""
+    def test_snapshot_holds_all_applied_entries_and_replaces_the_log(self) -> None:
         last = self.write(5)
         taken = self.a.take_snapshot()
         self.assertNoResult(taken)
@@ -210,8 +208,7 @@ class OnDemandTests(AloneTestCase):
         assert status.first_log_index == last + 1
         assert self.disk.load().entries == ()
 
-    def test_nothing_new(self) -> None:
-        """If nothing was applied since, the latest is the answer."""
+    def test_latest_snapshot_is_returned_if_nothing_was_applied_since(self) -> None:
         self.write()
         first = self.take()
         assert self.successResultOf(self.a.take_snapshot()) is first
@@ -219,12 +216,11 @@ class OnDemandTests(AloneTestCase):
         self.write()
         assert self.take().last_index == first.last_index + 1
 
-    def test_nothing_at_all(self) -> None:
-        """A server that has applied nothing yet has nothing to take."""
+    def test_snapshot_is_impossible_before_anything_is_applied(self) -> None:
         fresh = self.group.start("x")
         self.failureResultOf(fresh.take_snapshot(), SnapshotImpossible)
 
-    def test_while_one_is_taken(self) -> None:
+    def test_concurrent_requests_share_one_snapshot(self) -> None:
         self.write(3)
         self.disk.hold("snapshot")
         first = self.a.take_snapshot()
@@ -235,8 +231,7 @@ class OnDemandTests(AloneTestCase):
         assert self.successResultOf(first) is self.successResultOf(second)
         assert len(self.disk.compacted) == 1
 
-    def test_cancelled(self) -> None:
-        """A client that gives up cancels neither the snapshot nor other clients."""
+    def test_cancelling_affects_neither_the_snapshot_nor_other_clients(self) -> None:
         self.write(3)
         first, second = self.a.take_snapshot(), self.a.take_snapshot()
         first.cancel()
@@ -245,8 +240,8 @@ class OnDemandTests(AloneTestCase):
         self.successResultOf(second)
         assert self.group.failures == []
 
-    def test_it_is_of_the_moment_when_it_began(self) -> None:
-        """What is applied while it is written is not in it, and stays in the log."""
+    def test_snapshot_excludes_entries_applied_while_it_is_written(self) -> None:
+        """Those entries stay in the log."""
         last = self.write(5)
         self.disk.hold("snapshot")
         taken = self.a.take_snapshot()
@@ -261,8 +256,7 @@ class OnDemandTests(AloneTestCase):
             range(last + 1, last + 6)
         )
 
-    def test_others_run_between_two_pieces(self) -> None:
-        """The reactor runs between two pieces, however fast the disk is."""
+    def test_reactor_runs_between_pieces_however_fast_the_disk_is(self) -> None:
         self.write(5)
         beats: list[int] = []
         seen: list[int] = []
@@ -287,8 +281,7 @@ class OnDemandTests(AloneTestCase):
         assert len(seen) == 6
         assert sorted(set(seen)) == seen
 
-    def test_stopped(self) -> None:
-        """A stop ends what is under way, and answers who waits for it."""
+    def test_stopping_aborts_the_snapshot_and_answers_its_waiters(self) -> None:
         self.write(3)
         self.disk.hold("snapshot")
         taken = self.a.take_snapshot()
@@ -301,8 +294,7 @@ class OnDemandTests(AloneTestCase):
         assert self.group.failures == []
         assert not self.disk.platter.is_loaded
 
-    def test_stopped_between_two_pieces(self) -> None:
-        """A stop between two pieces closes the state machine's iterator."""
+    def test_stopping_between_pieces_closes_the_state_machines_iterator(self) -> None:
         self.write(3)
         taken = self.a.take_snapshot()
         assert self.journal.being_read == 1
@@ -312,8 +304,7 @@ class OnDemandTests(AloneTestCase):
         assert self.group.machines["a"].running.clock.getDelayedCalls() == []
         assert self.group.failures == []
 
-    def test_it_keeps_up_with_the_log(self) -> None:
-        """If the log grows fast while a piece is written, several begin together."""
+    def test_several_pieces_are_written_at_once_if_the_log_grows_fast(self) -> None:
         self.patch(snapshots, "_KEEP_UP_BYTES", 100)
         self.write(20)
         self.disk.hold("snapshot")
@@ -327,7 +318,7 @@ class OnDemandTests(AloneTestCase):
         while self.disk.waits("snapshot"):
             self.disk.finish("snapshot")
         assert self.successResultOf(taken).last_index == self.a.status().snapshot_index
-        # What is left of many when the server stops troubles nobody.
+        # Pieces that are still pending when the server stops do no harm.
         self.propose(1000)
         taken = self.a.take_snapshot()
         self.propose(1000)
@@ -340,8 +331,8 @@ class OnDemandTests(AloneTestCase):
         self.failureResultOf(taken, SnapshotImpossible)
         assert self.group.failures == []
 
-    def test_the_disk_refuses(self) -> None:
-        """A disk that does not take a piece, or the whole, ends the server, once."""
+    def test_disk_error_during_a_snapshot_stops_the_server_once(self) -> None:
+        """The error may affect one piece or the snapshot as a whole."""
         for pieces in (0, 2):
             self.setUp()
             self.write(3)
@@ -355,15 +346,16 @@ class OnDemandTests(AloneTestCase):
             assert self.group.failures == ["the disk is full"]
 
     def take_until(self, pieces: int) -> Deferred[Snapshot]:
-        """Take a snapshot; so many pieces of it are written, and the next one waits."""
+        """Start a snapshot, write ``pieces`` of its pieces, and hold the next one."""
         self.disk.hold("snapshot")
         taken = self.group.settled(self.a.take_snapshot())
         for _ in range(pieces):
             self.disk.finish("snapshot")
         return taken
 
-    def test_the_disk_refuses_at_the_end(self) -> None:
-        """Whoever wants a snapshot is answered before its failure ends the server."""
+    def test_waiters_are_answered_before_a_failed_snapshot_stops_the_server(
+        self,
+    ) -> None:
         self.write(3)
         taken = self.take_until(4)
         failed_before: list[str] = []
@@ -373,8 +365,8 @@ class OnDemandTests(AloneTestCase):
         assert failed_before == []
         assert self.group.failures == ["the disk is full"]
 
-    def test_the_state_machine_cannot(self) -> None:
-        """A state that cannot be written ends the server: its disk would fill up."""
+    def test_state_machine_error_during_a_snapshot_stops_the_server(self) -> None:
+        """Without snapshots, its disk would fill up."""
         self.write(3)
         self.patch(self.journal, "snapshot", one_piece_and_no_more)
         taken = self.a.take_snapshot()
@@ -391,8 +383,8 @@ def one_piece_and_no_more() -> Generator[bytes, None, None]:
 class RestartTests(AloneTestCase):
     policy = SnapshotPolicy(10, 1 << 40, 3, 1 << 40)
 
-    def test_the_same_state(self) -> None:
-        """It has the same state and configuration again, applied once, and goes on."""
+    def test_restart_restores_the_same_state_and_configuration(self) -> None:
+        """Each entry is applied once, and the server keeps working."""
         self.write(25)
         self.group.ticks(5)
         before, journal = self.a.status(), list(self.journal.applied)
@@ -412,8 +404,7 @@ class RestartTests(AloneTestCase):
         assert self.group.stores["a"].applied[: len(journal)] == journal
         assert again.status().snapshot_index == 30
 
-    def test_none_is_taken_halfway(self) -> None:
-        """Of a log that is applied in many portions one is taken, at its end."""
+    def test_snapshot_is_taken_only_after_the_whole_log_is_replayed(self) -> None:
         group = Group(policy=self.policy, make_store=Journal)
         log = [Entry(index, 1, b"%d" % index) for index in range(2, 3 * MAX_COMMITTED)]
         first = Entry(1, 1, Configuration((member("a"),)))
@@ -424,8 +415,7 @@ class RestartTests(AloneTestCase):
         group.until(lambda: again.status().snapshot_index > 0)
         assert [one.last_index for one in disk.compacted] == [log[-1].index + 1]
 
-    def test_a_state_that_it_cannot_read(self) -> None:
-        """A snapshot that the state machine refuses is an error at the start."""
+    def test_unreadable_snapshot_is_an_error_at_startup(self) -> None:
         self.write(3)
         self.take()
         self.group.settled(self.a.stopService())
@@ -439,14 +429,14 @@ class RestartTests(AloneTestCase):
 
 class BehindTestCase(SnapshotsTestCase):
     def leave_behind(self, server_id: str = "c", count: int = 10) -> Snapshot:
-        """Cut a server off, and put a snapshot in place of what it misses."""
+        """Disconnect a server, and compact the entries that it misses."""
         self.group.cut(server_id)
         self.write(count)
         self.group.ticks(25)
         return self.take()
 
     def hold_pieces(self) -> None:
-        """Let the leader's pieces be on their way until a test lets them arrive."""
+        """Hold the leader's pieces in transit until the test delivers them."""
         self.group.holds = lambda message: isinstance(message.request, InstallSnapshot)
 
     def let_pieces_go(self) -> None:
@@ -457,7 +447,7 @@ class BehindTestCase(SnapshotsTestCase):
         return self.group.sent_by("a", InstallSnapshot)
 
     def let_c_install_but_not_save(self) -> Snapshot:
-        """Let c have all of the snapshot, and its disk be slow with the last of it."""
+        """Deliver the whole snapshot to c, but hold its last write to disk."""
         snapshot = self.leave_behind()
         disk, c = self.group.disk("c"), self.group.servers["c"]
         self.group.heal()
@@ -476,8 +466,8 @@ class BehindTestCase(SnapshotsTestCase):
 class FollowerTests(BehindTestCase):
     """A follower that is too far behind is sent a snapshot; see ``snapshots.txt``."""
 
-    def test_comes_back(self) -> None:
-        """It gets the snapshot and what came after, while writes go on."""
+    def test_returning_follower_gets_the_snapshot_and_later_entries(self) -> None:
+        """Writes continue during the transfer."""
         snapshot = self.leave_behind()
         self.group.heal()
         for _ in range(20):
@@ -486,7 +476,7 @@ class FollowerTests(BehindTestCase):
         status = self.group.servers["c"].status()
         assert status.snapshot_index == snapshot.last_index
         assert self.group.disk("c").load().snapshot == snapshot
-        # Each piece once.
+        # Each piece is sent once.
         offsets = [request.piece.offset for request in self.pieces_sent()]
         assert offsets == sorted(set(offsets))
         assert self.group.failures == []
@@ -502,8 +492,7 @@ class FollowerTests(BehindTestCase):
         assert self.pieces_sent()[-1].done
         assert self.group.stores["c"].applied == self.group.stores["a"].applied
 
-    def test_bytes_are_counted_from_it(self) -> None:
-        """What came before an installed snapshot does not make the next one due."""
+    def test_byte_threshold_counts_from_the_installed_snapshot(self) -> None:
         c, disk = self.group.servers["c"], self.group.disk("c")
         self.group.settled(c.stopService())
         policy = SnapshotPolicy(1 << 30, 5_000, 0, 0, expansion_factor=0)
@@ -518,8 +507,8 @@ class FollowerTests(BehindTestCase):
         self.propose(1_000)
         assert len(disk.compacted) == 1
 
-    def test_due_while_an_installed_one_is_saved(self) -> None:
-        """Not even one that is due is taken then: the leader's replaces it."""
+    def test_no_snapshot_is_taken_while_an_installed_one_is_being_saved(self) -> None:
+        """Even a snapshot that is due is skipped, because the leader's replaces it."""
         disk = self.group.disk("c")
         disk.hold("snapshot")
         self.group.settled(self.group.servers["c"].stopService())
@@ -535,8 +524,8 @@ class FollowerTests(BehindTestCase):
         disk.release()
         self.be_level()
 
-    def test_a_piece_that_it_cannot_restore(self) -> None:
-        """A server that cannot read the leader's state ends, and says so once."""
+    def test_piece_that_cannot_be_restored_stops_the_server(self) -> None:
+        """The error is reported once."""
         self.leave_behind()
         self.group.stores["c"].refused = b"journal"
         before = list(self.group.stores["c"].applied)
@@ -551,10 +540,10 @@ class FollowerTests(BehindTestCase):
 
 
 class OvertakenTests(BehindTestCase):
-    """A snapshot from the leader comes while this server takes its own."""
+    """A snapshot from the leader arrives while this server is taking its own."""
 
     def take_at_c(self, pieces: int) -> None:
-        """Let c write so many pieces of its own, with the next on its way to disk."""
+        """Let c write ``pieces`` pieces of its own snapshot, and hold the next one."""
         self.write(3)
         self.group.disk("c").hold("snapshot")
         self.taken = self.group.servers["c"].take_snapshot()
@@ -565,7 +554,7 @@ class OvertakenTests(BehindTestCase):
         assert self.group.disk("c").waits("snapshot")
 
     def install_at_c(self) -> Snapshot:
-        """Let c have a later one from the leader."""
+        """Deliver a later snapshot from the leader to c."""
         snapshot = self.leave_behind()
         self.group.heal()
         self.group.until(lambda: self.group.servers["c"].status().snapshot_index > 0)
@@ -586,8 +575,8 @@ class OvertakenTests(BehindTestCase):
         self.write()
         assert self.take("c").last_index > snapshot.last_index
 
-    def test_wherever_it_was(self) -> None:
-        """It is given up before its first piece, between two, and at its very end."""
+    def test_own_snapshot_is_abandoned_at_any_stage_for_the_leaders(self) -> None:
+        """The stages are before the first piece, between pieces, and at the end."""
         for pieces in (0, 2, 4):
             self.setUp()
             self.take_at_c(pieces)
@@ -597,12 +586,14 @@ class OvertakenTests(BehindTestCase):
 
 
 class PostponementTests(BehindTestCase):
-    """While a follower is sent a snapshot the next one waits, but not for ever."""
+    """While a follower receives a snapshot, the next one is postponed for a time."""
 
     policy = SnapshotPolicy(20, 2_000, 0, 0)
 
-    def test_until_the_log_has_outgrown_it(self) -> None:
-        """It waits until the log exceeds four thresholds and the snapshot's bytes."""
+    def test_snapshot_is_postponed_until_the_log_outgrows_the_one_being_sent(
+        self,
+    ) -> None:
+        """The log must exceed both four times the threshold and the snapshot's size."""
         self.leave_behind()
         self.hold_pieces()
         self.group.heal()
@@ -626,8 +617,9 @@ class SlowFollowerTests(BehindTestCase):
 
     timing = Timing(memory_entries=4)
 
-    def test_entries_from_disk(self) -> None:
-        """They are read back for it, as few as it needs; no snapshot is sent."""
+    def test_needed_entries_are_read_from_disk_instead_of_sending_a_snapshot(
+        self,
+    ) -> None:
         self.group.cut("c")
         behind = self.group.servers["c"].status().last_log_index
         self.disk.read.clear()
@@ -640,8 +632,9 @@ class SlowFollowerTests(BehindTestCase):
         assert set(sizes) == {self.timing.max_append_bytes}
         assert self.pieces_sent() == []
 
-    def test_compacted_meanwhile(self) -> None:
-        """If the entries are compacted before they are read, a snapshot is sent."""
+    def test_snapshot_is_sent_if_entries_are_compacted_before_they_are_read(
+        self,
+    ) -> None:
         self.group.cut("c")
         self.write(30)
         self.disk.hold("read")
@@ -654,8 +647,8 @@ class SlowFollowerTests(BehindTestCase):
         assert self.group.failures == []
         assert self.group.servers["c"].status().snapshot_index == snapshot.last_index
 
-    def test_the_disk_does_not_give_them(self) -> None:
-        """A leader whose disk cannot read its own log ends, once."""
+    def test_leader_stops_if_it_cannot_read_its_own_log(self) -> None:
+        """The error is reported once."""
         self.group.cut("c")
         self.write(30)
         self.disk.hold("read")
@@ -665,8 +658,7 @@ class SlowFollowerTests(BehindTestCase):
         assert self.group.failures == ["the disk is gone"]
         self.failureResultOf(self.a.propose(b"x"), Stopped)
 
-    def test_stopped_while_they_are_read(self) -> None:
-        """After a stop the results of reading for a follower are ignored."""
+    def test_reads_for_a_follower_are_ignored_after_a_stop(self) -> None:
         self.group.cut("c")
         self.write(30)
         disk = self.disk
@@ -675,7 +667,7 @@ class SlowFollowerTests(BehindTestCase):
         self.group.ticks(10)
         assert disk.waits("read") == 1
         self.group.settled(self.a.stopService())
-        # The storage is closed, and says so.
+        # The storage reports that it is closed.
         disk.release()
         self.group.ticks(2)
         assert self.group.failures == []

@@ -1,4 +1,4 @@
-"""What a server tells about itself and its cluster."""
+"""What a server reports about itself and its cluster."""
 
 from __future__ import annotations
 
@@ -35,8 +35,7 @@ class StatusTests(SynchronousTestCase):
         (found,) = [one for one in status.members if one.server.id == server_id]
         return found
 
-    def test_leader(self) -> None:
-        """A leader knows how each member stands, and when it answered."""
+    def test_leader_reports_each_members_progress_and_last_contact(self) -> None:
         status = self.a.status()
         assert (status.server_id, status.role) == ("a", "leader")
         assert status.cluster_id == self.a.cluster_id
@@ -52,8 +51,7 @@ class StatusTests(SynchronousTestCase):
             status.last_log_index
         ] * 3
 
-    def test_contact(self) -> None:
-        """The seconds since a member answered grow while it is silent."""
+    def test_time_since_last_contact_grows_while_a_member_is_silent(self) -> None:
         last = self.a.status().last_log_index
         self.group.cut("n")
         self.group.ticks(40)
@@ -70,8 +68,7 @@ class StatusTests(SynchronousTestCase):
         assert (gone.match_index, there.match_index) == (last, last + 1)
         assert self.a.status().last_contact == 0.0
 
-    def test_follower(self) -> None:
-        """A follower knows who leads, its links, and since when it hears nothing."""
+    def test_follower_reports_its_leader_links_and_last_contact(self) -> None:
         self.group.cut("a")
         self.group.ticks(10)
         status = self.b.status()
@@ -85,8 +82,7 @@ class StatusTests(SynchronousTestCase):
         assert [one.match_index for one in status.members] == [None] * 3
         assert [one.last_contact for one in status.members] == [None] * 3
 
-    def test_without_a_leader(self) -> None:
-        """A server without a leader shows that it campaigns, and names no leader."""
+    def test_server_without_a_leader_reports_that_it_is_campaigning(self) -> None:
         self.group.cut("a")
         self.group.until(lambda: self.b.status().role == "pre-candidate")
         status = self.b.status()
@@ -97,7 +93,7 @@ class StatusTests(SynchronousTestCase):
         assert self.a.status().role in ("follower", "pre-candidate")
         assert self.n.status().role == "nonvoter"
 
-    def test_a_new_leader_counts_only_those_that_it_has_heard_from(self) -> None:
+    def test_new_leader_counts_only_members_that_it_has_heard_from(self) -> None:
         """If a voter dies just before an election, the leader never counts it."""
         self.group.join("c")
         self.group.kill("c")
@@ -107,8 +103,8 @@ class StatusTests(SynchronousTestCase):
             self.group.ticks(1)
         assert tolerated == 0
 
-    def test_changes_are_reported(self) -> None:
-        """Listeners are called with each change of role, and find the new one."""
+    def test_listeners_are_notified_of_each_role_change(self) -> None:
+        """They see the new role when they are called."""
         seen: list[tuple[str, str | None]] = []
 
         def tell() -> None:
@@ -128,8 +124,8 @@ class StatusTests(SynchronousTestCase):
     ("seconds", "bound"),
     [(0.0, 0.0001), (0.0001, 0.0001), (0.00011, 0.00025), (10.0, 10.0), (10.1, inf)],
 )
-def test_a_duration_is_in_its_bucket(seconds: float, bound: float) -> None:
-    """A bucket holds what took no longer than its bound, like Prometheus' ``le``."""
+def test_duration_is_recorded_in_the_right_bucket(seconds: float, bound: float) -> None:
+    """A bucket holds durations up to its bound, like Prometheus' ``le``."""
     durations = Durations()
     durations.record(seconds)
     cumulated = durations.cumulated()
@@ -137,8 +133,8 @@ def test_a_duration_is_in_its_bucket(seconds: float, bound: float) -> None:
     assert durations.total == seconds
 
 
-def test_buckets_are_cumulated() -> None:
-    """Each counts all before it as well, and the last one counts everything."""
+def test_buckets_are_cumulative() -> None:
+    """Each bucket includes the earlier ones, and the last counts everything."""
     durations = Durations()
     for bound in (*BOUNDS, 11.0):
         durations.record(bound)
@@ -149,15 +145,14 @@ def test_buckets_are_cumulated() -> None:
 
 
 class CountsTests(SynchronousTestCase):
-    """The counts of real servers, and what waits at them."""
+    """The statistics and backlog of running servers."""
 
     def setUp(self) -> None:
         self.group = Group()
         self.server = self.group.first("node0")
         self.disk = self.group.disk("node0")
 
-    def test_elections(self) -> None:
-        """Elections and leaders are counted: those asked for, those won, those seen."""
+    def test_elections_started_and_won_and_leaders_seen_are_counted(self) -> None:
         counts = self.server.counts
         assert (counts.elections_started, counts.elections_won) == (1, 1)
         assert counts.leader_changes == 1
@@ -170,8 +165,7 @@ class CountsTests(SynchronousTestCase):
         self.group.until(lambda: self.server.status().leader == member("node1"))
         assert (counts.elections_won, counts.leader_changes) == (1, 2)
 
-    def test_sync(self) -> None:
-        """A sync lasts from the moment when the disk gets a batch until it has it."""
+    def test_sync_time_covers_a_batch_from_submission_to_completion(self) -> None:
         sync, before = self.server.counts.sync, self.server.counts.entries_synced
         times = sum(sync.counts)
         self.disk.hold()
@@ -185,12 +179,11 @@ class CountsTests(SynchronousTestCase):
         self.disk.release()
         assert self.server.backlog().save_seconds == 0.0
         assert sync.total - total == pytest.approx(0.3)
-        # In one batch all that came in one turn.
+        # All entries from one turn are in one batch.
         assert sum(sync.counts) == times + 1
         assert self.server.counts.entries_synced == before + 3
 
-    def test_backlog(self) -> None:
-        """Unsynced entries and waiting proposals are counted until they are done."""
+    def test_backlog_counts_unsynced_entries_and_pending_proposals(self) -> None:
         idle = self.server.backlog()
         assert (idle.proposals, idle.unsynced_entries, idle.unsynced_bytes) == (0, 0, 0)
         self.disk.hold()
@@ -206,8 +199,8 @@ class CountsTests(SynchronousTestCase):
             self.successResultOf(one)
         assert self.server.backlog() == idle
 
-    def test_reads_that_wait(self) -> None:
-        """Reads count while they wait: here for a majority, there for the leader."""
+    def test_backlog_counts_waiting_reads(self) -> None:
+        """The leader waits for a majority, and a follower waits for the leader."""
         follower = self.group.join("node1")
         assert follower.backlog().reads == 0
         self.group.holds = lambda message: isinstance(message.request, ReadIndex)
@@ -221,8 +214,7 @@ class CountsTests(SynchronousTestCase):
             self.successResultOf(barrier)
         assert follower.backlog().reads == 0
 
-    def test_apply(self) -> None:
-        """Each entry that is applied counts, and so does each turn that applies any."""
+    def test_applied_entries_and_the_turns_that_apply_them_are_counted(self) -> None:
         before = self.server.counts.entries_applied
         times = sum(self.server.counts.apply.counts)
         for key in "abcde":
@@ -233,8 +225,7 @@ class CountsTests(SynchronousTestCase):
         self.group.ticks(10)
         assert sum(self.server.counts.apply.counts) == times + 1
 
-    def test_a_snapshot_that_is_being_installed(self) -> None:
-        """The backlog can be read while a snapshot replaces the log."""
+    def test_backlog_can_be_read_while_a_snapshot_is_being_installed(self) -> None:
         group = Group(policy=SnapshotPolicy(trailing_entries=0, trailing_bytes=0))
         leader = group.first("node0")
         for number in range(50):

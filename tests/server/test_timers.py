@@ -1,4 +1,4 @@
-"""When ticks come, and what a server is told after a pause."""
+"""When ticks fire, and how a server is notified after a pause."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from twisted.internet.task import Clock
 
 from hraftd.server.timers import TICK, Ticker
 
-#: So many ticks without one are a long time.
+#: A pause of this many ticks counts as long.
 LONGEST = 20
 
-#: The process runs so often, in ticks, unless it stands still.
+#: How often the process runs, in ticks, unless it is paused.
 STEP = 0.1
 
 
@@ -19,7 +19,7 @@ class Ticked:
         self.clock = Clock()
         self.ticks: list[float] = []
         self.sleeps: list[float] = []
-        #: Whether the next one is to be the last.
+        #: Whether the next tick stops the ticker.
         self.stops = False
         self.ticker = Ticker(
             self.clock, tick=self.tick, slept=self.slept, longest=LONGEST
@@ -35,7 +35,7 @@ class Ticked:
         self.sleeps.append(self.clock.seconds() / TICK)
 
     def stand_still(self, ticks: float) -> None:
-        """Let the process run again only after so many ticks."""
+        """Pause the process for ``ticks`` ticks."""
         self.clock.advance(TICK * ticks)
 
     def run(self, ticks: float) -> None:
@@ -44,7 +44,7 @@ class Ticked:
 
 
 def at(*ticks: float) -> object:
-    """Return what equals these moments, as exactly as :meth:`Ticked.run` finds them."""
+    """Return a matcher for these times, within the precision of :meth:`Ticked.run`."""
     return pytest.approx(ticks, abs=1.5 * STEP)
 
 
@@ -67,8 +67,7 @@ def test_missed_ticks_are_not_made_up_for() -> None:
     assert not ticked.sleeps
 
 
-def test_a_long_pause_is_told() -> None:
-    """After a long pause the server is told of it instead of getting a tick."""
+def test_long_pause_is_reported_instead_of_a_tick() -> None:
     ticked = Ticked()
     ticked.run(1.5)
     ticked.stand_still(LONGEST)
@@ -77,8 +76,8 @@ def test_a_long_pause_is_told() -> None:
     assert ticked.ticks == at(1, LONGEST + 2)
 
 
-def test_none_comes_once_it_is_stopped() -> None:
-    """Nothing is left to be called later, even if a tick is what stops it."""
+def test_no_tick_fires_after_the_ticker_is_stopped() -> None:
+    """No delayed call is left, even if a tick is what stops the ticker."""
     ticked = Ticked()
     ticked.ticker.stop()
     assert not ticked.clock.getDelayedCalls()

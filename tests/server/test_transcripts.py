@@ -1,4 +1,4 @@
-"""Servers, and what their clients hear, in the language of ``tests/scenarios``."""
+"""Transcripts of servers and their clients, in the format of ``tests/scenarios``."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ HERE = Path(__file__).parent
 
 
 @pytest.mark.parametrize("name", sorted(path.name for path in HERE.glob("*.txt")))
-def test_transcript(name: str, request: pytest.FixtureRequest) -> None:
-    """Each command comes to what is written below it."""
+def test_transcript_matches_the_actual_output(
+    name: str, request: pytest.FixtureRequest
+) -> None:
     check(HERE / name, request)

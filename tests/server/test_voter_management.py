@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
     from hraftd.server.raft_server import RaftServer
 
-#: Seconds after which the tests take a member for dead, and for gone.
+#: Seconds of silence after which a member counts as dead, and as gone for good.
 DEAD = 2.0
 GONE = 10.0
 
 
 @pytest.mark.parametrize("seconds", [-1.0, 0.5, float("nan")])
-def test_a_silence_that_restarts_are_not_taken_for(seconds: float) -> None:
-    """A silence that is too short is refused; 0 means never."""
+def test_too_short_a_dead_after_time_is_refused(seconds: float) -> None:
+    """A restart must not be mistaken for death. 0 means never."""
     with pytest.raises(ValueError, match=r"dead_after is .*at least 1 second"):
         VotePolicy(dead_after=seconds)
     assert VotePolicy() == VotePolicy(0, 0)
@@ -66,7 +66,7 @@ class VoteCase(SynchronousTestCase):
 
 class VoteTests(VoteCase):
     def test_dead_members_are_replaced_one_after_the_other(self) -> None:
-        """Members die and others join, again and again; the cluster works on."""
+        """Members repeatedly die and others join, and the cluster keeps working."""
         self.die("c")
         for dead, newcomer in zip("cdef", "defg", strict=True):
             joined = self.add(newcomer)
@@ -80,8 +80,7 @@ class VoteTests(VoteCase):
             self.die(newcomer)
         assert self.a.counts.votes_taken == 4
 
-    def test_a_restart_in_between(self) -> None:
-        """The newcomer gets an additional vote if the silent voter answers again."""
+    def test_newcomer_gets_an_additional_vote_if_the_silent_voter_returns(self) -> None:
         self.group.cut("c")
         self.seconds(0.6)
         joined = self.add("d")
@@ -95,8 +94,8 @@ class VoteTests(VoteCase):
         assert self.voters() == "abcd"
         assert not any(one.waits_for for one in self.a.status().members)
 
-    def test_one_of_four(self) -> None:
-        """Of four, a dead one loses its vote: then another may fail, and another."""
+    def test_dead_voter_out_of_four_loses_its_vote(self) -> None:
+        """The cluster can then tolerate another failure, and another after that."""
         self.successResultOf(self.joined("d"))
         assert self.a.status().failures_tolerated == 1
         self.die("d")
@@ -111,8 +110,7 @@ class VoteTests(VoteCase):
         self.group.until(lambda: joined.called)
         return joined
 
-    def test_it_returns(self) -> None:
-        """A member that lost its vote has its data, and gets a vote again."""
+    def test_returning_member_keeps_its_data_and_regains_a_vote(self) -> None:
         self.die("c")
         self.successResultOf(self.joined("d"))
         assert self.voters() == "abd"
@@ -122,20 +120,20 @@ class VoteTests(VoteCase):
         self.group.until(lambda: self.voters() == "abcd")
         assert self.group.failures == []
 
-    def test_a_pause_is_no_silence(self) -> None:
-        """A leader whose process was suspended has heard nobody, and blames nobody."""
+    def test_suspended_leader_does_not_consider_its_members_dead(self) -> None:
         joined = self.add("d")
         self.group.until(lambda: joined.called)
         term = self.a.status().term
-        # All pause, so that it leads on.
+        # All servers pause, so the leader stays the same.
         self.group.suspend("abcd", 100 * DEAD)
         self.seconds(1)
         assert self.voters(self.group.leader()) == "abcd"
         assert self.a.status().term == term
         assert self.a.counts.votes_taken == 0
 
-    def test_gone_for_good(self) -> None:
-        """A member without a vote is removed after a long silence; a voter never is."""
+    def test_long_silence_removes_a_member_without_a_vote_but_never_a_voter(
+        self,
+    ) -> None:
         self.die("c")
         self.successResultOf(self.joined("d"))
         self.die("d")
@@ -155,8 +153,7 @@ class VoteTests(VoteCase):
 
 
 class LogTests(VoteCase):
-    def test_what_the_log_says(self) -> None:
-        """The log names who is missing and how many failures the cluster tolerates."""
+    def test_log_reports_missing_members_and_the_failures_tolerated(self) -> None:
         self.seconds(1)
         with capturedLogs() as events:
             self.die("c")
@@ -178,8 +175,8 @@ class LogTests(VoteCase):
 class SwitchedOffTests(SynchronousTestCase):
     """Without a policy, as in programs that do not ask for one."""
 
-    def test_nobody_loses_a_vote(self) -> None:
-        """A newcomer gets a vote at once, and a dead member keeps its own."""
+    def test_votes_are_never_moved_without_a_policy(self) -> None:
+        """A newcomer gets a vote immediately, and a dead member keeps its vote."""
         group = Group()
         a = group.first("a")
         for server_id in "bc":
