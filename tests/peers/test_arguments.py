@@ -1,4 +1,4 @@
-"""The types of arguments, as bytes and back."""
+"""Encoding and decoding of AMP argument types."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from hraftd.peers.schema import PeerCommand
 
 FULL = b"x" * 65535
 
-#: By type: what passes, bytes that are refused, and objects that are not written.
+#: For each type: valid values, bytes that are refused, and objects that cannot be
+#: encoded.
 VALUES: dict[amp.Argument, tuple[list[Any], list[bytes], list[Any]]] = {
     Count(): (
         [0, 1, 65536, MAX_COUNT],
@@ -45,8 +46,9 @@ VALUES: dict[amp.Argument, tuple[list[Any], list[bytes], list[Any]]] = {
 
 
 @pytest.mark.parametrize("argument", VALUES, ids=lambda one: type(one).__name__)
-def test_values(argument: amp.Argument) -> None:
-    """What servers write is read as it was; nothing else is read or written."""
+def test_valid_values_round_trip_and_invalid_ones_are_refused(
+    argument: amp.Argument,
+) -> None:
     good, bad_strings, bad_objects = VALUES[argument]
     for value in good:
         assert argument.fromString(argument.toString(value)) == value
@@ -60,7 +62,7 @@ def test_values(argument: amp.Argument) -> None:
 
 
 class Carrying(PeerCommand):
-    """A Command that carries fewer bytes there than back."""
+    """A Command with a lower size limit for its request than for its response."""
 
     arguments = [(b"entries", LongBytes(99_999))]
     response = [(b"entries", LongBytes())]
@@ -83,8 +85,9 @@ def unite(strings: dict[bytes, bytes]) -> bytes:
     ("size", "keys"),
     [(0, 1), (1, 1), (65535, 1), (65536, 2), (131070, 2), (131071, 3), (1 << 20, 17)],
 )
-def test_long_bytes(size: int, keys: int) -> None:
-    """Bytes of any length pass, in as few keys as AMP allows."""
+def test_long_bytes_are_split_over_as_few_keys_as_possible(
+    size: int, keys: int
+) -> None:
     packed = (bytes(range(251)) * (size // 251 + 1))[:size]
     strings = pieces(packed)
     assert len(strings) == keys
@@ -93,7 +96,7 @@ def test_long_bytes(size: int, keys: int) -> None:
 
 
 def test_largest_entries_fit_in_a_box() -> None:
-    """A request that may be sent is within what the other side accepts."""
+    """Any request that may be sent is within the receiver's limit."""
     strings = pieces(bytes(MAX_PACKED))
     used = sum(len(k) + len(v) + PAIR_COST for k, v in strings.items())
     others = 20 * (255 + 255 + PAIR_COST)
@@ -102,8 +105,8 @@ def test_largest_entries_fit_in_a_box() -> None:
         pieces(bytes(MAX_PACKED + 1))
 
 
-def test_too_long_to_be_read() -> None:
-    """An argument has a limit of its own, though the box has room for more."""
+def test_argument_over_its_own_limit_is_refused() -> None:
+    """The limit applies even though the box could hold more."""
     fits = pieces(bytes(99_999))
     assert Carrying.question.read(fits).entries == bytes(99_999)
     with pytest.raises(ValueError, match="exceed the limit of 99999"):
@@ -118,8 +121,7 @@ def test_too_long_to_be_read() -> None:
     )
 )
 @example({b"entries": FULL, b"entries.1": b""})
-def test_one_way_to_write(strings: dict[bytes, bytes]) -> None:
-    """Whatever is read at all is what would have been written."""
+def test_only_the_canonical_encoding_is_accepted(strings: dict[bytes, bytes]) -> None:
     try:
         packed = unite(strings)
     except (KeyError, ValueError):

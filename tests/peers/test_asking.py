@@ -1,4 +1,4 @@
-"""What a server asks another for its clients, from one end of a link to the other."""
+"""Forwarding client requests to the leader, from one end of a link to the other."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class AskingTestCase(PeersTestCase):
         return response
 
     def answer(self, number: int, outcome: Any) -> None:
-        """Let the leader be done with the request of that number."""
+        """Make the leader finish the request with this number."""
         self.leader.serving[number].callback(outcome)
         self.network.settle()
 
@@ -76,8 +76,7 @@ class AskingTestCase(PeersTestCase):
 
 
 class OutcomeTests(AskingTestCase):
-    def test_done(self) -> None:
-        """Each kind of request reaches the leader as it was, and its outcome us."""
+    def test_every_kind_of_request_and_its_outcome_arrive_unchanged(self) -> None:
         for request, outcome in (
             (WRITE, Applied(8, {"index": 8, "was": "ñ"})),
             (ClientRequest(b"x" * (8 << 20)), Applied(9, "y" * (8 << 20))),
@@ -91,8 +90,7 @@ class OutcomeTests(AskingTestCase):
             assert self.leader.asked.pop() == request
         assert self.logged() == []
 
-    def test_declined(self) -> None:
-        """What the leader declines with arrives, and the link stays."""
+    def test_leaders_refusal_is_passed_on_and_the_link_stays_open(self) -> None:
         elsewhere = Server("n3", "127.0.0.1:12003", "127.0.0.1:11003")
         for error in (NotLeader(elsewhere), errors.Overloaded("too much waits")):
             self.leader.decide = lambda _, error=error: fail(error)
@@ -102,8 +100,9 @@ class OutcomeTests(AskingTestCase):
         assert len(self.network.wires) == 1
         assert self.logged() == []
 
-    def test_leaders_bug(self) -> None:
-        """An error of the leader's own is in its log; who asked does not know more."""
+    def test_bug_in_the_leader_is_logged_there_and_not_revealed_to_the_caller(
+        self,
+    ) -> None:
         for result, kinds in (
             (lambda _: fail(ZeroDivisionError("oops")), [ZeroDivisionError]),
             (lambda _: succeed(Applied(1, object())), [TypeError, BadLocalReturn]),
@@ -114,8 +113,7 @@ class OutcomeTests(AskingTestCase):
             self.events.clear()
             self.network.advance(1.1)
 
-    def test_wrong_outcome(self) -> None:
-        """A leader that answers nonsense is cut off, with one line in the log."""
+    def test_malformed_outcome_closes_the_link_and_logs_one_line(self) -> None:
         for box in (
             {amp.ANSWER: b"2"},
             {amp.ANSWER: b"2", b"index": b"-1", b"result": b"null"},
@@ -142,10 +140,9 @@ class OutcomeTests(AskingTestCase):
 
 
 class NotReachedTests(AskingTestCase):
-    """What was not sent says so: it can safely be tried elsewhere."""
+    """A request that was never sent says so, and can safely be retried elsewhere."""
 
-    def test_no_link(self) -> None:
-        """Without an open link nothing is sent, and nothing waits for one."""
+    def test_request_fails_immediately_without_an_open_link(self) -> None:
         assert not self.peer_links.is_linked("n1")
         assert not self.peer_links.is_linked("n3")
         assert self.peer_links.is_linked("n2")
@@ -160,8 +157,8 @@ class NotReachedTests(AskingTestCase):
         assert self.peer_links.is_linked("n2")
         assert self.leader.asked == []
 
-    def test_what_cannot_be_written(self) -> None:
-        """A request that cannot be encoded fails alone, before it is sent."""
+    def test_request_that_cannot_be_encoded_fails_before_it_is_sent(self) -> None:
+        """Other requests are not affected."""
         for request in (
             ClientRequest(bytes(MAX_COMMAND + 1)),
             AddServer(Server("a/b", "a:1")),
@@ -178,10 +175,9 @@ class NotReachedTests(AskingTestCase):
 
 
 class WaitingTests(AskingTestCase):
-    """How long an answer is waited for, and what becomes of it later."""
+    """Timeouts, cancellation and late responses."""
 
-    def test_not_answered(self) -> None:
-        """Only the request that times out fails, and its late answer is dropped."""
+    def test_timeout_fails_only_that_request_and_drops_its_late_response(self) -> None:
         late, other = self.ask(seconds=5), self.ask(seconds=60)
         self.network.advance(4.9)
         self.assertNoResult(late)
@@ -194,8 +190,7 @@ class WaitingTests(AskingTestCase):
         assert len(self.network.wires) == 1
         assert self.logged() == []
 
-    def test_cancelled(self) -> None:
-        """A request can be cancelled; its answer is dropped as well."""
+    def test_response_to_a_cancelled_request_is_dropped(self) -> None:
         before = self.timers
         outcome = self.ask()
         outcome.cancel()
@@ -204,8 +199,8 @@ class WaitingTests(AskingTestCase):
         self.answer(0, Applied(1, None))
         assert self.logged() == []
 
-    def test_connection_lost(self) -> None:
-        """All outcomes are unknown then, and nothing is sent twice (fluree 1839)."""
+    def test_lost_connection_makes_all_pending_outcomes_unknown(self) -> None:
+        """No request is sent twice (fluree 1839)."""
         outcomes = [self.ask(), self.ask()]
         self.network.listen(12002, None)
         self.wire.cut(lost=True)
@@ -222,16 +217,16 @@ class WaitingTests(AskingTestCase):
 
 
 class LimitTests(AskingTestCase):
-    """How much may be unanswered."""
+    """Limits on unanswered requests."""
 
     def overloaded(self, request: LeaderRequest = WRITE) -> None:
-        """See that a request is too much."""
+        """Check that a request is refused as overloaded."""
         asked = len(self.leader.asked)
         self.failureResultOf(self.ask(request), errors.Overloaded)
         assert len(self.leader.asked) == asked, "it was sent all the same"
 
-    def test_number(self) -> None:
-        """Of 1,000 unanswered requests one has to be answered before another."""
+    def test_number_of_unanswered_requests_is_limited(self) -> None:
+        """At 1,000 unanswered requests, no more are sent until one is answered."""
         outcomes = [self.peer_links.ask("n2", WRITE, 60) for _ in range(MAX_ASKED)]
         self.network.settle()
         assert len(self.leader.asked) == MAX_ASKED
@@ -242,8 +237,8 @@ class LimitTests(AskingTestCase):
         self.assertNoResult(self.ask())
         self.overloaded()
 
-    def test_bytes(self) -> None:
-        """Nor is one sent beyond 8 MiB of them, but a single request may be larger."""
+    def test_bytes_of_unanswered_requests_are_limited(self) -> None:
+        """The limit is 8 MiB, but a single request may be larger."""
         # The boxes around them count, too.
         large = ClientRequest(bytes(MAX_ASKED_BYTES // 2 - 2000))
         self.ask(large)
@@ -259,8 +254,8 @@ class LimitTests(AskingTestCase):
             self.assertNoResult(self.ask(large))
         self.overloaded(large)
 
-    def test_given_up(self) -> None:
-        """Or else clients that retry again and again fill the leader's memory."""
+    def test_timed_out_requests_still_count_towards_the_limit(self) -> None:
+        """Otherwise clients that keep retrying would fill the leader's memory."""
         for _ in range(MAX_ASKED):
             self.peer_links.ask("n2", WRITE, 1).addErrback(lambda _: None)
         self.network.advance(1.1)
@@ -273,8 +268,7 @@ class LimitTests(AskingTestCase):
 
 
 class BesideRaftTests(AskingTestCase):
-    def test_votes_pass_by(self) -> None:
-        """With as many writes in flight as are allowed, a vote is answered."""
+    def test_vote_is_answered_with_the_maximum_of_writes_in_flight(self) -> None:
         for size in (MAX_ASKED_BYTES // MAX_ASKED, MAX_COMMAND):
             request = ClientRequest(bytes(size))
             while not (outcome := self.peer_links.ask("n2", request, 60)).called:
@@ -289,8 +283,7 @@ class BesideRaftTests(AskingTestCase):
                     serving.callback(Applied(1, None))
         assert self.network.wires == self.network.open_wires
 
-    def test_rpc_behind_a_large_request(self) -> None:
-        """Its timeout is longer while bytes before it are awaited."""
+    def test_rpc_queued_after_a_large_request_gets_a_longer_timeout(self) -> None:
         self.leader.hold = True
         for seconds, longer in ((60, 4.0), (1, 0.0)):
             large = ClientRequest(bytes(4 * ANSWER_RATE))

@@ -1,4 +1,4 @@
-"""The stream of boxes by itself."""
+"""The stream of AMP boxes, in isolation."""
 
 from __future__ import annotations
 
@@ -44,16 +44,14 @@ class BoxStreamTests(SynchronousTestCase):
         self.transport = StringTransport(lenient=True)
         self.stream.makeConnection(self.transport)
 
-    def test_sizes(self) -> None:
-        """A box counts with its keys, its values, and a surcharge for each pair."""
+    def test_box_size_counts_keys_values_and_an_overhead_per_pair(self) -> None:
         for box in (AmpBox(), AmpBox(a=b"12345"), AmpBox(bc=b"", d=b"1")):
             self.stream.dataReceived(box.serialize())
             assert self.stream.boxes.pop() == box
         assert self.stream.sizes == [0, 6 + PAIR_COST, 4 + 2 * PAIR_COST]
         assert self.stream.box_size == 0
 
-    def test_largest_box(self) -> None:
-        """A box may have just as many bytes as its limit says, and not one more."""
+    def test_box_size_limit_is_exact(self) -> None:
         fits = AmpBox(k=bytes(MAX_FIRST_BOX - PAIR_COST - 1))
         self.stream.dataReceived(fits.serialize())
         assert self.stream.boxes == [fits]
@@ -63,8 +61,7 @@ class BoxStreamTests(SynchronousTestCase):
         assert complaint == f"sent a box of more than {MAX_FIRST_BOX} bytes"
         assert self.transport.disconnected
 
-    def test_after_the_abort(self) -> None:
-        """Bytes that arrive after the connection was given up are not looked at."""
+    def test_bytes_received_after_an_abort_are_ignored(self) -> None:
         self.stream.dataReceived(b"GET / HTTP/1.1")
         assert self.stream.complaints == ["sent invalid AMP"]
         for _ in range(3):
@@ -72,8 +69,7 @@ class BoxStreamTests(SynchronousTestCase):
         assert self.stream.boxes == []
         assert len(self.stream.complaints) == 1
 
-    def test_close(self) -> None:
-        """Closing waits until the buffer is written, but not for a producer."""
+    def test_close_waits_for_the_buffer_but_not_for_a_producer(self) -> None:
         self.stream.limit_unanswered()
         assert self.transport.producer is self.stream
         self.stream.close()
@@ -82,8 +78,7 @@ class BoxStreamTests(SynchronousTestCase):
         assert self.transport.disconnecting
         assert not self.transport.disconnected
 
-    def test_both_reasons_to_pause(self) -> None:
-        """Reading goes on only when neither reason to pause is left."""
+    def test_reading_resumes_only_when_both_reasons_to_pause_are_gone(self) -> None:
         self.stream.asked(1 << 30)
         self.stream.pauseProducing()
         self.stream.answered(1 << 30)
@@ -94,8 +89,7 @@ class BoxStreamTests(SynchronousTestCase):
         self.stream.answered(1 << 30)
         assert self.transport.producerState == "producing"
 
-    def test_answered_is_forgotten(self) -> None:
-        """Requests that are answered no longer count towards the limit."""
+    def test_answered_requests_no_longer_count_towards_the_limit(self) -> None:
         for _ in range(20_000):
             self.stream.asked(300)
             assert self.transport.producerState == "producing"
@@ -104,8 +98,7 @@ class BoxStreamTests(SynchronousTestCase):
             self.stream.asked(300)
         assert self.transport.producerState == "paused"
 
-    def test_lost_while_paused(self) -> None:
-        """Bytes in the buffer are dropped when the connection is lost."""
+    def test_buffered_bytes_are_dropped_when_the_connection_is_lost(self) -> None:
         self.stream.asked(1 << 30)
         self.stream.dataReceived(AmpBox(a=b"b").serialize())
         self.stream.connectionLost(Failure(ConnectionLost()))
@@ -119,7 +112,7 @@ class BoxStreamTests(SynchronousTestCase):
 def test_boxes_are_read_as_twisted_reads_them(
     boxes: list[dict[bytes, bytes]], cuts: list[int]
 ) -> None:
-    """Boxes are read as they were written, however their bytes are cut into pieces."""
+    """The result is the same however the bytes are split into chunks."""
     data = b"".join(AmpBox(box).serialize() for box in boxes)
     assert parseString(data) == boxes
     stream = Stream()

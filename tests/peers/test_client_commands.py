@@ -1,4 +1,4 @@
-"""What a server asks the leader for its clients, as bytes and back."""
+"""Encoding and decoding of the client requests that are forwarded to the leader."""
 
 from __future__ import annotations
 
@@ -52,8 +52,7 @@ REQUESTS = [
 
 
 @pytest.mark.parametrize("request_", REQUESTS)
-def test_requests(request_: interfaces.LeaderRequest) -> None:
-    """Every argument of every Command arrives as it was sent."""
+def test_every_request_round_trips(request_: interfaces.LeaderRequest) -> None:
     command = CLIENT_COMMANDS[type(request_)]
     assert command.question.read(question_of(request_)) == request_
     assert command.__name__ == type(request_).__name__
@@ -71,28 +70,29 @@ def test_requests(request_: interfaces.LeaderRequest) -> None:
         (interfaces.TransferLeadership("n4"), 9),
     ],
 )
-def test_outcomes(request_: interfaces.LeaderRequest, outcome: Applied | int) -> None:
-    """Whatever JSON can say, however long, arrives as it was."""
+def test_any_json_outcome_round_trips_whatever_its_length(
+    request_: interfaces.LeaderRequest, outcome: Applied | int
+) -> None:
     answer = CLIENT_COMMANDS[type(request_)].answer
     assert answer.read(answer_of(request_, outcome)) == outcome
 
 
-def test_outcome_too_large() -> None:
-    """The answer is unknown then, and the write is not undone."""
+def test_oversized_outcome_is_reported_as_unknown() -> None:
+    """The write is not undone."""
     with pytest.raises(errors.LeadershipLost, match="index 7 is"):
         ClientRequest.answer.write(b"1", Applied(7, "x" * MAX_PACKED))
 
 
-def test_largest_outcome_of_a_transaction() -> None:
-    """All that a transaction may get fits. JSON needs six bytes for each of these."""
+def test_largest_transaction_result_fits_in_a_response() -> None:
+    """JSON needs six bytes for each of these characters."""
     values = ["\x00" * (1 << 20)] * 8
     outcome = Applied(7, {"succeeded": True, "results": [[each, 1] for each in values]})
     assert ClientRequest.answer.read(answer_of(REQUESTS[0], outcome)) == outcome
 
 
 @pytest.mark.parametrize("result", [None, True, False])
-def test_outcomes_as_the_first_servers_wrote_them(result: object) -> None:
-    """During an upgrade old and new servers pass writes on to each other."""
+def test_simple_outcomes_keep_the_encoding_of_the_first_release(result: object) -> None:
+    """During an upgrade, old and new servers forward writes to each other."""
     box = answer_of(REQUESTS[0], Applied(7, result))
     assert box[b"result"] == json.dumps(result).encode()
     assert ClientRequest.answer.read(box) == Applied(7, result)
@@ -111,8 +111,7 @@ def test_outcomes_as_the_first_servers_wrote_them(result: object) -> None:
         b"{} {}",
     ],
 )
-def test_wrong_outcomes(result: bytes) -> None:
-    """They are refused, and nothing else happens, however deep they are nested."""
+def test_malformed_outcomes_are_refused_however_deeply_nested(result: bytes) -> None:
     with pytest.raises(CodecError):
         ClientRequest.outcome(index=1, result=result)
 
@@ -135,8 +134,9 @@ def test_wrong_outcomes(result: bytes) -> None:
         ChangeInProgress(""),
     ],
 )
-def test_declined(error: Exception) -> None:
-    """Each reason to decline arrives with its class and its sentence, or its leader."""
+def test_refusal_round_trips_with_its_class_and_message_or_leader(
+    error: Exception,
+) -> None:
     assert isinstance(error, DECLINED)
     written = written_declined(error)
     read = read_declined(type(written)(str(written)))
@@ -149,8 +149,8 @@ def test_declined(error: Exception) -> None:
         assert type(written) not in command.fatalErrors
 
 
-def test_codes_never_change() -> None:
-    """Nodes of different versions know errors by these codes."""
+def test_error_codes_never_change() -> None:
+    """Nodes of different versions identify errors by these codes."""
     assert {
         code.decode(): kind.__name__ for kind, code in ReadIndex.errors.items()
     } == {
@@ -168,8 +168,8 @@ def test_codes_never_change() -> None:
     }
 
 
-def test_sentence() -> None:
-    """A sentence can neither fake a line in a log nor be too long for a box."""
+def test_error_message_is_sanitised_and_truncated() -> None:
+    """A message must not be able to forge a log line or overflow a box."""
     wild = errors.NoSuchServer("no such\n[critical] \x1b[2J" + "x" * 100_000)
     for convert in (written_declined, read_declined):
         text = str(convert(wild))
@@ -190,14 +190,14 @@ def test_sentence() -> None:
         '{"http":"","id":"b","raft":"b:1","suffrage":"voter"}]}',
     ],
 )
-def test_wrong_leader(text: str) -> None:
-    """Anything but one leader or none, in the one form there is, is refused."""
+def test_malformed_leader_in_a_refusal_is_rejected(text: str) -> None:
+    """Only the canonical encoding of one leader, or of none, is accepted."""
     with pytest.raises(CodecError):
         read_declined(LeaderElsewhere(text))
 
 
-def test_what_is_unanswered_leaves_room() -> None:
-    """Whatever else is asked, a peer still reads requests for its vote."""
+def test_forwarded_requests_cannot_exhaust_a_peers_read_limit() -> None:
+    """However many requests are forwarded, the peer still reads vote requests."""
     pairs = 3 + MAX_ASKED_BYTES // amp.MAX_VALUE_LENGTH
     many = MAX_ASKED_BYTES + MAX_ASKED * (QUESTION_COST + 3 * (PAIR_COST + 64))
     one = MAX_COMMAND + QUESTION_COST + 3 * pairs * (PAIR_COST + 64)

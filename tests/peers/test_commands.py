@@ -1,4 +1,4 @@
-"""The Commands between servers, as bytes and back."""
+"""Encoding and decoding of the Commands between servers."""
 
 from __future__ import annotations
 
@@ -62,8 +62,7 @@ def install(
         messages.TimeoutNow(3, "n1"),
     ],
 )
-def test_requests(request_: messages.Request) -> None:
-    """Every Argument of each RPC box arrives as it was sent."""
+def test_every_rpc_request_round_trips(request_: messages.Request) -> None:
     assert RPCS[type(request_)].question.read(question_of(request_)) == request_
 
 
@@ -84,14 +83,15 @@ def test_requests(request_: messages.Request) -> None:
         (messages.TimeoutNow(3, "n1"), messages.TimeoutNowResponse(4)),
     ],
 )
-def test_responses(request_: messages.Request, response: messages.Response) -> None:
-    """Every Result of each RPC box arrives as it was sent."""
+def test_every_rpc_response_round_trips(
+    request_: messages.Request, response: messages.Response
+) -> None:
     box = answer_of(request_, response)
     assert RPCS[type(request_)].answer.read(box) == response
 
 
 def test_largest_piece_fits_in_a_box() -> None:
-    """The largest piece beside the largest configuration is within a box's limit."""
+    """The largest piece and the largest configuration fit in one box together."""
     box = question_of(install(bytes(MAX_PACKED)))
     used = sum(len(key) + len(value) + PAIR_COST for key, value in box.items())
     parts = MAX_CONFIGURATION // amp.MAX_VALUE_LENGTH + 1
@@ -110,14 +110,13 @@ def test_largest_piece_fits_in_a_box() -> None:
         {b"configuration": b'{"servers": []}'},
     ],
 )
-def test_impossible_snapshot(change: dict[bytes, bytes]) -> None:
-    """None is of nothing, at no index, in no term, or of no configuration."""
+def test_impossible_snapshot_metadata_is_refused(change: dict[bytes, bytes]) -> None:
+    """A snapshot needs a non-zero size, index and term, and a valid configuration."""
     with pytest.raises(ValueError, match=r"configuration|cannot end"):
         InstallSnapshot.question.read(question_of(install()) | change)
 
 
-def test_entries_beyond_the_last_index() -> None:
-    """Entries whose indexes the disk could not hold are refused."""
+def test_entries_beyond_the_largest_storable_index_are_refused() -> None:
     request = messages.AppendEntries(3, "n1", MAX_COUNT, 3, ENTRIES, 0)
     with pytest.raises(CodecError):
         AppendEntries.question.read(question_of(request))
@@ -135,14 +134,15 @@ def test_entries_beyond_the_last_index() -> None:
         (Versions(5, 4), Versions(0, 0), None),
     ],
 )
-def test_versions(ours: Versions, theirs: Versions, common: int | None) -> None:
-    """Both sides use the newest version that both speak, and find the same one."""
+def test_both_sides_agree_on_the_newest_common_version(
+    ours: Versions, theirs: Versions, common: int | None
+) -> None:
     assert ours.common(theirs) == common
     assert theirs.common(ours) == common
 
 
-def test_what_two_followers_get_is_written_once() -> None:
-    """Equal entries of another request are not mixed up."""
+def test_entries_sent_to_two_followers_are_encoded_once() -> None:
+    """Equal entries from another request are not confused with them."""
     first, second = ENTRIES, ENTRIES[:1]
     entries = dict(AppendEntries.arguments)[b"entries"]
     written = entries.toString(first)

@@ -1,4 +1,4 @@
-"""Peers with TLS: who is linked to whom, and what the others hear."""
+"""Peers with TLS: which servers get linked, and what the others are told."""
 
 from __future__ import annotations
 
@@ -40,18 +40,18 @@ class Security:
 
     @property
     def peers_in(self) -> Any:
-        """Make it anew."""
+        """Return a new context for incoming connections."""
         return contexts.for_peers_in(self.pem, self.ca)
 
     @property
     def peers_out(self) -> Any:
-        """Make it anew."""
+        """Return a new context for outgoing connections."""
         return contexts.for_peers_out(self.pem, self.ca)
 
 
 class EncryptionTests(PeersTestCase):
     def dial(self, caller: Security | None, called: Security | None) -> list[str]:
-        """Let them try for a moment; return what is logged, and close the link."""
+        """Try to connect briefly, close the link, and return the logged lines."""
         raft_server, factory = self.serve(security=called)
         links = self.links(*servers(n2=12002), security=caller)
         self.network.advance(1)
@@ -68,15 +68,14 @@ class EncryptionTests(PeersTestCase):
         self.end(links)
         return lines
 
-    def test_both_with_tls(self) -> None:
-        """All bytes on the wire are encrypted."""
+    def test_all_bytes_are_encrypted_when_both_sides_use_tls(self) -> None:
         assert self.dial(Security(), Security()) == ["linked to n2 at 127.0.0.1:12002"]
         assert self.is_linked
         assert self.encrypted == [True]
         assert len(self.network.wires) == 1
 
-    def test_during_a_change_over(self) -> None:
-        """Who takes both is linked to all, with TLS where the other has it."""
+    def test_server_in_transition_links_to_peers_with_or_without_tls(self) -> None:
+        """It uses TLS whenever the other side supports it."""
         both = Security(insecure_too=True)
         for caller, called, encrypted in (
             (both, both, True),
@@ -93,8 +92,9 @@ class EncryptionTests(PeersTestCase):
             )
             assert told == (called is None)
 
-    def test_one_without(self) -> None:
-        """Otherwise a server without TLS is no peer, and both sides hear what to do."""
+    def test_tls_and_plaintext_servers_do_not_link_and_both_log_the_remedy(
+        self,
+    ) -> None:
         lines = self.dial(Security(), None)
         assert not self.is_linked
         assert (
@@ -110,10 +110,10 @@ class EncryptionTests(PeersTestCase):
             "no link to n2: the server at 127.0.0.1:12002 says: this port speaks TLS; "
             "start your node with --secure" in lines
         )
-        assert any("TLS handshake: it speaks without TLS" in line for line in lines)
+        assert any("TLS handshake: it connected without TLS" in line for line in lines)
 
-    def test_wrong_certificates(self) -> None:
-        """A certificate has to be valid, of the same authority, and of a node."""
+    def test_invalid_certificates_are_refused(self) -> None:
+        """It must be valid, from the same authority, and issued to a node."""
         own = Authority()
         node = Security(own.issue(), own.pem)
         self.dial(node, node)
@@ -121,14 +121,17 @@ class EncryptionTests(PeersTestCase):
         between = Authority("between", by=own)
         self.dial(node, Security(between.issue() + between.pem, own.pem))
         assert self.is_linked
-        # A company's authority that another one has signed is enough, without that.
+        # A company's intermediate authority is enough, without the root that signed it.
         issuing = Security(between.issue(), between.pem)
         self.dial(issuing, issuing)
         assert self.is_linked
         stranger = Authority()
         for pem, reason in (
             (stranger.issue(), "certificate verify failed: "),
-            (own.issue(days=-1), "certificate has expired, by the clock here"),
+            (
+                own.issue(days=-1),
+                "certificate has expired, according to the local clock",
+            ),
             (own.issue(uses=CLIENT), "unsuitable certificate purpose"),
             (own.issue(["localhost"]), "Hostname mismatch"),
         ):
@@ -139,7 +142,7 @@ class EncryptionTests(PeersTestCase):
             (stranger.issue(), "certificate verify failed: "),
             (own.issue(days=-1), "certificate has expired"),
             (own.issue(uses=SERVER), "unsuitable certificate purpose"),
-            (own.issue(["localhost"]), "is not for node.hraftd, so it is no peer"),
+            (own.issue(["localhost"]), "is not for node.hraftd, so it is not a peer"),
             # With the right certificate it could be linked without TLS.
             (stranger.issue(), "certificate verify failed: "),
         ):
@@ -152,8 +155,7 @@ class EncryptionTests(PeersTestCase):
                 "failed the TLS handshake" in line and reason in line for line in lines
             )
 
-    def test_silence(self) -> None:
-        """A handshake that does not go on is given up, by both sides."""
+    def test_both_sides_give_up_on_a_stalled_handshake(self) -> None:
         _, factory = self.serve(security=Security())
         client = Protocol()
         wire = self.network.join(client, factory.buildProtocol(None))

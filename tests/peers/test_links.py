@@ -1,4 +1,4 @@
-"""The ways to other servers: opened, kept open, given up."""
+"""Outgoing links to other servers: opening them, keeping them open, closing them."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class LinksTestCase(PeersTestCase):
 
 
 class Impostor(Protocol):
-    """Something else that listens: it says one thing, whatever it is told."""
+    """A listener that is not a peer: it always sends the same reply."""
 
     data = b""
 
@@ -71,7 +71,7 @@ class Impostor(Protocol):
 
 
 def impostor(data: bytes = b"") -> Factory:
-    """Return a factory of impostors that say this."""
+    """Return a factory of impostors that reply with ``data``."""
     protocol = type("Impostor", (Impostor,), {"data": data})
     return Factory.forProtocol(protocol)
 
@@ -90,8 +90,8 @@ GOOD_HELLO = {
 
 
 class VersionTests(LinksTestCase):
-    def test_versions_of_all(self) -> None:
-        """An older server counts also while it is away, until it is upgraded."""
+    def test_older_peers_version_counts_until_it_is_upgraded(self) -> None:
+        """It counts even while the peer is disconnected."""
         self.factory.versions = lambda: Versions(newest=2)
         links = self.linked()
         assert not links.all_peers_support_user_tokens()
@@ -133,12 +133,11 @@ class VersionTests(LinksTestCase):
 class CallTests(LinksTestCase):
     """Requests on an open link, and without one."""
 
-    def test_interface(self) -> None:
-        """The links are what RaftServer needs them to be."""
+    def test_peer_links_provide_ipeers(self) -> None:
         assert verifyObject(IPeers, PeerLinks("n1", self.network.reactor))
 
-    def test_calls(self) -> None:
-        """Values of 1 MiB and batches of 8 MiB, too."""
+    def test_calls_deliver_large_values_and_batches(self) -> None:
+        """The values have 1 MiB, and the batches 8 MiB."""
         links = self.linked()
         large = b"x" * (1 << 20)
         for request in (vote(), append(), append(large), append(*[large] * 8)):
@@ -146,8 +145,7 @@ class CallTests(LinksTestCase):
             assert self.raft_server.requests.pop() == request
             assert self.successResultOf(answer) == answer_to(request)
 
-    def test_out_of_order(self) -> None:
-        """Answers find their calls when they come back in another order."""
+    def test_out_of_order_responses_are_matched_to_their_calls(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         answers = [self.ask(links, vote(term=term)) for term in (1, 2, 3)]
@@ -158,8 +156,7 @@ class CallTests(LinksTestCase):
             self.network.settle()
             assert self.successResultOf(answers[number]) == result
 
-    def test_no_other_member(self) -> None:
-        """Nobody can be called before there is a configuration, nor ever oneself."""
+    def test_call_to_an_unconfigured_server_or_to_oneself_fails(self) -> None:
         links = self.links()
         for to in ("n2", "n1"):
             failure = self.failureResultOf(links.call(Call(to, vote())), NotConnected)
@@ -167,8 +164,7 @@ class CallTests(LinksTestCase):
             assert str(failure.value) == f"no link to {to} is open"
             links.configure(CLUSTER, servers(n1=12001, n2=12002))
 
-    def test_no_link_yet(self) -> None:
-        """A call does not wait for the link, nor for the Hello on it to be answered."""
+    def test_call_does_not_wait_for_the_link_or_its_handshake(self) -> None:
         self.raft_server.admission = Deferred()
         links = self.links(*servers(n1=12001, n2=12002))
         self.failureResultOf(links.call(Call("n2", vote())), NotConnected)
@@ -178,8 +174,7 @@ class CallTests(LinksTestCase):
         self.network.settle()
         self.successResultOf(self.ask(links, vote()))
 
-    def test_too_large(self) -> None:
-        """What no peer would accept fails alone, and the link stays."""
+    def test_oversized_request_fails_without_closing_the_link(self) -> None:
         links = self.linked()
         self.failureResultOf(self.ask(links, append(bytes(MAX_PACKED))), ValueError)
         self.failureResultOf(self.ask(links, vote(candidate_id="")), ValueError)
@@ -189,8 +184,7 @@ class CallTests(LinksTestCase):
         self.successResultOf(self.ask(links, vote()))
         assert self.logged() == []
 
-    def test_callers_mistake(self) -> None:
-        """An error in a callback stays with its Deferred: the link is not harmed."""
+    def test_error_in_a_callback_does_not_harm_the_link(self) -> None:
         links = self.linked()
         answer = self.ask(links, vote()).addCallback(lambda _: 1 // 0)
         self.failureResultOf(answer, ZeroDivisionError)
@@ -204,15 +198,15 @@ class CallTests(LinksTestCase):
 
 
 class TimeLimitTests(LinksTestCase):
-    """A call that is not answered in time takes its connection with it."""
+    """A call that times out closes its connection."""
 
     def setUp(self) -> None:
         super().setUp()
         self.peer_links = self.linked()
         self.raft_server.hold = True
 
-    def test_all_calls_fail(self) -> None:
-        """After two seconds all calls on the link fail, and it is opened again."""
+    def test_timeout_fails_all_calls_on_the_link_and_reconnects(self) -> None:
+        """The timeout is two seconds."""
         wire = self.wire
         answers = [self.ask(self.peer_links, vote(term=term)) for term in (1, 2)]
         self.network.advance(1.9)
@@ -239,7 +233,7 @@ class TimeLimitTests(LinksTestCase):
             self.failureResultOf(large, NotConnected)
             self.network.advance(1)
 
-    def test_a_queue_that_moves_is_not_aborted(self) -> None:
+    def test_queue_that_makes_progress_is_not_aborted(self) -> None:
         calls = [self.ask(self.peer_links, append(b"x")) for _ in range(3)]
         for call, held in zip(calls, list(self.raft_server.held), strict=True):
             self.network.advance(9)
@@ -248,7 +242,7 @@ class TimeLimitTests(LinksTestCase):
             self.successResultOf(call)
 
     def test_heartbeats_have_a_connection_of_their_own(self) -> None:
-        """If they get no answer there, both connections end."""
+        """If a heartbeat times out there, both connections are closed."""
         entries = self.ask(self.peer_links, append(b"x"))
         first, second = self.network.open_wires
         heartbeat = self.peer_links.call(Call("n2", append(), may_overtake=True))
@@ -259,8 +253,7 @@ class TimeLimitTests(LinksTestCase):
         assert first.closed
         assert second.closed
 
-    def test_answered_entries_do_not_count(self) -> None:
-        """Entries that are answered give the next call no more time."""
+    def test_answered_entries_do_not_extend_the_next_calls_timeout(self) -> None:
         answer = self.ask(self.peer_links, append(bytes(1 << 20)))
         self.raft_server.held[0].callback(answer_to(append()))
         self.network.settle()
@@ -269,8 +262,7 @@ class TimeLimitTests(LinksTestCase):
         self.network.advance(2.1)
         self.failureResultOf(answer, NotConnected)
 
-    def test_no_timers_left(self) -> None:
-        """One is there for all calls, and goes when it finds none."""
+    def test_shared_timer_stops_when_no_calls_are_pending(self) -> None:
         self.network.advance(2.1)
         assert self.network.reactor.getDelayedCalls() == []
         answers = [self.ask(self.peer_links, vote()) for _ in range(3)]
@@ -294,8 +286,7 @@ class TimeLimitTests(LinksTestCase):
 
 
 class ReconnectTests(LinksTestCase):
-    def test_lost(self) -> None:
-        """A lost connection fails its calls and is made again at once, more or less."""
+    def test_lost_connection_fails_its_calls_and_reconnects_promptly(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         answer = self.ask(links, vote())
@@ -310,8 +301,8 @@ class ReconnectTests(LinksTestCase):
         assert warned.startswith("no link to n2: the connection to the server at")
         assert informed == "linked to n2 at 127.0.0.1:12002"
 
-    def test_pauses(self) -> None:
-        """They grow from 0.05 s to a second, each shortened by up to a half."""
+    def test_reconnect_backoff_grows_with_jitter(self) -> None:
+        """The delay grows from 0.05 s to 1 s, and is shortened by up to half."""
         del self.network.listeners[12002]
         self.links(*servers(n2=12002))
         self.network.advance(20, step=0.005)
@@ -329,8 +320,8 @@ class ReconnectTests(LinksTestCase):
             "no link to n2: no server answers at 127.0.0.1:12002 (Connection refused)"
         ]
 
-    def test_back_again(self) -> None:
-        """A server is linked within about a second; then pauses are short again."""
+    def test_returning_server_is_linked_quickly_and_resets_the_backoff(self) -> None:
+        """It is linked within about a second."""
         links = self.linked()
         self.network.advance(2)
         for _ in range(2):
@@ -347,8 +338,7 @@ class ReconnectTests(LinksTestCase):
         self.network.advance(0.1)
         assert len(self.network.dialled) == 1
 
-    def test_peer_that_always_closes(self) -> None:
-        """One that accepts each Hello and closes is not called all the time."""
+    def test_backoff_applies_to_a_peer_that_closes_after_every_hello(self) -> None:
         self.linked()
         self.network.dialled.clear()
         for _ in range(200):
@@ -358,8 +348,7 @@ class ReconnectTests(LinksTestCase):
         assert len(self.network.dialled) < 30
         assert "12002 closed the connection" in self.logged()[0]
 
-    def test_refused(self) -> None:
-        """A refusal is logged once on either side, and ends when the reason does."""
+    def test_refusal_is_logged_once_per_side_and_retried_until_it_clears(self) -> None:
         self.raft_server.cluster_id = "cluster-2"
         links = self.links(*servers(n2=12002))
         self.network.advance(10)
@@ -374,8 +363,7 @@ class ReconnectTests(LinksTestCase):
         self.network.advance(1.1)
         self.successResultOf(self.ask(links, vote()))
 
-    def test_impostors(self) -> None:
-        """Who answers a Hello with anything else is no peer. The next may be one."""
+    def test_invalid_hello_response_is_rejected_and_the_link_is_retried(self) -> None:
         question = {amp.COMMAND: b"Hello", amp.ASK: b"1"}
         error = {
             amp.ERROR: b"1",
@@ -412,8 +400,7 @@ class ReconnectTests(LinksTestCase):
             self.network.settle()
             self.logged()
 
-    def test_bad_address(self) -> None:
-        """An address that is none is a reason like any other."""
+    def test_malformed_address_is_logged_like_any_other_failure(self) -> None:
         links = self.links(Server("n2", "nonsense"), Server("n3", "x:1:2"))
         self.network.advance(3)
         lines = self.logged()
@@ -428,8 +415,7 @@ class ConfigureTests(LinksTestCase):
         super().setUp()
         self.other, _ = self.serve("n3", 12003)
 
-    def test_added(self) -> None:
-        """A new member is linked; who is linked stays so, on the same connection."""
+    def test_adding_a_member_keeps_existing_connections(self) -> None:
         links = self.linked()
         wire = self.wire
         with_http = Server("n2", "127.0.0.1:12002", http="127.0.0.1:11002")
@@ -440,8 +426,7 @@ class ConfigureTests(LinksTestCase):
         assert not wire.closed
         assert len(self.network.wires) == 2
 
-    def test_removed(self) -> None:
-        """Who is no member any more is let go, and calls to it fail."""
+    def test_removing_a_member_closes_its_link_and_fails_calls_to_it(self) -> None:
         links = self.linked()
         links.configure(CLUSTER, servers(n1=12001, n2=12002, n3=12003))
         self.network.settle()
@@ -458,8 +443,7 @@ class ConfigureTests(LinksTestCase):
         assert len(self.network.wires) == 2
         assert self.logged() == [], "it was our own will"
 
-    def test_moved(self) -> None:
-        """A member is linked where it is now, and anew for another cluster."""
+    def test_link_is_reopened_when_the_address_or_cluster_changes(self) -> None:
         links = self.linked()
         moved, _ = self.serve("n2", 12012)
         for moved.cluster_id in (CLUSTER, "cluster-2"):
@@ -470,8 +454,9 @@ class ConfigureTests(LinksTestCase):
         assert self.raft_server.requests == []
         assert len(self.network.open_wires) == 1
 
-    def test_before_the_start(self) -> None:
-        """These links are opened when the service starts."""
+    def test_links_configured_before_the_start_open_when_the_service_starts(
+        self,
+    ) -> None:
         links = PeerLinks("n1", self.network.reactor)
         links.configure(CLUSTER, servers(n2=12002))
         links.configure(CLUSTER, servers(n3=12003))
@@ -482,8 +467,7 @@ class ConfigureTests(LinksTestCase):
         self.successResultOf(self.ask(links, vote(), to="n3"))
         assert len(self.network.wires) == 1
 
-    def test_removed_while_connecting(self) -> None:
-        """Its link ends without a trace, whatever it was doing."""
+    def test_removing_a_member_while_connecting_leaves_nothing_behind(self) -> None:
         self.network.silent.add(12002)
         del self.network.listeners[12003]
         links = self.links(*servers(n2=12002, n3=12003))
@@ -495,8 +479,7 @@ class ConfigureTests(LinksTestCase):
         assert self.network.reactor.getDelayedCalls() == []
         assert self.logged() == []
 
-    def test_configured_by_a_failing_call(self) -> None:
-        """The callback of a call that fails may configure the links."""
+    def test_callback_of_a_failed_call_may_reconfigure_the_links(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         seen: list[str] = []
@@ -516,7 +499,7 @@ class ConfigureTests(LinksTestCase):
 
 
 class StopTests(LinksTestCase):
-    """Stopping is prompt and leaves nothing."""
+    """Stopping is prompt and leaves nothing behind."""
 
     def assert_stops(self, links: PeerLinks) -> None:
         self.end(links)
@@ -528,8 +511,7 @@ class StopTests(LinksTestCase):
         assert self.network.reactor.getDelayedCalls() == []
         assert self.logged() == []
 
-    def test_linked(self) -> None:
-        """Calls under way fail at once; the connection is aborted, not waited for."""
+    def test_stopping_fails_pending_calls_and_aborts_the_connection(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         answer = self.ask(links, append(b"x"))
@@ -549,8 +531,7 @@ class StopTests(LinksTestCase):
         self.network.settle()
         self.successResultOf(self.ask(links, vote()))
 
-    def test_not_linked_yet(self) -> None:
-        """Nothing more is done, whether it connects, says Hello or pauses."""
+    def test_stopping_cancels_connecting_handshaking_and_backoff(self) -> None:
 
         def silent() -> None:
             self.network.silent.add(12002)
@@ -567,8 +548,7 @@ class StopTests(LinksTestCase):
             self.logged()
             self.assert_stops(links)
 
-    def test_closing(self) -> None:
-        """Links that were closed just before are waited for as well."""
+    def test_stopping_waits_for_links_that_are_still_closing(self) -> None:
         links = self.linked()
         links.configure(CLUSTER, ())
         stopped = links.stopService()
@@ -576,8 +556,7 @@ class StopTests(LinksTestCase):
         self.network.settle()
         self.successResultOf(stopped)
 
-    def test_probing(self) -> None:
-        """A probe fails when the service stops."""
+    def test_stopping_fails_a_pending_probe(self) -> None:
         links = self.linked()
         self.network.silent.add(12003)
         probe = links.probe(Server("n3", "127.0.0.1:12003"))
@@ -590,15 +569,14 @@ class StopTests(LinksTestCase):
 
 
 class ProbeTests(LinksTestCase):
-    """Whether there is a server that would be a peer."""
+    """Probes check whether an address has a server that would accept us as a peer."""
 
     def setUp(self) -> None:
         super().setUp()
         self.peer_links = self.linked()
         self.newcomer, _ = self.serve("n3", 12003)
 
-    def test_given_up(self) -> None:
-        """Who gives a probe up does not learn that there is no such server."""
+    def test_cancelled_probe_does_not_report_a_missing_server(self) -> None:
         self.network.silent.add(12004)
         probe = self.probe("n4", "127.0.0.1:12004")
         probe.cancel()
@@ -612,8 +590,7 @@ class ProbeTests(LinksTestCase):
     def sentence(self, probe: Any) -> str:
         return str(self.failureResultOf(probe, ProbeFailed).value)
 
-    def test_not_there(self) -> None:
-        """Who is no such server, or nobody, is named in one sentence."""
+    def test_probe_explains_a_missing_or_wrong_server(self) -> None:
         self.serve("n1", 12001)
         stranger, _ = self.serve("n5", 12005)
         stranger.cluster_id = "cluster-2"
@@ -629,8 +606,7 @@ class ProbeTests(LinksTestCase):
         sentence = self.sentence(self.probe())
         assert sentence == "n1 does not belong to a cluster yet"
 
-    def test_there(self) -> None:
-        """The links stay as they are."""
+    def test_successful_probe_leaves_the_links_unchanged(self) -> None:
         timers = len(self.network.reactor.getDelayedCalls())
         assert self.successResultOf(self.probe()) is None
         self.network.settle()
@@ -641,8 +617,7 @@ class ProbeTests(LinksTestCase):
         self.successResultOf(self.ask(self.peer_links, vote()))
         assert self.logged() == []
 
-    def test_no_time(self) -> None:
-        """It is over within three seconds, whoever is silent, and how."""
+    def test_probe_of_a_silent_server_times_out_within_three_seconds(self) -> None:
 
         def unreachable() -> None:
             self.network.silent.add(12003)
@@ -691,8 +666,7 @@ class NameTests(LinksTestCase):
         receiver.resolutionComplete()
         self.network.settle()
 
-    def test_unknown(self) -> None:
-        """A name that nobody knows is a reason, and may be known later."""
+    def test_unresolvable_host_name_is_logged_and_retried(self) -> None:
         self.resolve()
         assert self.logged() == [
             "no link to n2: no server answers at node2.example:12002 (the name cannot "
@@ -702,8 +676,7 @@ class NameTests(LinksTestCase):
         self.resolve("127.0.0.1")
         self.successResultOf(self.ask(self.peer_links, vote()))
 
-    def test_resolver_that_hangs(self) -> None:
-        """It is asked again, but not so often that no thread is left."""
+    def test_hanging_resolver_is_retried_without_exhausting_threads(self) -> None:
         self.network.advance(60)
         assert 5 <= len(self.receivers) <= 7
         assert len(self.logged()) == 1

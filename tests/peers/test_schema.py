@@ -1,4 +1,4 @@
-"""The short way to AMP's bytes and back leads where Twisted's does."""
+"""The fast AMP encoder and decoder give the same results as Twisted's."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ QUESTION = client_commands.ClientRequest.question
 
 
 class Greeting(PeerCommand):
-    """With an argument that may be left out."""
+    """A Command with an optional argument."""
 
     arguments = [(b"times", Count()), (b"name", Name(optional=True))]
 
@@ -40,8 +40,10 @@ def by_twisted(**arguments: object) -> bytes:
         max_size=6,
     )
 )
-def test_written_as_twisted_writes_it(said: list[dict[str, object]]) -> None:
-    """Whatever values are cached from earlier boxes, and read as they were."""
+def test_boxes_are_encoded_exactly_as_twisted_encodes_them(
+    said: list[dict[str, object]],
+) -> None:
+    """They also round-trip, whatever values are cached from earlier boxes."""
     for arguments in said:
         written = Greeting.question.write(b"1a", SimpleNamespace(**arguments))
         assert written == by_twisted(**arguments)
@@ -53,16 +55,15 @@ def test_written_as_twisted_writes_it(said: list[dict[str, object]]) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 65_535, 65_536, 12 * 65_535, 12 * 65_535 + 1])
-def test_long_values(size: int) -> None:
-    """They are split over as few keys as possible, in the order of Twisted's."""
+def test_long_values_are_split_over_few_keys_in_twisteds_order(size: int) -> None:
     written = QUESTION.write(b"1", ClientRequest(bytes(size)))
     [box] = amp.parseString(written)
     assert len(box) == 2 + max(1, -(-size // 65_535))
     assert written == box.serialize()
 
 
-def test_long_values_are_not_kept() -> None:
-    """Values that are longer than AMP allows, and so are split, are not cached."""
+def test_long_values_are_not_cached() -> None:
+    """A long value is one that exceeds AMP's limit and has to be split."""
     long = bytes(65_536)
     held = sys.getrefcount(long)
     box = question_of(ClientRequest(long))
@@ -72,7 +73,6 @@ def test_long_values_are_not_kept() -> None:
     assert sys.getrefcount(read) == held
 
 
-def test_missing() -> None:
-    """A value that has to be there is missed."""
+def test_missing_required_value_raises_key_error() -> None:
     with pytest.raises(KeyError):
         Greeting.question.read({b"name": b"n1"})

@@ -24,7 +24,7 @@ from .network import CLUSTER, StandIn, answer_to, append, vote
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-#: Seconds after which a condition that does not come true fails its test.
+#: Seconds to wait for a condition before the test fails.
 DEADLINE = 10.0
 
 
@@ -59,7 +59,7 @@ class Pair:
 
 @pytest_twisted.async_yield_fixture
 async def pair() -> AsyncIterator[Pair]:
-    """Make both, and see that both end."""
+    """Create both sides, and check that both shut down."""
     raft_server = StandIn("n2")
     factory = PeerFactory(raft_server, reactor)
     port = await TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1").listen(factory)
@@ -79,8 +79,7 @@ async def pair() -> AsyncIterator[Pair]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_calls(pair: Pair) -> None:
-    """A batch of 8 MiB and the heartbeats behind it are answered."""
+async def test_large_batch_and_following_heartbeats_are_answered(pair: Pair) -> None:
     await pair.linked()
     batch = append(*[b"x" * (1 << 20)] * 8)
     answers = [pair.call(batch), pair.call(append()), pair.call(vote())]
@@ -90,8 +89,7 @@ async def test_calls(pair: Pair) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_socket_options(pair: Pair) -> None:
-    """Both ends send small boxes at once and notice a peer that is gone."""
+async def test_both_ends_enable_nodelay_and_keepalive(pair: Pair) -> None:
     await pair.linked()
     ends = [
         reader
@@ -110,8 +108,7 @@ async def test_socket_options(pair: Pair) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_stop_while_connecting(pair: Pair) -> None:
-    """It is prompt, however far the connection has come."""
+async def test_stopping_is_prompt_at_any_stage_of_connecting(pair: Pair) -> None:
     accepted: list[Protocol] = []
 
     class Mute(Protocol):
@@ -123,7 +120,7 @@ async def test_stop_while_connecting(pair: Pair) -> None:
     )
     members = (
         Server("n3", f"127.0.0.1:{mute.getHost().port}"),
-        # Reserved for documentation: either nobody answers, or there is no way there.
+        # This address is reserved for documentation, so it is silent or unreachable.
         Server("n4", "192.0.2.1:12000"),
         Server("n5", "nowhere.invalid:12000"),
     )
