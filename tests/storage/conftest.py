@@ -1,4 +1,4 @@
-"""The storages that the tests share: one on the disk, and both kinds that restart."""
+"""Shared fixtures: an on-disk storage, and restartable storages of both kinds."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def turns() -> Turns:
 
 @pytest.fixture
 def storage(tmp_path: Path, turns: Turns) -> Iterator[SqliteStorage]:
-    """Yield a storage on the disk that is loaded."""
+    """Yield a loaded on-disk storage."""
     storage = SqliteStorage(tmp_path / "data", NODE, turns)
     storage.load()
     yield storage
@@ -38,7 +38,7 @@ def storage(tmp_path: Path, turns: Turns) -> Iterator[SqliteStorage]:
 
 
 class Disk:
-    """A storage, and its restarts. Each call waits until it is answered."""
+    """A storage that can be restarted. Each call blocks until it has a result."""
 
     def __init__(
         self, turns: Turns, make: Callable[[], SqliteStorage | MemoryStorage]
@@ -70,7 +70,7 @@ class Disk:
         return tuple(self.wait_for(self.storage.read_entries(first, last, max_bytes)))
 
     def restart(self) -> PersistentState:
-        """Close the storage and return what another one finds."""
+        """Close the storage, open a new one, and return the state that it loads."""
         self.wait_for(self.storage.close())
         self.storage = self._make()
         stored = self.storage.load()

@@ -1,8 +1,8 @@
 """
-The database of a node: what a transaction writes, and what failures and crashes leave.
+A node's database: what transactions write, and what failures and crashes leave.
 
-Whatever happens, a node opens in the state before or in the state after what was under
-way, complete; or it refuses to start.
+Whatever happens, a node either opens with the complete state from before or after the
+interrupted operation, or refuses to start.
 """
 
 from __future__ import annotations
@@ -61,12 +61,14 @@ def connection_of(database: Database) -> sqlite3.Connection:
 class TestTransactions:
     """How much is written, and in how many steps."""
 
-    def test_statements(self, database: Database, directory: Path) -> None:
+    def test_entries_and_votes_take_one_fully_synced_statement_each(
+        self, database: Database, directory: Path
+    ) -> None:
         """
-        A batch of entries, and a vote, are one statement each, synced in full.
+        A batch of entries takes one statement, and so does a vote.
 
-        With a sync that is put off, acknowledged writes are lost: NATS 2.12.1. More
-        than one statement is one transaction, saved together or not at all.
+        Deferring the sync loses acknowledged writes (NATS 2.12.1). Several statements
+        run as one transaction, so they are saved together or not at all.
         """
         executed: list[str] = []
         connection = connection_of(database)
@@ -86,7 +88,7 @@ class TestTransactions:
             'SELECT "index",',
             "BEGIN IMMEDIATE",
             "DELETE FROM",
-            # What is left of the row that is cut, and the new one.
+            # The remainder of the truncated row, and the new row.
             "INSERT INTO",
             "INSERT INTO",
             "UPDATE hard_state",
@@ -99,10 +101,10 @@ class TestTransactions:
             CLUSTER, HardState(2), entries=entries
         )
 
-    def test_rows(
+    def test_entries_saved_together_share_a_row(
         self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """What is saved together is one row, but for other terms and many bytes."""
+        """A new row starts when the term changes or the row is full."""
         monkeypatch.setattr(log_table, "_FULL_ROW", 100)
         entries = (
             *commands(1, 3),
@@ -121,7 +123,7 @@ class TestTransactions:
     def test_the_write_ahead_log_is_bounded(
         self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """It is copied back again and again, or else emptied by force."""
+        """It is checkpointed regularly, or else emptied by force."""
         wal = directory / WAL
         for index in range(1, 31):
             database.write(None, [Entry(index, 1, b"x" * 500_000)], None)
@@ -134,10 +136,9 @@ class TestTransactions:
         assert len(reload(directory).entries) == 32
 
     @pytest.mark.parametrize("size", [256 * 1024, 8 * 1024 * 1024])
-    def test_large_pieces(
+    def test_write_ahead_log_does_not_grow_with_a_large_snapshot(
         self, database: Database, directory: Path, tmp_path: Path, size: int
     ) -> None:
-        """The write-ahead log does not grow with the snapshot."""
         database.write(HardState(1), commands(1, 5), None)
         count = 24 * 1024 * 1024 // size
         pieces = pieces_of(*[bytes([n]) * size for n in range(count)])
@@ -150,7 +151,7 @@ class TestTransactions:
         assert stored.pieces == contents(pieces)
 
 
-#: Everything that can be asked of a database, by name.
+#: Every operation on a database, by name.
 ASKED: dict[str, Callable[[Database], object]] = {
     "saved": lambda d: d.write(HardState(9, NODE), commands(7, 1), None),
     "vote": lambda d: d.write(HardState(9, NODE), (), None),
@@ -166,7 +167,7 @@ ASKED: dict[str, Callable[[Database], object]] = {
 
 
 class TestCommitted:
-    """What the database remembers to be committed."""
+    """The commit index that the database stores."""
 
     @pytest.fixture
     def after_a_crash(
@@ -174,7 +175,7 @@ class TestCommitted:
     ) -> Callable[[], PersistentState]:
         return lambda: reload(crash_image(directory, tmp_path / "image"))
 
-    def test_it_is_there_after_a_crash(
+    def test_commit_index_survives_a_crash(
         self, database: Database, after_a_crash: Callable[[], PersistentState]
     ) -> None:
         """Idle work stores it, and a later vote keeps it."""
@@ -188,16 +189,16 @@ class TestCommitted:
         assert stored.committed == 2
         assert stored.hard_state == HardState(2, None, votes_from=2)
 
-    def test_a_log_that_is_too_short(
+    def test_commit_index_beyond_the_end_of_the_log_is_not_restored(
         self, database: Database, after_a_crash: Callable[[], PersistentState]
     ) -> None:
-        """A server that joins knows how much is committed before it has all of it."""
+        """A joining server learns the commit index before it has all of the entries."""
         database.write(HardState(1, None, votes_from=3), commands(1, 2), CLUSTER)
         assert after_a_crash().committed == 0
 
 
 def check_refuses_all(database: Database, failure: str) -> None:
-    """See that the database refuses everything, and names its first failure."""
+    """Check that the database refuses every operation and names its first failure."""
     for again in ASKED.values():
         with pytest.raises(StorageError) as latched:
             again(database)
@@ -205,7 +206,7 @@ def check_refuses_all(database: Database, failure: str) -> None:
 
 
 class Flaky:
-    """A connection whose next statement that begins so fails."""
+    """A connection that fails the next statement that starts with ``failing``."""
 
     def __init__(self, connection: sqlite3.Connection, failing: str) -> None:
         self._connection = connection
@@ -222,11 +223,11 @@ class Flaky:
 
 
 class TestFailure:
-    """After the first failure nothing succeeds, whatever it was."""
+    """After the first failure of any kind, every operation fails."""
 
     @pytest.fixture
     def busy(self, database: Database) -> Database:
-        """Return one with a snapshot, one half received, and one half taken."""
+        """Return a database with a snapshot, one half received and one half taken."""
         for entry in commands(1, 6):
             database.write(None, [entry], None)
         take(database, OWN, 2)
@@ -257,14 +258,15 @@ class TestFailure:
             ("entries read", "SELECT group_concat"),
         ],
     )
-    def test_latch(
+    def test_every_operation_is_refused_after_the_first_failure(
         self, busy: Database, directory: Path, failing: str, statement: str
     ) -> None:
         """
-        What fails once is not tried again, nor anything else, of the vote too.
+        After a failure nothing is retried or written, not even a vote.
 
-        The disk may lie the next time ("fsyncgate"); rostam 94, RaftKeeper 287. What
-        was there before is there after a restart, and the node goes on: arcadedb 5345.
+        The disk may falsely report success the next time ("fsyncgate"; rostam 94,
+        RaftKeeper 287). After a restart, the earlier data is intact and the node
+        continues (arcadedb 5345).
         """
         connection = connection_of(busy)
         busy._file.connection = Flaky(connection, statement)  # type: ignore[assignment]
@@ -293,17 +295,17 @@ class TestFailure:
         ],
         ids=["entries", "transaction", "vote", "received", "taken"],
     )
-    def test_full_disk(
+    def test_full_disk_stops_all_writes_until_a_restart(
         self,
         database: Database,
         directory: Path,
         write: Callable[[Database, Piece], object],
     ) -> None:
         """
-        What does not fit ends the writing, of the vote too: RaftKeeper 287, rostam 94.
+        A write that does not fit stops even votes (RaftKeeper 287, rostam 94).
 
-        Started again with more space, the node has what was saved before, and goes on:
-        arcadedb 5345.
+        When it is restarted with more space, the node has everything that it saved
+        before, and continues (arcadedb 5345).
         """
         database.write(HardState(1), commands(1, 3), CLUSTER)
         connection = connection_of(database)
@@ -334,17 +336,18 @@ class TestFailure:
             ("entries read", "DELETE FROM log", "entry 4 of its log is missing"),
         ],
     )
-    def test_damage_is_found_when_reading(
+    def test_damage_is_detected_when_reading(
         self, busy: Database, name: str, sql: str, what: str
     ) -> None:
-        """No row is read back as something else, or left out; damage stops the node."""
+        """No row is misread or skipped; damage stops the node."""
         connection_of(busy).execute(sql)
         with pytest.raises(StorageError, match=f"is damaged .*{what}") as failed:
             ASKED[name](busy)
         check_refuses_all(busy, str(failed.value))
 
-    def test_deleting_fails(self, busy: Database) -> None:
-        """What nobody asked for may fail as well; whoever asks next is told."""
+    def test_failed_background_deletion_is_reported_to_the_next_caller(
+        self, busy: Database
+    ) -> None:
         flaky: Any = Flaky(connection_of(busy), "DELETE FROM snapshot_piece")
         busy.write(None, (), None, OWN[:1])
         busy._file.connection = flaky
@@ -427,15 +430,15 @@ STATES = (
 
 
 class TestCrash:
-    """A process that ends while a snapshot is taken, received or cleared away."""
+    """A process is killed while a snapshot is being taken, received or deleted."""
 
-    def test_after_each_step(
+    def test_crash_after_any_step_recovers_the_stored_state(
         self, database: Database, directory: Path, tmp_path: Path
     ) -> None:
         """
-        Killed between any two steps, it opens to what was stored, and goes on.
+        After a kill between any two steps, the database opens intact and works.
 
-        Around saving, receiving and compacting alike (etcd robustness).
+        The steps cover saving, receiving and compacting (etcd robustness).
         """
         assert len(STATES) == len(STEPS) + 1
         database.write(HardState(1, NODE), commands(1, 12), CLUSTER)
@@ -447,7 +450,7 @@ class TestCrash:
             if number < len(STEPS):
                 STEPS[number](database)
             assert reload(image) == state, number
-            # Nothing that the crash left stands in the way of the next snapshots.
+            # Nothing that the crash left behind blocks the next snapshots.
             with closing(Database(image, NODE)) as again:
                 again.open()
                 index = again.last_index + 1
@@ -458,7 +461,7 @@ class TestCrash:
             assert reload(image).snapshot == later
 
     @pytest.mark.parametrize(("limit", "most"), [("ROWS", 4), ("BYTES", 75)])
-    def test_a_long_log_is_discarded_bit_by_bit(
+    def test_long_log_is_discarded_incrementally(
         self,
         database: Database,
         directory: Path,
@@ -467,12 +470,12 @@ class TestCrash:
         limit: str,
         most: int,
     ) -> None:
-        """Nobody waits for all of it; killed meanwhile, more of it is there."""
+        """Nothing waits for the whole deletion; a kill just leaves more of the log."""
         monkeypatch.setattr(log_table, f"_DISCARDED_{limit}", most)
         entries = commands(1, 22)
         for entry in entries[:20]:
             database.write(None, [entry], None)
-        # The last entry that goes shares a row with one that stays.
+        # The last entry to be deleted shares a row with an entry that is kept.
         database.write(None, entries[20:], None)
         assert take(database, OWN, 21) == 22
         lengths = []
@@ -490,11 +493,13 @@ class TestCrash:
 
 
 class TestSpace:
-    """What nobody needs any more goes, a little at a time."""
+    """Data that is no longer needed is deleted incrementally."""
 
-    def test_space_is_used_again(self, database: Database, directory: Path) -> None:
+    def test_space_of_old_snapshots_is_reused(
+        self, database: Database, directory: Path
+    ) -> None:
         """
-        The file holds no more than two snapshots and the log, however many there were.
+        The file never holds more than two snapshots and the log.
 
         No step deletes more than a few megabytes, as a save may have to wait for it.
         """
@@ -510,10 +515,10 @@ class TestSpace:
         database.close()
         assert (directory / FILE).stat().st_size < 2.2 * size
 
-    def test_deleting_writes_little(
+    def test_deleted_data_is_not_overwritten_with_zeros(
         self, database: Database, directory: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """What is deleted is not overwritten with zeros first, as by some SQLites."""
+        """Some builds of SQLite do that by default."""
         monkeypatch.setattr(database_file, "_WAL_GROWTH", 0)
         entries = [Entry(index, 1, b"x" * 3000) for index in range(1, 4001)]
         database.write(None, entries, None)

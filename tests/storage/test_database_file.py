@@ -1,4 +1,4 @@
-"""The file of a database: made whole or not at all, and refused if it is another's."""
+"""The database file is created atomically, and refused if another node owns it."""
 
 from __future__ import annotations
 
@@ -26,19 +26,20 @@ POSIX = pytest.mark.skipif(os.name == "nt", reason="POSIX has modes and director
 
 
 class TestMaking:
-    def test_empty(self, tmp_path: Path) -> None:
-        """A new node has no cluster, no term, no vote and no entries."""
+    def test_new_database_has_no_cluster_term_vote_or_entries(
+        self, tmp_path: Path
+    ) -> None:
         assert reload(tmp_path / "new") == PersistentState()
         assert reload(tmp_path / "new") == PersistentState()
 
-    def test_nothing_else_is_left(self, tmp_path: Path) -> None:
-        """Once closed, the directory holds one file."""
+    def test_closed_database_leaves_a_single_file(self, tmp_path: Path) -> None:
         reload(tmp_path / "new")
         assert [path.name for path in (tmp_path / "new").iterdir()] == [FILE]
 
     @POSIX
-    def test_modes(self, tmp_path: Path) -> None:
-        """What is made is for the owner alone; what was there keeps its mode."""
+    def test_new_files_are_private_and_existing_ones_keep_their_mode(
+        self, tmp_path: Path
+    ) -> None:
         tmp_path.chmod(0o755)
         database = Database(tmp_path / "a" / "b", NODE)
         database.open()
@@ -54,10 +55,10 @@ class TestMaking:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """
-        After the renaming, the directory and the one above are synced.
+        After the rename, the directory and its parent are synced.
 
-        So are those above each directory that is made. A rename that is not synced
-        may be gone after a power cut: etcd 6368.
+        So is the parent of each directory that is created. A rename that is not synced
+        may be lost in a power cut (etcd 6368).
         """
         done: list[object] = []
         real_sync, real_replace = os.fsync, os.replace
@@ -74,17 +75,17 @@ class TestMaking:
         monkeypatch.setattr(os, "replace", replace)
         reload(tmp_path / "a" / "b")
         top, a, b = ((tmp_path / name).stat().st_ino for name in (".", "a", "a/b"))
-        # The last time for the write-ahead log.
+        # The last sync is for the write-ahead log.
         assert done == [top, a, FILE, b, a, b]
 
     @pytest.mark.parametrize("failing", ["replace", "run_transaction", "connect"])
-    def test_making_is_interrupted(
+    def test_interrupted_creation_is_not_treated_as_damage(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: str
     ) -> None:
         """
-        A process killed while it makes the database is no damage.
+        A process may be killed while it creates the database.
 
-        The next one starts anew, even as another node.
+        The next process starts afresh, even with another node id.
         """
 
         def killed(*_: object) -> None:
@@ -102,10 +103,9 @@ class TestMaking:
         assert reload(tmp_path) == PersistentState()
         assert [path.name for path in tmp_path.iterdir()] == [FILE]
 
-    def test_another_process_is_faster(
+    def test_database_created_concurrently_by_another_process_is_kept(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """A database that appears while one is made is not replaced by it."""
         faster = Database(tmp_path, NODE)
         real_connect = hraftd.storage.database_file.connect
 
@@ -125,16 +125,17 @@ class TestMaking:
 
 
 class TestRefusal:
-    """Directories that are not this node's, or cannot be."""
+    """Directories that belong to another node or cannot be used."""
 
-    def test_another_node(self, data_dir: Path) -> None:
-        """The directory of another node is refused, and stays as it is."""
+    def test_another_nodes_directory_is_refused_and_left_unchanged(
+        self, data_dir: Path
+    ) -> None:
         sentence = refusal(data_dir, "node1")
         assert "belongs to the node node0, not to node1" in sentence
         assert reload(data_dir).cluster_id == CLUSTER
 
-    def test_no_directory(self, tmp_path: Path) -> None:
-        """A file where the directory, or one above it, should be is named."""
+    def test_file_in_place_of_the_directory_is_reported(self, tmp_path: Path) -> None:
+        """The same goes for a file in place of a parent directory."""
         (tmp_path / "file").touch()
         assert "is not a directory" in refusal(tmp_path / "file")
         assert "cannot be opened" in refusal(tmp_path / "file" / "below")
@@ -144,8 +145,9 @@ class TestRefusal:
     @pytest.mark.skipif(
         os.name != "nt" and os.geteuid() == 0, reason="root may write everywhere"
     )
-    def test_read_only(self, data_dir: Path) -> None:
-        """A directory or file that cannot be written is refused when it is loaded."""
+    def test_read_only_directory_or_file_is_refused_on_load(
+        self, data_dir: Path
+    ) -> None:
         for path, mode in ((data_dir / FILE, 0o400), (data_dir, 0o500)):
             before = stat.S_IMODE(path.stat().st_mode)
             path.chmod(mode)
@@ -155,47 +157,51 @@ class TestRefusal:
             path.chmod(before)
         assert len(reload(data_dir).entries) == 21
 
-    def test_a_directory_for_the_file(self, tmp_path: Path) -> None:
+    def test_directory_in_place_of_the_database_file_is_refused(
+        self, tmp_path: Path
+    ) -> None:
         (tmp_path / FILE).mkdir()
         assert "cannot be opened" in refusal(tmp_path) or "damaged" in refusal(tmp_path)
 
-    def test_id_that_is_no_text(self, tmp_path: Path) -> None:
-        """A node id that the disk cannot hold is an error like the others."""
+    def test_node_id_that_cannot_be_encoded_is_refused(self, tmp_path: Path) -> None:
         assert "cannot be opened" in refusal(tmp_path, "\udcff")
 
 
 class TestDamage:
-    """Whatever is wrong with the file, nothing of it is taken for the truth."""
+    """A damaged file is never trusted."""
 
-    def test_no_database(self, data_dir: Path) -> None:
-        """A file that is something else is named, and left alone."""
+    def test_file_that_is_not_a_database_is_reported_and_left_alone(
+        self, data_dir: Path
+    ) -> None:
         (data_dir / FILE).write_bytes(b"Dear diary,\n" * 1000)
         assert damage(data_dir) == "file is not a database"
         assert (data_dir / FILE).read_bytes().startswith(b"Dear diary")
 
-    def test_empty_file(self, data_dir: Path) -> None:
-        """An empty file is not a new database: the node had voted (redisraft)."""
+    def test_empty_file_is_not_treated_as_a_new_database(self, data_dir: Path) -> None:
+        """The node may already have voted (redisraft)."""
         (data_dir / FILE).write_bytes(b"")
         (data_dir / WAL).write_bytes(b"something")
         assert damage(data_dir) == "it is empty"
         assert (data_dir / WAL).exists()
 
-    def test_missing_file(self, data_dir: Path) -> None:
-        """Neither is one that is missing while its write-ahead log is there."""
+    def test_missing_file_with_a_write_ahead_log_is_not_treated_as_new(
+        self, data_dir: Path
+    ) -> None:
         (data_dir / FILE).unlink()
         (data_dir / WAL).touch()
         assert damage(data_dir) == f"it is missing, while {WAL} is there"
 
 
 class TestReading:
-    """The file is the operator's, too."""
+    """Operators can read the file too."""
 
-    def test_with_the_sqlite3_shell(self, data_dir: Path) -> None:
-        """Payloads can be read as text."""
+    def test_documented_sqlite3_query_shows_payloads_as_text(
+        self, data_dir: Path
+    ) -> None:
         documented = (DOCS / "reference.rst").read_text(encoding="utf-8")
         [query] = re.findall(r"SELECT log\.\"index\".*?;", documented, re.DOTALL)
         with closing(sqlite3.connect(data_dir / FILE)) as connection:
-            # The last entry is no text.
+            # The last entry is not text.
             connection.text_factory = lambda data: data.decode(errors="replace")
             rows = connection.execute(query).fetchall()
         assert [(index, term) for index, term, _, _ in rows] == [
@@ -208,8 +214,10 @@ class TestReading:
         assert command[2:] == ("C", "command 3 of term 1")
         assert rows[17][2:] == ("C", "command 18 of term 3")
 
-    def test_after_the_sqlite3_shell(self, data_dir: Path, tmp_path: Path) -> None:
-        """A look into what a crash left, which makes SQLite tidy up, costs nothing."""
+    def test_inspecting_a_crashed_database_with_sqlite3_loses_nothing(
+        self, data_dir: Path, tmp_path: Path
+    ) -> None:
+        """Opening the database makes SQLite recover and clean it up."""
         database = Database(data_dir, NODE)
         database.open()
         database.write(HardState(4, None), [Entry(22, 4, b"last")], None)
@@ -222,10 +230,10 @@ class TestReading:
         assert reload(copy) == reload(data_dir)
 
 
-def test_no_transaction_begins_by_itself(
+def test_implicit_transactions_are_explicitly_disabled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The argument that says so is given, since its default is to change."""
+    """The argument is passed explicitly because its default is going to change."""
     given: list[dict[str, Any]] = []
     real = sqlite3.connect
 
@@ -243,7 +251,7 @@ def test_no_transaction_begins_by_itself(
         run_transaction(connection, statements)
         assert not connection.in_transaction
         assert is_in_use(file)
-        # Some builds of SQLite would cut the write-ahead log off while it is mapped.
+        # Some builds of SQLite would truncate the write-ahead log while it is mapped.
         limit = connection.execute("PRAGMA journal_size_limit").fetchone()
         assert limit == (-1,)
     with closing(real(file)) as connection:

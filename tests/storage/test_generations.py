@@ -1,4 +1,4 @@
-"""Which pieces continue a snapshot, and which snapshots nobody needs any more."""
+"""Which pieces continue a snapshot, and which snapshots are no longer needed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LATEST = pieces_of(b"latest")
 
 @pytest.fixture
 def generations() -> Generations:
-    """Return those of a storage with a snapshot up to entry 2, as generation 1."""
+    """Return generations with one snapshot, up to entry 2, as generation 1."""
     generations = Generations()
     for piece in OWN:
         assert generations.take(piece).generation == 1
@@ -26,8 +26,10 @@ def generations() -> Generations:
     return generations
 
 
-def test_pieces_that_do_not_follow(generations: Generations) -> None:
-    """They are refused and change nothing, whether they are taken or received."""
+def test_out_of_order_pieces_are_refused_and_change_nothing(
+    generations: Generations,
+) -> None:
+    """The rule is the same for snapshots being taken and being received."""
     generations.take(OWN[0])
     generations.receive(OWN[:1], None)
     size = len(OWN[0].data)
@@ -40,7 +42,7 @@ def test_pieces_that_do_not_follow(generations: Generations) -> None:
         generations.take(piece)
         assert generations.receive((piece,), None) == [(3, piece)]
     generations.compact(snapshot_of(OWN, 5), 1)
-    # One that is received never goes back behind the one in force.
+    # A received snapshot may never be older than the current one.
     with pytest.raises(ValueError, match="cannot take the place of one up to 5"):
         generations.receive((), snapshot_of(OWN, 4))
     generations.receive((), snapshot_of(OWN, 5))
@@ -48,7 +50,7 @@ def test_pieces_that_do_not_follow(generations: Generations) -> None:
 
 
 def give_up(generations: Generations) -> None:
-    """Take a snapshot that turns out to be another one."""
+    """Take a snapshot whose pieces turn out not to match it."""
     generations.take(LATEST[0])
     with pytest.raises(ValueError, match="not those of the snapshot"):
         generations.compact(snapshot_of(OWN, 5), 1)
@@ -58,7 +60,7 @@ def give_up(generations: Generations) -> None:
     ("change", "garbage"),
     [
         (lambda g: (g.take(LEADERS[0]), g.take(LATEST[0])), [2]),
-        # Of one transfer that replaces another, only the last pieces are written.
+        # When one transfer replaces another, only the last one's pieces are written.
         (lambda g: g.receive((*OWN, *LEADERS, *LATEST), None), []),
         (lambda g: (g.receive(LEADERS, None), g.receive(LATEST, None)), [2]),
         (lambda g: (g.take(OWN[0]), g.receive(OWN, snapshot_of(OWN, 9))), [2, 1]),
@@ -67,18 +69,19 @@ def give_up(generations: Generations) -> None:
     ],
     ids=["taken anew", "replaced", "received anew", "installed", "superseded", "wrong"],
 )
-def test_garbage(
+def test_only_dropped_generations_become_garbage(
     generations: Generations,
     change: Callable[[Generations], object],
     garbage: list[int],
 ) -> None:
-    """Whatever is dropped is garbage, and nothing else."""
     change(generations)
     assert generations.garbage == garbage
 
 
-def test_what_is_replaced_at_once_is_not_written(generations: Generations) -> None:
-    """A piece at offset 0 drops what was received of another transfer: smg 837."""
+def test_pieces_replaced_within_one_save_are_not_written(
+    generations: Generations,
+) -> None:
+    """A piece at offset 0 drops the pieces received in another transfer (smg 837)."""
     written = generations.receive((*LEADERS[:2], *OWN, *LEADERS), None)
     assert [piece for _, piece in written] == [*LEADERS]
     assert len({generation for generation, _ in written}) == 1

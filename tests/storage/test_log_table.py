@@ -1,4 +1,4 @@
-"""What stays of the log behind a snapshot, however its entries are spread over rows."""
+"""Which entries compaction keeps, however they are spread over rows."""
 
 from __future__ import annotations
 
@@ -16,21 +16,20 @@ from hraftd.storage.tables import Meta, create_tables
 
 @settings(deadline=None)
 @given(
-    # How many bytes each entry has, of those that were saved together.
+    # The size of each entry, grouped by the batches in which they are saved.
     batches=st.lists(st.lists(st.integers(0, 40), min_size=1, max_size=6), min_size=1),
     begins_at=st.integers(1, 5),
     behind=st.integers(0, 8),
     trailing_entries=st.integers(0, 20),
     trailing_bytes=st.integers(0, 300),
 )
-def test_first_to_keep(
+def test_compaction_keeps_the_latest_entries_that_fit_both_limits(
     batches: list[list[int]],
     begins_at: int,
     behind: int,
     trailing_entries: int,
     trailing_bytes: int,
 ) -> None:
-    """It is the first of the last entries that fit into both limits."""
     entries: list[Entry] = []
     with closing(sqlite3.connect(":memory:")) as connection:
         for statement in create_tables(Meta("node0")):

@@ -1,4 +1,4 @@
-"""The room that is kept on a disk."""
+"""The disk space that is held in reserve."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ def disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeDisk:
     return FakeDisk(monkeypatch, tmp_path / "reserve")
 
 
-def test_given_up_and_taken_back(disk: FakeDisk) -> None:
+def test_reserve_is_released_when_the_disk_fills_and_later_reclaimed(
+    disk: FakeDisk,
+) -> None:
     kept = Reserve(disk.file)
     assert kept.size is None
     assert kept.poll(DatabaseSpace) is None
@@ -51,16 +53,16 @@ def test_given_up_and_taken_back(disk: FakeDisk) -> None:
     disk.others = 700
     assert kept.poll(DatabaseSpace) is None
     disk.others = 730
-    # 6 MB are left, and 64 in the reserve; a quarter of it is not to be used up.
+    # 6 MB are free and 64 MB are in the reserve, a quarter of which must stay unused.
     assert kept.poll(DatabaseSpace) == pytest.approx(54 * MB, rel=0.02)
     assert kept.size == 0
-    # The database has room in itself.
+    # The database has free pages.
     assert kept.poll(lambda: DatabaseSpace(reusable=26 * MB)) is None
     assert kept.problem == "the disk has too little free space"
     assert kept.poll(lambda: DatabaseSpace(reusable=25 * MB)) is not None
     # The next snapshot would not fit.
     assert kept.poll(lambda: DatabaseSpace(100 * MB, used=200 * MB)) is not None
-    # It is about to grow.
+    # The database is about to grow.
     assert kept.poll(lambda: DatabaseSpace(26 * MB, pending=MB)) is not None
     disk.others = 600
     assert kept.poll(DatabaseSpace) is None
@@ -94,7 +96,7 @@ def test_a_file_without_blocks_is_not_a_reserve(
     )
 
 
-def test_given_up_for_a_start(disk: FakeDisk) -> None:
+def test_reserve_is_released_at_startup_if_space_is_short(disk: FakeDisk) -> None:
     kept = Reserve(disk.file)
     kept.open()
     assert kept.size is None
@@ -106,8 +108,9 @@ def test_given_up_for_a_start(disk: FakeDisk) -> None:
     assert kept.size == 0
 
 
-def test_never_kept(disk: FakeDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without a reserve there is nothing to be careful with, as there never was."""
+def test_disk_is_not_reported_full_if_there_never_was_a_reserve(
+    disk: FakeDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
     kept = Reserve(disk.file)
     disk.others = 790
     assert kept.poll(DatabaseSpace) is None

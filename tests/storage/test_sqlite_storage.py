@@ -1,8 +1,8 @@
 """
-How a storage uses the disk's thread, and what is left if its process ends badly.
+How a storage uses its disk thread, and what survives if its process is killed.
 
-The storages' Deferreds are fired by :class:`tests.disks.Turns`. The processes that
-come to a bad end run a real reactor.
+The storages' Deferreds are fired by :class:`tests.disks.Turns`. The processes that get
+killed run a real reactor.
 """
 
 from __future__ import annotations
@@ -52,20 +52,22 @@ def _no_thread_is_left() -> Iterator[None]:
 
 
 def noting(order: list[str], **asked: Deferred[Any]) -> None:
-    """Add the name of each of these when it is answered."""
+    """Append each Deferred's name to ``order`` when it fires."""
     for name, deferred in asked.items():
         deferred.addCallback(lambda _, name=name: order.append(name))
 
 
 class TestTurn:
-    """How everything goes through one thread, and back to the reactor's."""
+    """All work runs in one thread, and results return to the reactor thread."""
 
-    def test_order(self, storage: SqliteStorage, turns: Turns) -> None:
+    def test_save_overtakes_queued_snapshot_pieces(
+        self, storage: SqliteStorage, turns: Turns
+    ) -> None:
         """
-        A save waits for one piece at most, and overtakes what has not begun.
+        A save waits for at most one piece, and overtakes jobs that have not started.
 
-        All that was asked for before the closing is answered before it, by turns of the
-        reactor's thread.
+        Everything requested before the close is answered before it, in the reactor
+        thread.
         """
         turns.wait_for(storage.save(None, commands(1, 3)))
         begun, may_go_on = threading.Event(), threading.Event()
@@ -93,14 +95,15 @@ class TestTurn:
         assert order[:5] == ["piece", "save", "next_save", "reading", "again"]
         assert order[5:] == ["closed", "closed_again"]
         directory = storage._database.file.parent
-        # The write-ahead log has become part of the database.
+        # The write-ahead log has been checkpointed into the database.
         assert [path.name for path in directory.iterdir()] == [FILE]
         assert reload(directory) == PersistentState(
             hard_state=HardState(1), entries=commands(1, 4)
         )
 
-    def test_cancelled(self, storage: SqliteStorage, turns: Turns) -> None:
-        """Whoever does not wait for an answer may ask for the next thing at once."""
+    def test_next_operation_may_start_right_after_a_cancellation(
+        self, storage: SqliteStorage, turns: Turns
+    ) -> None:
         for cancelled in (
             storage.write_piece(OWN[0]),
             storage.save(None, commands(1, 1)),
@@ -112,13 +115,13 @@ class TestTurn:
             turns.wait_for(storage.write_piece(piece))
         assert turns.wait_for(storage.compact(snapshot_of(LEADERS, 2), 0, 0)) == 3
 
-    def test_the_pieces_are_read_first(
+    def test_loaded_snapshot_cannot_be_read_alongside_other_operations(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
         """
-        Reading the loaded snapshot beside something else is a mistake.
+        Reading the loaded snapshot during another operation is an error.
 
-        It is read by the thread that loads it, perhaps not to its end.
+        The thread that loads the snapshot reads it, though not necessarily to the end.
         """
         snapshot = snapshot_of(LEADERS, 9)
         turns.wait_for(storage.save(None, (), pieces=LEADERS, snapshot=snapshot))
@@ -132,8 +135,10 @@ class TestTurn:
         assert turns.wait_for(second.read_piece(snapshot, 0)) == LEADERS[0].data
         turns.wait_for(second.close())
 
-    def test_loaded_once(self, tmp_path: Path, turns: Turns) -> None:
-        """Before that nothing can be asked; one that never was loaded makes nothing."""
+    def test_storage_must_be_loaded_exactly_once_before_use(
+        self, tmp_path: Path, turns: Turns
+    ) -> None:
+        """A storage that was never loaded creates no files."""
         storage = SqliteStorage(tmp_path / "new", NODE, turns)
         with pytest.raises(RuntimeError, match="must be loaded"):
             storage.save(HardState(1), ())
@@ -142,11 +147,13 @@ class TestTurn:
         with pytest.raises(RuntimeError, match="not after closing"):
             storage.load()
 
-    def test_in_use(self, storage: SqliteStorage, turns: Turns) -> None:
+    def test_directory_in_use_is_refused(
+        self, storage: SqliteStorage, turns: Turns
+    ) -> None:
         """
-        Another storage in the same process is refused, and so is another process.
+        A second storage is refused, whether in this process or in another.
 
-        The refused one has not taken the lock with it, and gets its turn later.
+        The refused storage does not release the lock, and can be loaded later.
         """
         file = storage._database.file
         for _ in range(2):
@@ -160,17 +167,18 @@ class TestTurn:
         turns.wait_for(storage.close())
         assert reload(file.parent).hard_state == HardState(1)
 
-    def test_a_failed_write(self, storage: SqliteStorage, turns: Turns) -> None:
-        """A number that is too large fails the save like any other reason."""
+    def test_oversized_integer_fails_the_save_with_a_storage_error(
+        self, storage: SqliteStorage, turns: Turns
+    ) -> None:
         for entry in (Entry(1, 2**63, b""), Entry(1, 1, b"")):
             with pytest.raises(StorageError, match="could not be written"):
                 turns.wait_for(storage.save(None, [entry]))
 
     @pytest.mark.skipif(os.name == "nt", reason="Windows keeps open files")
-    def test_somebody_deletes_the_write_ahead_log(
+    def test_deleted_write_ahead_log_is_detected_soon(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
-        """It is noticed soon: what is written to a deleted file is lost at the end."""
+        """Anything written to a deleted file would eventually be lost."""
         turns.wait_for(storage.save(None, commands(1, 1)))
         storage._database.file.with_name(WAL).unlink()
         deadline = time.monotonic() + 10 * POLL_SECONDS
@@ -185,13 +193,13 @@ class TestTurn:
 
 
 class Busy:
-    """A disk's thread that notes what it does, and begins when a test says so."""
+    """A disk thread that records its jobs, and starts when the test says so."""
 
     def __init__(self) -> None:
         self.turns = Turns()
         self.notes: list[str] = []
         self.now = 0.0
-        #: The idle work that is left, and how long each bit of it takes.
+        #: The number of idle steps that are left, and the duration of each.
         self.left, self.idle_seconds = 0, 0.0
         self.is_idle = threading.Event()
         self.thread = DiskThread(self.turns, self._idle, lambda: self.now)
@@ -215,7 +223,7 @@ class Busy:
         return True
 
     def ask(self, name: str, seconds: float = 0.0) -> None:
-        """Ask for something that takes so long; it is urgent if it is in capitals."""
+        """Queue a job that takes ``seconds``; an upper-case name makes it urgent."""
 
         def take() -> None:
             self.now += seconds
@@ -224,13 +232,13 @@ class Busy:
         self.thread.run(take, is_urgent=name.isupper())
 
     def finish_all(self) -> list[str]:
-        """Do as :meth:`finish`, and all of the idle work too."""
+        """Like :meth:`finish`, but also complete all of the idle work."""
         self._may_begin.set()
         assert self.is_idle.wait(DEADLINE)
         return self.finish()
 
     def finish(self) -> list[str]:
-        """Let all jobs be done, and return what was, in its order."""
+        """Run all jobs, and return their names in the order in which they ran."""
         self._may_begin.set()
         self.thread.stop()
         return self.notes
@@ -244,21 +252,20 @@ def busy() -> Iterator[Busy]:
 
 
 class TestThread:
-    """What is done when, and who hears of it."""
+    """The order in which jobs run, and how their results are delivered."""
 
-    def test_order(self, busy: Busy) -> None:
+    def test_urgent_jobs_run_first_and_idle_work_runs_last(self, busy: Busy) -> None:
         """
-        What is urgent overtakes what has not begun; else, first come, first served.
+        Urgent jobs overtake those that have not started; the rest run in order.
 
-        What nobody asked for is done when nothing else is left, and then all of it.
+        Idle work runs when nothing else is queued, and then runs to completion.
         """
         busy.left = 3
         for name in "abCD":
             busy.ask(name)
         assert busy.finish_all() == [*"CDab", *["idle"] * 3]
 
-    def test_one_step_at_a_time(self, busy: Busy) -> None:
-        """Between two bits of idle work, waiting jobs are done."""
+    def test_waiting_jobs_run_between_steps_of_idle_work(self, busy: Busy) -> None:
         idle, busy.left = busy.thread._idle, 50
 
         def ask_meanwhile() -> bool:
@@ -269,31 +276,30 @@ class TestThread:
         busy.thread._idle = ask_meanwhile
         assert busy.finish_all()[:3] == ["idle", "asked", "idle"]
 
-    def test_idle_work_has_a_share(self, busy: Busy) -> None:
-        """While there is always something else, it has half as much time."""
+    def test_idle_work_gets_a_share_of_a_busy_thread(self, busy: Busy) -> None:
+        """While other jobs keep waiting, idle work gets half as much time."""
         busy.left, busy.idle_seconds = 5, 1.0
         for _ in range(3):
             busy.ask("long", 4.0)
         assert busy.finish() == ["long", "idle", "idle"] * 2 + ["long", "idle"]
 
-    def test_others_have_a_share(self, busy: Busy) -> None:
-        """Who waits while urgent jobs take long has as much time as these."""
+    def test_normal_jobs_get_as_much_time_as_long_urgent_jobs(self, busy: Busy) -> None:
         for _ in range(4):
             busy.ask("URGENT", 2.0)
             busy.ask("other", 1.0)
         done = busy.finish()
         assert done == [*["URGENT", "other", "other"] * 2, "URGENT", "URGENT"]
 
-    def test_the_last_overtakes_nothing(self, busy: Busy) -> None:
-        """A file is closed behind all else, whatever the shares are."""
+    def test_closing_job_runs_after_all_others(self, busy: Busy) -> None:
         busy.ask("LONG", 5.0)
         busy.ask("other")
         busy.ask("SAVE")
         busy.thread.run_last(lambda: busy.notes.append("close"))
         assert busy.finish() == ["LONG", "SAVE", "other", "close"]
 
-    def test_answers(self, busy: Busy) -> None:
-        """What was returned or raised is told in the reactor's thread."""
+    def test_results_and_errors_are_delivered_in_the_reactor_thread(
+        self, busy: Busy
+    ) -> None:
         heard: list[object] = []
         busy.thread.run(threading.get_ident).addCallback(heard.append)
         busy.thread.run(lambda: 1 / 0).addErrback(lambda why: heard.append(why.type))
@@ -317,13 +323,13 @@ def run_child(task: str, data_dir: Path) -> subprocess.Popen[str]:
 
 
 @pytest.mark.slow
-def test_killed(tmp_path: Path) -> None:
+def test_everything_reported_as_saved_survives_a_kill(tmp_path: Path) -> None:
     """
-    Whatever a killed process had reported as saved is there, its vote included.
+    A killed process keeps everything that it reported as saved, including its vote.
 
-    PySyncObj 84 and 201, NATS 2.12.1. Term, vote and entry are saved together, so the
-    latest of them belong together, too. What a kill leaves at other moments is tested
-    in :mod:`tests.crashes`.
+    See PySyncObj 84 and 201, and NATS 2.12.1. Term, vote and entry are saved together,
+    so their latest values are consistent. Kills at other moments are tested in
+    :mod:`tests.crashes`.
     """
     for least in (1, 25, 120):
         child = run_child("save", tmp_path)

@@ -1,9 +1,9 @@
 """
-What a server may rely on of both storages, on the disk and in memory.
+The contract that both storages, on disk and in memory, offer to a server.
 
-Log, term and vote; taking a snapshot and receiving one; what is read back while the
-node runs. What is refused, and what becomes garbage, is also tested without a storage
-in :mod:`tests.storage.test_generations`.
+This covers the log, term and vote, taking and receiving snapshots, and reading data
+back while the node runs. Refusals and garbage are also tested without a storage, in
+:mod:`tests.storage.test_generations`.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ if TYPE_CHECKING:
     from tests.storage.conftest import Disk
 
 
-def test_interface(disk: Disk) -> None:
+def test_storage_provides_istorage(disk: Disk) -> None:
     assert verifyClass(IStorage, type(disk.storage))
     assert verifyObject(IStorage, disk.storage)
 
 
 class TestLog:
-    def test_everything_comes_back(self, disk: Disk) -> None:
-        """All of it is there after a restart (PySyncObj 84, 201)."""
+    def test_saved_state_survives_a_restart(self, disk: Disk) -> None:
+        """See PySyncObj 84 and 201."""
         assert disk.restart() == PersistentState()
         disk.save([Entry(1, 1, MEMBERS)], HardState(1, NODE), cluster_id=CLUSTER)
         disk.save([Entry(2, 1, NoOp()), *commands(3, 2)])
@@ -58,7 +58,7 @@ class TestLog:
     def test_conflicting_entries_are_replaced(
         self, disk: Disk, first_index: int
     ) -> None:
-        """Saving from an index on replaces everything from there, also by less."""
+        """A save replaces everything from its index on, even with fewer entries."""
         disk.save(commands(1, 6))
         disk.save(commands(first_index, 1, term=2), HardState(2))
         disk.save(commands(first_index + 1, 1, term=2))
@@ -67,8 +67,9 @@ class TestLog:
             *commands(first_index, 2, term=2),
         )
 
-    def test_a_gap_is_a_mistake_of_the_caller(self, disk: Disk) -> None:
-        """Entries that leave a gap are refused and spoil nothing."""
+    def test_entries_that_leave_a_gap_are_refused_without_harm(
+        self, disk: Disk
+    ) -> None:
         disk.save(commands(1, 3))
         for entries, what in (
             (commands(5, 1), "entry 5 does not follow"),
@@ -81,8 +82,7 @@ class TestLog:
         disk.save(commands(4, 1))
         assert disk.restart() == PersistentState(entries=commands(1, 4))
 
-    def test_after_close(self, disk: Disk) -> None:
-        """Closing twice is closing once, and a closed storage refuses everything."""
+    def test_close_is_idempotent_and_later_calls_are_refused(self, disk: Disk) -> None:
         storage, snapshot = disk.storage, snapshot_of(OWN, 1)
         for _ in range(2):
             assert disk.wait_for(storage.close()) is None
@@ -101,8 +101,7 @@ class TestLog:
 class TestTaking:
     """A snapshot of what this server has applied itself."""
 
-    def test_it_takes_the_place_of_the_log(self, disk: Disk) -> None:
-        """All up to its last index is gone, and what follows stays."""
+    def test_snapshot_replaces_the_log_up_to_its_last_index(self, disk: Disk) -> None:
         disk.save(commands(1, 9), HardState(1, NODE), cluster_id=CLUSTER)
         snapshot = snapshot_of(OWN, 6)
         assert disk.write(*OWN) == [snapshot_of(OWN[:n], 1).digest for n in (1, 2, 3)]
@@ -122,14 +121,14 @@ class TestTaking:
             *[(100, 1000, 1), (2, 300, 7), (3, 200, 7)],
         ],
     )
-    def test_what_stays_of_the_log(
+    def test_trailing_entries_are_kept_within_both_limits(
         self, disk: Disk, trailing_entries: int, trailing_bytes: int, first: int
     ) -> None:
         """
-        The latest entries up to the snapshot's last, within both limits.
+        The latest entries up to the snapshot's last one are kept.
 
-        The limit in bytes is of payloads as they are on the disk, of 100 bytes each
-        here. What stands behind the snapshot counts for neither.
+        The byte limit applies to payloads as stored on disk, which have 100 bytes each
+        here. Entries after the snapshot count towards neither limit.
         """
         entries = tuple(Entry(index, 1, b"x" * 99) for index in range(1, 11))
         assert {len(encode_payload(entry.payload)) for entry in entries} == {100}
@@ -140,12 +139,12 @@ class TestTaking:
         stored = disk.restart()
         assert (stored.entries, stored.snapshot) == (entries[first - 1 :], snapshot)
 
-    def test_one_after_the_other(self, disk: Disk) -> None:
+    def test_later_snapshot_replaces_the_previous_one(self, disk: Disk) -> None:
         """
-        A later snapshot takes the place of the one before, with what trailed it.
+        A later snapshot replaces the previous one and its trailing entries.
 
-        Another one may have the same last entry, even if that is gone. Nothing in front
-        of the snapshot in force is replaced, before and after a restart.
+        A new snapshot may have the same last entry, even if that entry is gone. Entries
+        before the current snapshot cannot be replaced, before or after a restart.
         """
         disk.save(commands(1, 10))
         for index, trailing_entries, first in (
@@ -179,12 +178,14 @@ class TestTaking:
         ],
         ids=["size", "digest", "part", "term", "ahead", "none", "older", "same"],
     )
-    def test_another_snapshot(self, disk: Disk, wrong: Snapshot) -> None:
+    def test_mismatched_snapshot_is_refused_without_harm(
+        self, disk: Disk, wrong: Snapshot
+    ) -> None:
         """
-        What was not written, or does not fit the log, is refused and spoils nothing.
+        A snapshot that was not written, or does not fit the log, is refused.
 
-        An older snapshot in place of a later one would leave a gap in the log:
-        camunda 3573.
+        Replacing a later snapshot with an older one would leave a gap in the log
+        (camunda 3573).
         """
         before = pieces_of(b"before")
         disk.save(commands(1, 8))
@@ -201,12 +202,14 @@ class TestTaking:
 
 
 class TestReceiving:
-    def test_it_takes_the_place_of_everything(self, disk: Disk) -> None:
+    def test_received_snapshot_replaces_the_old_snapshot_and_log(
+        self, disk: Disk
+    ) -> None:
         """
-        Pieces come in any number of saves; then the log is what follows alone.
+        Pieces arrive in any number of saves; only the entries after them remain.
 
-        Nothing older stays, so there is no gap. camunda 3573: an older snapshot was
-        kept, with a log that begins far behind it.
+        Nothing older is kept, so there is no gap. In camunda 3573, an older snapshot
+        was kept along with a log that started long after it.
         """
         disk.save(commands(1, 30), HardState(1), cluster_id=CLUSTER)
         disk.write(*OWN)
@@ -224,16 +227,15 @@ class TestReceiving:
         expected = evolve(expected, entries=commands(1001, 3, term=3))
         assert disk.restart() == expected
 
-    def test_an_empty_server(self, disk: Disk) -> None:
-        """The first thing that a new server gets may be a snapshot."""
+    def test_new_server_can_start_by_receiving_a_snapshot(self, disk: Disk) -> None:
         snapshot = snapshot_of(LEADERS, 50)
         disk.save(pieces=LEADERS, cluster_id=CLUSTER)
         disk.save(snapshot=snapshot)
         expected = PersistentState(CLUSTER, HardState(), snapshot, contents(LEADERS))
         assert disk.restart() == expected
 
-    def test_what_does_not_fit_is_refused(self, disk: Disk) -> None:
-        """Pieces of two transfers are never mixed: smg 837."""
+    def test_pieces_that_do_not_fit_the_transfer_are_refused(self, disk: Disk) -> None:
+        """Pieces of two transfers are never mixed (smg 837)."""
         disk.save(commands(1, 3), pieces=LEADERS[:1])
         last, snapshot = LEADERS[1:], snapshot_of(LEADERS, 5)
         wrong = Piece(LEADERS[2].offset, b"?")
@@ -251,11 +253,13 @@ class TestReceiving:
         stored = PersistentState(None, HardState(), snapshot, contents(LEADERS))
         assert disk.restart() == stored
 
-    def test_beside_one_that_is_taken(self, disk: Disk) -> None:
+    def test_snapshot_can_be_received_while_another_is_being_taken(
+        self, disk: Disk
+    ) -> None:
         """
-        Pieces of the two belong to either, however they alternate: smg 837.
+        Their pieces are kept apart, however they are interleaved (smg 837).
 
-        One that is installed goes further than what is being taken, and drops that.
+        An installed snapshot is newer than the one being taken, which is dropped.
         """
         disk.save(commands(1, 3))
         for own, leaders in zip(OWN, LEADERS, strict=True):
@@ -269,11 +273,11 @@ class TestReceiving:
         disk.save(commands(10, 2))
         assert disk.restart().pieces == contents(LEADERS)
 
-    def test_restarted_in_the_middle(self, disk: Disk) -> None:
+    def test_restart_discards_incomplete_snapshots(self, disk: Disk) -> None:
         """
-        Of a snapshot that was not complete, nothing is left: LogCabin 174.
+        Nothing is left of an incomplete snapshot after a restart (LogCabin 174).
 
-        Both transfers begin anew.
+        Both the snapshot being taken and the one being received start over.
         """
         disk.save(commands(1, 9))
         disk.write(*OWN)
@@ -291,10 +295,9 @@ class TestReceiving:
 
 
 class TestReadingBack:
-    """What is not in memory any more."""
+    """Reading data that is no longer in memory."""
 
-    def test_pieces(self, disk: Disk) -> None:
-        """Each piece of the latest snapshot can be read, and nothing else."""
+    def test_only_pieces_of_the_latest_snapshot_can_be_read(self, disk: Disk) -> None:
         disk.save(commands(1, 5))
         snapshot = snapshot_of(OWN, 3)
         for _ in range(2):
@@ -325,10 +328,9 @@ class TestReadingBack:
             *[(5, 12, 200, 6), (5, 12, 450, 8), (5, 6, 450, 6)],
         ],
     )
-    def test_entries(
+    def test_entries_are_read_up_to_the_byte_limit_but_at_least_one(
         self, disk: Disk, first: int, last: int, max_bytes: int, end: int
     ) -> None:
-        """As many as were asked for, and as have no more bytes, but always one."""
         entries = tuple(Entry(index, index, b"x" * 99) for index in range(1, 13))
         disk.save(entries)
         disk.write(*OWN)
@@ -338,14 +340,15 @@ class TestReadingBack:
             disk.restart()
 
     @pytest.mark.parametrize("max_bytes", [ALL, 25_000, 20_480, 20_479])
-    def test_many_entries(self, disk: Disk, max_bytes: int) -> None:
+    def test_byte_limit_is_exact_when_reading_many_entries(
+        self, disk: Disk, max_bytes: int
+    ) -> None:
         entries = tuple(Entry(n, 1, b"%09d" % n) for n in range(1, 3001))
         disk.save(entries)
         end = min(2990, max_bytes // 10 + 1)
         assert disk.read(2, 2990, max_bytes) == entries[1:end]
 
-    def test_entries_of_all_kinds(self, disk: Disk) -> None:
-        """Any bytes come back as they were, and what is no command, too."""
+    def test_entries_of_all_kinds_are_read_back_unchanged(self, disk: Disk) -> None:
         entries = (
             Entry(1, 1, MEMBERS),
             Entry(2, 1, b""),
@@ -355,8 +358,9 @@ class TestReadingBack:
         disk.save(entries)
         assert disk.read(1, 4) == entries
 
-    def test_entries_that_are_not_there(self, disk: Disk) -> None:
-        """What was compacted, truncated or never there is not found."""
+    def test_compacted_truncated_or_unknown_entries_are_not_found(
+        self, disk: Disk
+    ) -> None:
 
         def check_missing(*ranges: tuple[int, int]) -> None:
             for first, last in ranges:

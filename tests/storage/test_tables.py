@@ -1,4 +1,4 @@
-"""Whatever is wrong with a row or a table, nothing of it is taken for the truth."""
+"""A damaged row or table is never trusted."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def compacted(tmp_path: Path) -> Path:
     with closing(Database(directory, NODE)) as database:
         database.open()
         database.write(HardState(1, NODE), (), CLUSTER)
-        # One by one, so that each of them is a row.
+        # Save the entries one by one, so that each gets its own row.
         for entry in commands(1, 12):
             database.write(None, [entry], None)
         take(database, OWN, 8, trailing_entries=3)
@@ -97,11 +97,13 @@ INTACT = PersistentState(
         ),
     ],
 )
-def test_each_column(data_dir: Path, sql: str, what: str) -> None:
+def test_change_to_any_column_or_a_missing_row_is_detected(
+    data_dir: Path, sql: str, what: str
+) -> None:
     """
-    A change to any column of any row is noticed, and so is a missing row.
+    Every column of every row is checked.
 
-    Damage in mid-log is never the end of the log: unistore 567.
+    Damage in the middle of the log is never mistaken for its end (unistore 567).
     """
     change(data_dir, sql)
     assert what in damage(data_dir)
@@ -172,12 +174,14 @@ THIRD = f'"offset" = {OWN[2].offset}'
         ('UPDATE log SET "index" = -1 WHERE "index" = 6', "of its log is missing"),
     ],
 )
-def test_snapshot(compacted: Path, sql: str, what: str | None) -> None:
+def test_damaged_snapshot_or_gap_after_it_is_detected(
+    compacted: Path, sql: str, what: str | None
+) -> None:
     """
-    Between a snapshot and its log there is no gap.
+    There may be no gap between a snapshot and its log.
 
-    (That the last entries of all are gone from a log is not to be seen in its rows,
-    only in SQLite's pages.)
+    (The loss of the very last entries of a log cannot be seen in its rows, only in
+    SQLite's pages.)
     """
     change(compacted, sql)
     if what is None:
@@ -186,20 +190,22 @@ def test_snapshot(compacted: Path, sql: str, what: str | None) -> None:
         assert stored.entries in ((), commands(9, 4))
     else:
         assert what in damage(compacted)
-        # Refusing has dropped nothing that the operator may want to look at.
+        # The refusal has not deleted anything that the operator may want to inspect.
         assert what in damage(compacted)
 
 
 def intact_row(first: int, second: int, data: bytes) -> tuple[bytes, int]:
-    """Return data, and the checksum of a row that has it."""
+    """Return the data, and the checksum of a row that holds it."""
     return data, crc32(first.to_bytes(8, "big") + second.to_bytes(8, "big") + data)
 
 
-def test_rows_that_are_intact_and_wrong(compacted: Path, data_dir: Path) -> None:
+def test_wrong_rows_with_valid_checksums_are_detected(
+    compacted: Path, data_dir: Path
+) -> None:
     """
-    What fits, but is of another snapshot, term or version, is noticed too.
+    A valid row from another snapshot, term or version is detected too.
 
-    Two transfers that were mixed would look like this: smg 837.
+    Two transfers that were mixed up would look like this (smg 837).
     """
     piece = f"UPDATE snapshot_piece SET data = ?, crc = ? WHERE {THIRD}"
     last = OWN[2]
@@ -219,10 +225,9 @@ def test_rows_that_are_intact_and_wrong(compacted: Path, data_dir: Path) -> None
 
 
 @pytest.mark.parametrize("configuration", [b"N", b"Ccommand", b"?future", b"M{}"])
-def test_configuration_of_another_version(
+def test_unreadable_configuration_is_not_mistaken_for_a_missing_snapshot(
     compacted: Path, configuration: bytes
 ) -> None:
-    """A row that is intact but cannot be read is not taken for no snapshot."""
     snapshot = snapshot_of(OWN, 8)
     crc = checksum(1, 8, 1, configuration, snapshot.size, snapshot.digest)
     sql = "UPDATE snapshot SET configuration = ?, crc = ?"
@@ -230,16 +235,16 @@ def test_configuration_of_another_version(
     assert SNAPSHOT in damage(compacted)
 
 
-def test_a_lost_snapshot(compacted: Path) -> None:
-    """With the row for no snapshot, the log would begin nowhere."""
+def test_lost_snapshot_is_detected_from_the_start_of_the_log(compacted: Path) -> None:
+    """If the row said that there is no snapshot, the log would lack its beginning."""
     change(compacted, "DELETE FROM snapshot")
     row = (*NO_SNAPSHOT, checksum(*NO_SNAPSHOT))
     change(compacted, "INSERT INTO snapshot VALUES (?, ?, ?, ?, ?, ?, ?)", *row)
     assert "entry 1 of its log is missing" in damage(compacted)
 
 
-def test_damage_to_what_nobody_needs(compacted: Path) -> None:
-    """Half a snapshot is dropped without a look at it."""
+def test_damage_to_an_incomplete_snapshot_is_ignored(compacted: Path) -> None:
+    """An incomplete snapshot is dropped without being read."""
     change(compacted, "INSERT INTO snapshot_piece VALUES (2, 0, 0, x'01')")
     change(compacted, "INSERT INTO snapshot_piece VALUES ('x', 'y', 'z', 'data')")
     assert reload(compacted) == INTACT
@@ -260,8 +265,10 @@ def test_damage_to_what_nobody_needs(compacted: Path) -> None:
         (5, "ALTER TABLE meta ADD COLUMN x", "start the hraftd that wrote it"),
     ],
 )
-def test_another_format(data_dir: Path, version: int, sql: str, remedy: str) -> None:
-    """It is refused by its number, not called damaged, and left as it is."""
+def test_other_format_version_is_refused_and_left_unchanged(
+    data_dir: Path, version: int, sql: str, remedy: str
+) -> None:
+    """The error names the format's number, and does not call the file damaged."""
     change(data_dir, f"UPDATE meta SET format = {version}")
     change(data_dir, sql)
     before = (data_dir / FILE).read_bytes()

@@ -1,13 +1,13 @@
 """
-The write-ahead log after a kill: what is incomplete is cut off, damage is refused.
+The write-ahead log after a kill: a torn tail is cut off, and damage is refused.
 
-Each test begins with what a killed process leaves: the database as it was when the
-node started, and a write-ahead log with one transaction for each state in a list.
-The log is damaged, and then the node must be in one of these states, the one that
-the damage allows and no earlier one, or refuse to start.
+Each test starts with what a killed process leaves: the database as it was when the node
+started, and a write-ahead log with one transaction for each state in a list. The test
+then damages the log. The node must either refuse to start, or open in the latest of
+those states that the damage allows.
 
-What power cuts leave, at any moment, is the business of :mod:`tests.crashes`. Here are
-only the two that it takes luck to find there.
+Power cuts at arbitrary moments are tested in :mod:`tests.crashes`. This module has only
+the two cases that those tests would need luck to find.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Crash:
     """What a killed process left."""
 
     directory: Path
-    #: What it had stored after each transaction, the first being at its start.
+    #: The stored state at the start, and after each transaction.
     states: tuple[PersistentState, ...]
     #: The size of the write-ahead log after each of them.
     sizes: tuple[int, ...]
@@ -59,8 +59,8 @@ class Crash:
         return copy
 
 
-#: What is saved between the start and the crash: transactions of one frame and of
-#: several, with and without entries, one that truncates, and at the end a large one.
+#: The saves between the start and the crash: transactions of one frame and of several,
+#: with and without entries, one that truncates, and finally a large one.
 SAVES: tuple[tuple[HardState | None, tuple[Entry, ...]], ...] = (
     (None, commands(22, 2, term=3)),
     (HardState(4, None), ()),
@@ -87,7 +87,7 @@ def after(
 
 @pytest.fixture(autouse=True)
 def _no_growth(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the write-ahead log be as long as what SQLite writes."""
+    """Turn off preallocation, so the log is only as long as what SQLite writes."""
     monkeypatch.setattr(database_file, "_WAL_GROWTH", 0)
 
 
@@ -114,16 +114,16 @@ def frames_of(data: bytes) -> range:
 
 def torn(crash: Crash) -> Path:
     """
-    Return a directory that a power cut left without one frame of the last save.
+    Return a directory in which a power cut lost one frame of the last save.
 
-    The frames behind it, and with them the commit mark, did reach the disk.
+    The frames after it, including the commit mark, did reach the disk.
     """
     start = crash.sizes[-2]
     return crash.with_wal(crash.wal[:start] + bytes(FRAME) + crash.wal[start + FRAME :])
 
 
 def refused(directory: Path) -> bool:
-    """Whether the node refuses to start there, for damage to the write-ahead log."""
+    """Return whether the node refuses to start because of a damaged write-ahead log."""
     before = (directory / WAL).read_bytes()
     try:
         reload(directory)
@@ -131,21 +131,21 @@ def refused(directory: Path) -> bool:
         sentence = str(error)
     else:
         return False
-    # Refusing must not make SQLite tidy up: the next start must refuse, too.
+    # Refusing must not make SQLite clean up: the next start must refuse too.
     assert (directory / WAL).read_bytes() == before
     return f"is damaged (in {WAL}, " in sentence
 
 
 class TestTornTail:
-    """What a crash can leave is never taken for damage."""
+    """Nothing that a crash can leave is mistaken for damage."""
 
-    def test_whole(self, crash: Crash) -> None:
-        """A killed process loses nothing that was synced."""
+    def test_killed_process_loses_nothing_that_was_synced(self, crash: Crash) -> None:
         assert len({*crash.sizes}) == len(SAVES) + 1
         assert reload(crash.with_wal(crash.wal)) == crash.states[-1]
 
-    def test_every_truncation(self, crash: Crash) -> None:
-        """Cut anywhere, each whole transaction is there, and no part of another."""
+    def test_truncation_anywhere_keeps_exactly_the_whole_transactions(
+        self, crash: Crash
+    ) -> None:
         end = crash.sizes[-1]
         lengths = {*range(0, HEADER + 3), *range(0, end, 4001)}
         for start in frames_of(crash.wal):
@@ -155,8 +155,8 @@ class TestTornTail:
             copy = crash.with_wal(crash.wal[:length])
             assert reload(copy) == crash.states[whole], length
 
-    def test_saving_after_a_torn_tail(self, crash: Crash) -> None:
-        """What is saved behind a torn tail is there after the next crash: amelie 17."""
+    def test_save_after_a_torn_tail_survives_the_next_crash(self, crash: Crash) -> None:
+        """See amelie 17."""
         copy = torn(crash)
         database = Database(copy, NODE)
         states = [database.open()]
@@ -168,12 +168,14 @@ class TestTornTail:
             assert reload(image) == states[-1]
         database.close()
 
-    def test_torn_again(self, crash: Crash) -> None:
+    def test_second_torn_tail_is_not_confused_with_the_first(
+        self, crash: Crash
+    ) -> None:
         """
-        A second power cut in the same place finds nothing left of the first.
+        A second power cut in the same place finds no remains of the first.
 
-        Were new frames written over the torn tail, its commit mark would stand
-        behind them, as if of a later transaction.
+        If new frames were written over the torn tail, its commit mark would follow them
+        and look like part of a later transaction.
         """
         copy = torn(crash)
         database = Database(copy, NODE)
@@ -182,7 +184,7 @@ class TestTornTail:
         database.write(HardState(6, NODE), commands(26, 1, term=6), None)
         image = crash_image(copy, copy.with_name("again"))
         database.close()
-        # The power is cut before the sync is over, so nobody has marked that it is.
+        # The power is cut before the sync finishes, so the sync mark is not updated.
         (image / MARK).unlink()
         data = (image / WAL).read_bytes()
         new = [
@@ -194,8 +196,7 @@ class TestTornTail:
         (image / WAL).write_bytes(data[: new[0]] + bytes(FRAME) + data[new[1] :])
         assert reload(image) == crash.states[-2]
 
-    def test_frames_of_an_earlier_use(self, crash: Crash) -> None:
-        """Old frames behind the new ones, of other salts, do not count."""
+    def test_leftover_frames_with_old_salts_are_ignored(self, crash: Crash) -> None:
         database = Database(crash.directory, NODE)
         stored = database.open()
         image = crash.directory.with_name("later")
@@ -216,14 +217,14 @@ class TestTornTail:
 
 
 class TestRoom:
-    """The file is longer than what is written to it."""
+    """The file is preallocated beyond what has been written."""
 
     GROWTH = 40 * FRAME
 
-    def test_it_is_seldom_made_longer(
+    def test_file_is_extended_only_when_little_space_is_left(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """Only when little room is left; and nothing that is written is lost."""
+        """Extending the file loses nothing that was written."""
         monkeypatch.setattr(database_file, "_WAL_GROWTH", self.GROWTH)
         database = Database(tmp_path / "node0", NODE)
         stored = database.open()
@@ -240,8 +241,9 @@ class TestRoom:
         }
         assert reload(image) == stored
 
-    def test_begun_anew(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """When SQLite goes back to its beginning there is room enough."""
+    def test_file_is_not_extended_when_sqlite_rewinds_it(
+        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(database_file, "_WAL_GROWTH", self.GROWTH)
         database = Database(tmp_path / "node0", NODE)
         database.open()
@@ -257,22 +259,25 @@ class TestRoom:
 
 
 class TestDamage:
-    """Damage with a synced transaction behind it is never the end: unistore 567."""
+    """Damage before a synced transaction is never taken as the end (unistore 567)."""
 
     @pytest.mark.slow
     @pytest.mark.parametrize("last", [-1, -2], ids=["large", "small"])
     @pytest.mark.parametrize("zero", [False, True], ids=["flipped", "zeroed"])
-    def test_changed_bytes(self, crash: Crash, last: int, zero: bool) -> None:
+    def test_changed_byte_is_refused_unless_it_is_in_the_last_transaction(
+        self, crash: Crash, last: int, zero: bool
+    ) -> None:
         """
-        A changed byte is refused, or was in the last transaction.
+        A changed byte is refused, except in the last transaction.
 
-        There it cannot be told from a torn tail, and costs that transaction alone.
+        There it is indistinguishable from a torn tail, and only that transaction is
+        lost.
         """
         data = crash.wal[: crash.sizes[last]]
         places = [*range(HEADER)]
         for start in frames_of(data):
-            # The ends of each field of the frame's header, all of its commit mark,
-            # and some of its page.
+            # Both ends of each field in the frame's header, the whole commit mark, and
+            # part of the page.
             for place in (0, 3, 4, 5, 6, 7, 8, 11, 12, 15, 16, 19, 20, 23):
                 places.append(start + place)
             places += [start + 24, start + 2000, start + FRAME - 1]
@@ -286,13 +291,15 @@ class TestDamage:
                 assert place >= crash.sizes[last - 1], place
                 assert reload(copy) == crash.states[last - 1], place
 
-    def test_a_missing_frame(self, crash: Crash) -> None:
+    def test_missing_frame_is_detected_from_the_frames_after_it(
+        self, crash: Crash
+    ) -> None:
         """
-        Any frame that is zeros, or the one before it, is found by those behind.
+        A frame that is zeroed, or is a copy of the previous frame, is detected.
 
-        Only a transaction of one frame with just one behind it looks like the
-        beginning of a torn one; that it is read as one is confessed in
-        :mod:`hraftd.storage.wal_damage`.
+        The exception is a single-frame transaction followed by just one more, which
+        looks like the start of a torn tail. :mod:`hraftd.storage.wal_damage` documents
+        that limitation.
         """
         data = crash.wal
         boundaries = crash.sizes
@@ -308,12 +315,11 @@ class TestDamage:
                     assert boundaries[-2] - start == FRAME
                     assert reload(copy) == crash.states[-3]
 
-    def test_header_without_frames(self, crash: Crash) -> None:
-        """A damaged header with nothing behind it has nothing to lose."""
+    def test_damaged_header_without_frames_is_harmless(self, crash: Crash) -> None:
         for data in (bytes(HEADER), b"x" * HEADER + bytes(5000), crash.wal[:31]):
             assert reload(crash.with_wal(data)) == crash.states[0]
 
-    def test_both_byte_orders(self, crash: Crash) -> None:
+    def test_checksums_in_both_byte_orders_are_accepted(self, crash: Crash) -> None:
         """SQLite writes checksums in its machine's byte order and reads both."""
         data = other_byte_order(crash.wal)
         assert data != crash.wal
@@ -324,8 +330,10 @@ class TestDamage:
         middle[crash.sizes[1] + 1000] ^= 1
         assert refused(crash.with_wal(bytes(middle)))
 
-    def test_in_use(self, crash: Crash) -> None:
-        """While another connection writes, what is read means nothing."""
+    def test_log_in_use_by_another_connection_is_not_reported_as_damaged(
+        self, crash: Crash
+    ) -> None:
+        """While another connection is writing, the bytes read are meaningless."""
         database = Database(crash.directory, NODE)
         database.open()
         for entry in commands(27, 3, term=6):
@@ -339,8 +347,7 @@ class TestDamage:
         database.close()
 
     @pytest.mark.skipif(os.name == "nt", reason="Windows opens no directory")
-    def test_no_file(self, crash: Crash) -> None:
-        """A write-ahead log that cannot be read is an error of its own."""
+    def test_unreadable_write_ahead_log_gets_its_own_error(self, crash: Crash) -> None:
         (crash.directory / WAL).unlink()
         (crash.directory / WAL).mkdir()
         with pytest.raises(StorageError, match="cannot be opened"):
@@ -365,7 +372,7 @@ def other_byte_order(data: bytes) -> bytes:
 def sqlite_checksum(
     checksum: tuple[int, int], data: bytes, order: str
 ) -> tuple[int, int]:
-    """Carry a checksum on, as the file format's documentation puts it."""
+    """Continue a checksum, as described in SQLite's file format documentation."""
     words = struct.unpack(f"{order}{len(data) // 4}I", data)
     s0, s1 = checksum
     for i in range(0, len(words), 2):

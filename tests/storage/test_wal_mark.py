@@ -1,8 +1,7 @@
 """
-How far the write-ahead log has been synced, as the mark beside it says.
+The mark beside the write-ahead log, which records how far it has been synced.
 
-What a start makes of it is tested with damaged logs, in
-:mod:`tests.storage.test_wal_damage`.
+Its use at startup is tested with damaged logs, in :mod:`tests.storage.test_wal_damage`.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ FRAME = 24 + 4096
 
 
 def check_mark(directory: Path) -> tuple[int, int]:
-    """See that the mark speaks of the last frame, and return the salts."""
+    """Check that the mark refers to the last frame, and return the salts."""
     data = (directory / WAL).read_bytes()
     synced = SyncMark(directory / FILE).read()
     assert synced is not None
@@ -35,8 +34,8 @@ def check_mark(directory: Path) -> tuple[int, int]:
     return synced.salts
 
 
-def test_the_mark_is_that_of_the_last_frame(tmp_path: Path) -> None:
-    """Whatever the size of a transaction, and also when the log has begun anew."""
+def test_mark_refers_to_the_last_frame(tmp_path: Path) -> None:
+    """It does so for transactions of any size, and even after the log is rewound."""
     database = Database(tmp_path, NODE)
     database.open()
     salts = set()
@@ -48,8 +47,10 @@ def test_the_mark_is_that_of_the_last_frame(tmp_path: Path) -> None:
     database.close()
 
 
-def test_a_frame_that_ends_behind_what_is_mapped(tmp_path: Path) -> None:
-    """The mark holds the checksum of all of its page, wherever a transaction ends."""
+def test_mark_is_correct_for_a_frame_that_ends_beyond_the_mapped_region(
+    tmp_path: Path,
+) -> None:
+    """The mark holds the checksum of the whole page, wherever a transaction ends."""
     for more in range(-4, 5):
         directory = tmp_path / str(more)
         database = Database(directory, NODE)
