@@ -1,4 +1,4 @@
-"""What the tests of the store share."""
+"""Helpers shared by the tests of the store."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def restore(store: KeyValueStore, pieces: Iterable[bytes]) -> None:
-    """Put a snapshot in place of what a store holds."""
+    """Replace the contents of a store with a snapshot."""
     restoration = store.restore()
     for piece in pieces:
         restoration.add(piece)
@@ -69,7 +69,7 @@ WRITES = st.one_of(
         _OPERATIONS,
     ),
 )
-#: So few tokens and writes that retries, and tokens of other commands, are common.
+#: There are so few tokens and writes that retries and reused tokens are common.
 ONCE = st.builds(
     Idempotent,
     st.sampled_from("abcdefghij"),

@@ -1,4 +1,4 @@
-"""Batches: their bytes, their effect, and the tokens and snapshots after them."""
+"""Batches: their encoding, their effect, and how they affect tokens and snapshots."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ def batch(*writes, result_bytes=1 << 20) -> bytes:
     return encode_command(Batch(batched, result_bytes))
 
 
-def test_layout() -> None:
-    """It is in logs, so no class may change its tag or the order of its fields."""
+def test_batch_encoding_is_stable() -> None:
+    """Batches are stored in logs, so no class may change its tag or field order."""
     conditions = (
         *(Exists("a"), Absent("b"), HasValue("c", "1")),
         *(ChangedAt("d", (2,)), NotChangedAt("e", (3,))),
@@ -91,12 +91,12 @@ def test_layout() -> None:
         [["D", "k"], "t"],
     ],
 )
-def test_malformed_write(write: list) -> None:
+def test_batch_with_a_malformed_write_is_refused(write: list) -> None:
     with pytest.raises(CodecError, match="the batch is malformed"):
         decode_command(b"B" + msgspec.msgpack.encode([[write], 0]))
 
 
-def test_layout_of_a_required_version() -> None:
+def test_require_version_encoding_is_stable() -> None:
     encoded = encode_command(RequireVersion(4))
     assert (encoded, version_of(encoded)) == (b"U\0\0\0\4", 4)
     assert decode_command(encoded) == RequireVersion(4)
@@ -104,7 +104,7 @@ def test_layout_of_a_required_version() -> None:
         decode_command(encode_command(RequireVersion(99)))
 
 
-def test_truncated_or_extended() -> None:
+def test_truncated_or_extended_batch_is_refused() -> None:
     encoded = batch((Delete("é"), "t"))
     broken = [encoded[:end] for end in range(len(encoded))]
     for data in (*broken, encoded + b"\0", encoded.replace(b"\xa9", b"\xff", 1)):
@@ -158,7 +158,7 @@ def test_a_skipped_write_changes_nothing_and_keeps_its_token() -> None:
 
 
 def test_tokens_of_one_entry_are_forgotten_together(monkeypatch) -> None:
-    """Otherwise a node that has read a snapshot would know other ones."""
+    """Otherwise a node restored from a snapshot would remember different tokens."""
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     monkeypatch.setattr(tokens, "MAX_TOKENS", 16)
     store, names = KeyValueStore(), []

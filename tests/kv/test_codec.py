@@ -1,4 +1,4 @@
-"""The byte form of commands: what a client asked for is what every node applies."""
+"""The encoding of commands: every node applies exactly what the client asked for."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ WRITES = (
     | st.builds(Delete, TEXT)
     | st.builds(Transaction, CONDITIONS, OPERATIONS, OPERATIONS)
 )
-#: Pairs of which every text is a line.
+#: Pairs whose keys and values contain no newline.
 LINES = st.lists(
     st.tuples(*[st.text(st.characters(exclude_categories=["Cs"]))] * 2).filter(
         lambda pair: "\n" not in pair[0] + pair[1]
@@ -106,22 +106,23 @@ def in_lines(command: Command) -> bytes:
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
-def test_examples(command: Command) -> None:
-    """Pairs keep their order and their duplicates, and text every character."""
+def test_example_commands_round_trip(command: Command) -> None:
+    """Pairs keep their order and duplicates, and text keeps every character."""
     assert decode_command(encode_command(command)) == command
 
 
 @given(COMMANDS)
 @settings(max_examples=150, deadline=None)
-def test_round_trip(command: Command) -> None:
-    """Every command comes back equal."""
+def test_any_command_round_trips(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
 
 
 @given(LINES)
 @settings(max_examples=150, deadline=None)
-def test_round_trip_in_lines(pairs: tuple[tuple[str, str], ...]) -> None:
-    """So do pairs in lines; a store reads them as it reads the others."""
+def test_pairs_in_the_line_encoding_round_trip(
+    pairs: tuple[tuple[str, str], ...],
+) -> None:
+    """A store reads them just as it reads other pairs."""
     command = Set(pairs)
     data = in_lines(command)
     assert decode_command(data) == command
@@ -134,8 +135,9 @@ def test_round_trip_in_lines(pairs: tuple[tuple[str, str], ...]) -> None:
     ("key", "value", "kind"),
     [("k", "é", b"P"), ("k\n", "v", b"S"), ("k", "\n", b"S"), ("", "", b"P")],
 )
-def test_many_pairs(key: str, value: str, kind: bytes) -> None:
-    """Many pairs are written in lines, unless a key or value has a line end itself."""
+def test_many_pairs_use_the_line_encoding_unless_they_contain_a_newline(
+    key: str, value: str, kind: bytes
+) -> None:
     command = Set((*((str(number), "x") for number in range(99)), (key, value)))
     encoded = encode_command(command)
     assert encoded[:1] == kind
@@ -144,8 +146,8 @@ def test_many_pairs(key: str, value: str, kind: bytes) -> None:
         encode_command(Set((*command.pairs, ("\ud800", "x"))))
 
 
-def test_layout() -> None:
-    """The layout is fixed: it lies in logs, and other versions of hraftd read it."""
+def test_command_encoding_is_stable() -> None:
+    """Commands are stored in logs, and other versions of hraftd read them."""
     assert encode_command(Set((("k", "vv"), ("é", "")))) == (
         b"S\x00\x00\x00\x02"
         b"\x00\x00\x00\x01\x00\x00\x00\x02kvv"
@@ -157,8 +159,8 @@ def test_layout() -> None:
     assert encode_command(Delete("k")) == b"D\x00\x00\x00\x01k"
 
 
-def test_layout_of_transactions() -> None:
-    """So is that of conditions, of each list of operations, and of a token."""
+def test_transaction_encoding_is_stable() -> None:
+    """The test covers conditions, both lists of operations, and tokens."""
     conditions = (
         Exists("a"),
         Absent("b"),
@@ -187,8 +189,8 @@ def test_layout_of_transactions() -> None:
     )
 
 
-def test_layout_of_times() -> None:
-    """So is that of a lifetime, and of the leader's time before all else."""
+def test_ttl_and_timestamp_encoding_is_stable() -> None:
+    """The leader's timestamp comes before everything else."""
     expiring = Set((("k", "v"),), 258)
     encoded = (
         b"E\x00\x00\x00\x00\x00\x00\x01\x02"
@@ -205,8 +207,10 @@ def test_layout_of_times() -> None:
 
 @given(COMMANDS, st.integers(0, 2**63 - 1))
 @settings(max_examples=100, deadline=None)
-def test_stamp(command: Command, now: int) -> None:
-    """Only the leader's time is replaced; a piece of a backup gets an envelope."""
+def test_stamping_replaces_only_the_leaders_timestamp(
+    command: Command, now: int
+) -> None:
+    """A piece of a backup is wrapped in an envelope."""
     encoded = stamped(encode_command(command), now)
     if isinstance(command, Timestamped):
         assert decode_command(encoded) == Timestamped(now, command.command)
@@ -232,8 +236,10 @@ def test_stamp(command: Command, now: int) -> None:
         (BackupPiece("r", 0, b""), True),
     ],
 )
-def test_needs_time(command: Command, needs: bool) -> None:
-    """Only what gives a lifetime needs the time, wherever that stands."""
+def test_needs_time_finds_a_ttl_anywhere_in_a_command(
+    command: Command, needs: bool
+) -> None:
+    """Commands that do not involve time need no timestamp."""
     assert needs_time(command) == needs
 
 
@@ -247,8 +253,7 @@ def test_needs_time(command: Command, needs: bool) -> None:
         b"T" + bytes(4) + b"\0\0\0\x01E" + bytes(16),
     ],
 )
-def test_impossible_times_in_bytes(encoded: bytes) -> None:
-    """Nor is one taken from bytes."""
+def test_out_of_range_times_are_refused_when_decoding(encoded: bytes) -> None:
     with pytest.raises(CodecError, match="milliseconds is out of range"):
         decode_command(encoded)
 
@@ -272,8 +277,7 @@ def test_impossible_times_in_bytes(encoded: bytes) -> None:
     st.binary(max_size=40),
 )
 @settings(max_examples=300, deadline=None)
-def test_any_bytes(kind: bytes, rest: bytes) -> None:
-    """Any other bytes are refused, or are the one form of what they decode to."""
+def test_arbitrary_bytes_are_refused_or_are_canonical(kind: bytes, rest: bytes) -> None:
     data = kind + rest
     try:
         command = decode_command(data)
@@ -324,8 +328,7 @@ def test_any_bytes(kind: bytes, rest: bytes) -> None:
         (b"O\x00\x00\x00\x01tO\x00\x00\x00\x01tS\x00\x00\x00\x00", "the command b'O'"),
     ],
 )
-def test_malformed(data: bytes, why: str) -> None:
-    """Each malformed command is refused with a sentence that says why."""
+def test_malformed_command_is_refused_with_a_reason(data: bytes, why: str) -> None:
     with pytest.raises(CodecError, match=why):
         decode_command(data)
 
@@ -338,8 +341,7 @@ def test_malformed(data: bytes, why: str) -> None:
         in_lines(Set((("key", "value"), ("é", ""), ("k", "é")))),
     ],
 )
-def test_every_truncation(data: bytes) -> None:
-    """A command that breaks off anywhere is refused."""
+def test_truncated_command_is_refused_at_every_length(data: bytes) -> None:
     for length in range(len(data)):
         with pytest.raises(CodecError):
             decode_command(data[:length])
@@ -367,7 +369,7 @@ def test_every_truncation(data: bytes) -> None:
         (Transaction((ChangedAt("k", (-1,)),), ()), "too large"),
     ],
 )
-def test_without_a_byte_form(command: Command, why: str) -> None:
-    """What no node could read is refused before it is logged."""
+def test_unencodable_command_is_refused(command: Command, why: str) -> None:
+    """A command that no node could read must never reach the log."""
     with pytest.raises(CodecError, match=why):
         encode_command(command)

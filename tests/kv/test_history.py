@@ -1,4 +1,4 @@
-"""The latest changes of a store, and who is to look at them."""
+"""A store's recent changes, and the watchers that are notified of them."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from hraftd.kv.history import Change, History
 from hraftd.kv.records import encode_index, record_of
 from hraftd.kv.store import KeyValueStore
 
-#: Enough to see everything at once.
+#: Limits that are large enough to read everything at once.
 ALL = (1 << 30, 1 << 30)
 
 
 def told(
     history: History, after: int = 0, prefix: str = ""
 ) -> list[tuple[int, str, str]]:
-    """Return what changed behind an index: index, key, and what is there now."""
+    """Return the changes after an index, as tuples of index, key and new value."""
     position = history.position_behind(after)
     found, end = history.read(position, prefix, after, *ALL)
     assert end is None
@@ -47,12 +47,12 @@ class Watcher:
 
 
 class TestStore:
-    def test_commands(self) -> None:
+    def test_changes_are_recorded_in_order_with_their_entrys_index(self) -> None:
         """
-        Each change has the index of its entry, in the order of the command.
+        Each change has the index of its entry, and they keep the command's order.
 
-        What changes nothing is not noted: the deletion of what is not there, a
-        transaction that reads, a retry.
+        Commands that change nothing are not recorded: deleting a missing key, a
+        read-only transaction, or a retry.
         """
         store = KeyValueStore()
         once = encode_command(Idempotent("token", Set((("a", "3"),))))
@@ -80,8 +80,7 @@ class TestStore:
             (8, "b", "deleted"),
         ]
 
-    def test_restore(self) -> None:
-        """A restored state has no history; only what comes behind it is told."""
+    def test_history_starts_afresh_after_a_restore(self) -> None:
         store, other = KeyValueStore(), KeyValueStore()
         store.apply(1, encode_command(Set((("a", "1"),))))
         other.apply(1, encode_command(Set((("a", "1"),))))
@@ -99,10 +98,10 @@ class TestStore:
 
 
 class TestBounds:
-    """How much is kept, and from where on all of it."""
+    """How much history is kept, and from which index it is complete."""
 
-    def test_number(self) -> None:
-        """The oldest go; behind the index that is told nothing is missing."""
+    def test_oldest_changes_are_dropped_beyond_the_count_limit(self) -> None:
+        """No change after the reported index is missing."""
         history = History(max_changes=32)
         for index in range(1, 1001):
             history.record(index, ("key",), (record_of(index, "x"),))
@@ -111,8 +110,8 @@ class TestBounds:
             indexes = [index for index, *_ in told(history, complete_after)]
             assert indexes == list(range(complete_after + 1, index + 1))
 
-    def test_bytes(self) -> None:
-        """Large values count, and one that is larger than all is not kept at all."""
+    def test_history_is_limited_in_bytes(self) -> None:
+        """A value that is larger than the whole limit is not kept at all."""
         history = History(max_bytes=10_000)
         for index in range(1, 100):
             history.record(index, ("key",), (record_of(index, "x" * 1000),))
@@ -125,8 +124,7 @@ class TestBounds:
         history.record(101, ("key",), (record_of(101, "x"),))
         assert told(history, 100) == [(101, "key", "x")]
 
-    def test_an_entry_that_is_kept_in_part(self) -> None:
-        """Nobody can go on from an entry whose first changes have gone."""
+    def test_reader_cannot_resume_from_a_partly_dropped_entry(self) -> None:
         history = History(max_changes=32)
         for _ in range(20):
             history.record(1, ("key",), (None,))
@@ -136,7 +134,7 @@ class TestBounds:
         assert [index for index, *_ in told(history, 1)] == [2] * 20
 
     def test_nothing_is_kept_of_a_command_that_sets_nothing(self) -> None:
-        """It would have next to no bytes, and take as much room as another one."""
+        """It would count as almost no bytes, yet use as much memory as any other."""
         store = KeyValueStore()
         store.apply(1, encode_command(Set(())))
         store.apply(2, encode_command(Set((("a", "1"),))))
@@ -146,13 +144,13 @@ class TestBounds:
     @pytest.mark.parametrize(
         ("applied", "first_noted", "expected"), [(7, None, 7), (9, 8, 7), (7, 9, 7)]
     )
-    def test_forgotten(
+    def test_start_of_the_history_is_known_after_a_restore(
         self, applied: int, first_noted: int | None, expected: int
     ) -> None:
         """
-        After a restore it is known from what is applied, or from what came next.
+        It follows from the applied index, or from the next recorded change.
 
-        Entries that change no key may have come between.
+        Entries that change no key may have come in between.
         """
         history = History()
         history.record(3, ("key",), (None,))
@@ -165,12 +163,12 @@ class TestBounds:
 
 
 class TestRead:
-    def test_against_all_there_was(self) -> None:
+    def test_reader_gets_every_change_under_its_prefix_once_and_in_order(self) -> None:
         """
-        Whoever reads on and on gets everything of his prefix, once and in order.
+        A reader that keeps reading misses nothing, or is told that it is too late.
 
-        However little he takes at once, and whatever is noted meanwhile; the last of
-        each entry is known as such. Or he is told that he has come too late.
+        This holds however little it reads at a time, and whatever is recorded in the
+        meantime. The last change of each entry is marked as such.
         """
         late = on_time = 0
         for seed in range(200):
@@ -183,7 +181,7 @@ class TestRead:
                 nonlocal index
                 index += rng.randint(1, 3)
                 if rng.random() < 0.5:
-                    # Many at once, as records or as the command that has set them.
+                    # Many changes at once, as records or as the command that set them.
                     keys = rng.choices(["a", "a/1", "a/2", "b", "b/1"], k=4)
                     command = encode_command(Set(tuple((key, "x") for key in keys)))
                     columns = decode_pairs(command, encode_index(index))
@@ -235,8 +233,8 @@ class TestRead:
         assert late > 10
         assert on_time > 100
 
-    def test_it_is_enough_at_some_time(self) -> None:
-        """A reader gets no more than it asks for, but for the rest of one change."""
+    def test_read_stops_at_the_requested_limit(self) -> None:
+        """It exceeds the limit only to finish one change."""
         history = History()
         for index in range(1, 1001):
             history.record(index, (f"key{index}",), (record_of(index, "x" * 1000),))
@@ -247,8 +245,7 @@ class TestRead:
         found, position = history.read(0, "", 0, 1000, 5000)
         assert (len(found), position) == (5, 5)
 
-    def test_it_is_enough_within_an_entry(self) -> None:
-        """So it is where one entry has changed very much."""
+    def test_read_stops_at_the_limit_even_within_a_large_entry(self) -> None:
         history = History()
         for number in range(1000):
             history.record(1, (f"key{number}",), (record_of(1, "x" * 1000),))
@@ -258,8 +255,8 @@ class TestRead:
 
 
 class TestPrefixes:
-    def test_told(self) -> None:
-        """All whose prefix the key has, once, with the first change since then."""
+    def test_watchers_of_a_matching_prefix_are_notified_once(self) -> None:
+        """They get the position of the first change since the last notification."""
         history = History()
         prefixes = history.prefixes
         watchers = {prefix: Watcher() for prefix in ("", "a", "a/b", "a/bc", "é", "b")}
@@ -286,8 +283,8 @@ class TestPrefixes:
         assert watchers["é"].positions == [5]
         assert watchers[""].positions == [0, 5]
 
-    def test_told_of_all_that_an_entry_sets(self) -> None:
-        """Of each key, also of those that are forgotten at once."""
+    def test_watchers_are_notified_of_every_key_that_an_entry_sets(self) -> None:
+        """That includes keys whose changes are dropped from the history immediately."""
         history = History(max_changes=32)
         watchers = {key: Watcher() for key in ("key0", "key1", "key99")}
         for key, watcher in watchers.items():
@@ -304,8 +301,7 @@ class TestPrefixes:
         assert history.end - history.first <= 32
         assert history.complete_after(2) == 2
 
-    def test_woken(self) -> None:
-        """The first change that somebody watches wakes them, and so does a restore."""
+    def test_first_watched_change_or_a_restore_triggers_a_wakeup(self) -> None:
         history = History()
         woken: list[int] = []
         history.prefixes.wake = lambda: woken.append(history.end)
@@ -326,8 +322,7 @@ class TestPrefixes:
         history.prefixes.notify()
         assert watcher.positions == [2]
 
-    def test_nothing_stays(self) -> None:
-        """What is left when all have gone is nothing."""
+    def test_removing_all_watchers_leaves_nothing_behind(self) -> None:
         prefixes = History().prefixes
         watchers = [(f"{number % 7}" * (number % 5), Watcher()) for number in range(50)]
         for prefix, watcher in watchers:

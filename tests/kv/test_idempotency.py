@@ -31,7 +31,7 @@ def once(store: KeyValueStore, index: int, token: str, command: Write) -> Result
 
 
 def test_retry_is_not_applied_again() -> None:
-    """A retried write is applied once, and has one result: jetcd 0.8.2."""
+    """A retried write is applied once, and has one result (jetcd 0.8.2)."""
     store = KeyValueStore()
     assert once(store, 7, "t", A) == RecordedResult(7, None)
     store.apply(8, encode_command(B))
@@ -39,8 +39,8 @@ def test_retry_is_not_applied_again() -> None:
     assert store.get("a") == Versioned("2", 8)
 
 
-def test_oldest_is_forgotten_first() -> None:
-    """There are never too many; the oldest go first, by the log."""
+def test_oldest_token_is_evicted_first() -> None:
+    """The number of tokens is limited, and their age is their position in the log."""
     table = IdempotencyTable()
     for index in range(1, MAX_TOKENS + 1):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
@@ -57,17 +57,17 @@ def test_oldest_is_forgotten_first() -> None:
     again = table.find("t1")
     assert again is not None
     assert again.index == MAX_TOKENS + 2
-    # What is taken out of the map later is not the new one.
+    # Removing the old token from the map later must not remove the new one.
     for index in range(MAX_TOKENS + 3, MAX_TOKENS + 4 * CHUNK_TOKENS):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
     assert table.find("t1") == again
 
 
-def test_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Large results drive out many small tokens, and are not held for long."""
+def test_bytes_of_stored_results_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Large results evict many small tokens, and are not held for long."""
     monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 20_000)
     monkeypatch.setattr(tokens, "CHUNK_BYTES", 2_000)
-    # So few are cleared at once that the large ones would have to wait for long.
+    # Clear so few at a time that the large results would have to wait a long time.
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     table = IdempotencyTable()
     for index in range(1, 401):
@@ -81,15 +81,15 @@ def test_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             for chunk in (*table._records._leaves, *table._chunks, *table._dropped)
             for token, record in chunk.items()
         )
-        # Once in the map, once in the chunks, and what is being cleared.
+        # One copy in the map, one in the chunks, plus whatever is being cleared.
         assert kept <= 4 * 20_000
     assert len(table) == 3
     assert table.find("     497") is not None
     assert table.find("     496") is None
 
 
-def test_chunks_are_small() -> None:
-    """A chunk is full at so many bytes as well, so little goes at once."""
+def test_chunks_are_limited_in_bytes() -> None:
+    """Small chunks mean that only a little is evicted at a time."""
     table = IdempotencyTable()
     for index in range(1, 50):
         table.remember(str(index), index, bytes(16), encode_value("x" * 100_000))
@@ -98,10 +98,10 @@ def test_chunks_are_small() -> None:
     assert len(sizes) == 5
 
 
-def test_eviction_goes_on_alike_after_a_restore(
+def test_restored_node_evicts_the_same_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A restored node forgets the same tokens: its chunks begin at the same ones."""
+    """Its chunks start at the same tokens as the original's."""
     monkeypatch.setattr(tokens, "MAX_TOKENS", 20)
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 700)
@@ -125,8 +125,7 @@ def test_eviction_goes_on_alike_after_a_restore(
 @pytest.mark.skipif(
     sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
 )
-def test_nothing_for_the_garbage_collector() -> None:
-    """However many there are, the collector gets no more objects to visit."""
+def test_tokens_add_no_objects_for_the_garbage_collector_to_track() -> None:
     gc.collect()
     before = len(gc.get_objects())
     store = KeyValueStore()
@@ -134,7 +133,7 @@ def test_nothing_for_the_garbage_collector() -> None:
         once(store, index, f"token-{index}", A)
     copy = restored(store.snapshot())
     assert store.tokens == copy.tokens == 5000
-    # It may leave a tuple alone only after those that are in there, two deep.
+    # The collector can untrack a tuple only after the tuples in it, which are two deep.
     for _ in range(3):
         gc.collect()
     assert len(gc.get_objects()) < before + 150

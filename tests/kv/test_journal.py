@@ -73,7 +73,7 @@ def test_entries_made_before_a_restore_are_ignored_after_it():
 @pytest.mark.parametrize(
     "source", [store_with(), store_with(b"x", application="Other")]
 )
-def test_a_backup_of_anything_else_is_refused(source):
+def test_backup_without_this_applications_journal_is_refused(source):
     store = store_with(b"1")
     assert "but this cluster holds App" in str(restore_backup(store, source))
     assert store.journal.entries == [b"1"]

@@ -1,4 +1,4 @@
-"""Long commands have the same effect in steps, and nobody sees half of it."""
+"""Long commands have the same effect when applied in steps, and appear atomically."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have few keys fill a leaf and a step."""
+    """Lower the limits so that a few keys fill a leaf and a step."""
     monkeypatch.setattr(records, "LEAF_KEYS", 3)
     monkeypatch.setattr(contents, "_KEYS_AT_ONCE", 2)
     monkeypatch.setattr(contents, "_STEP", 2)
@@ -53,7 +53,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 def steps_of(
     store: KeyValueStore, index: int, command: Command
 ) -> Generator[None, None, object]:
-    """Return the steps of a command that the store takes for a long one."""
+    """Return the steps of a command that the store treats as long."""
     steps = store.apply_in_steps(index, encode_command(command))
     assert steps is not None
     return steps
@@ -86,11 +86,13 @@ def changes_in(store: KeyValueStore) -> list[tuple[Change, bool]]:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(COMMANDS | st.just(BackupPiece("b", 0, b"")), max_size=12), st.data())
-def test_same_effect(given_commands: list[Command], data: st.DataObject) -> None:
+def test_applying_in_steps_has_the_same_effect_as_applying_at_once(
+    given_commands: list[Command], data: st.DataObject
+) -> None:
     """
-    In steps, a command has the same result and effect, and none before its last step.
+    The result and effect are the same, and nothing changes before the last step.
 
-    A snapshot that is begun in between has the state before it.
+    A snapshot that starts in between has the state from before the command.
     """
     at_once, in_steps = KeyValueStore(), KeyValueStore(many_keys=1)
     for index, command in enumerate(given_commands, 1):
@@ -121,8 +123,9 @@ def test_same_effect(given_commands: list[Command], data: st.DataObject) -> None
 
 @settings(max_examples=50, deadline=None)
 @given(SETS, WRITES | ONCE, st.integers(0, 9))
-def test_given_up(first: Set, command: Command, taken: int) -> None:
-    """A command that is given up before its last step has no effect at all."""
+def test_abandoned_command_has_no_effect(
+    first: Set, command: Command, taken: int
+) -> None:
     store = KeyValueStore(many_keys=1)
     store.apply(1, encode_command(first))
     before = state_of(store)
@@ -142,11 +145,11 @@ def test_given_up(first: Set, command: Command, taken: int) -> None:
     assert state_of(store) == state_of(at_once)
 
 
-def test_watchers() -> None:
+def test_watchers_are_notified_after_the_last_step() -> None:
     """
-    Watchers are notified behind the last step, of the first change of their prefix.
+    Each watcher is notified of the first change under its prefix.
 
-    One that began to watch in between is notified too.
+    A watcher that was added in between is notified too.
     """
     store = KeyValueStore(many_keys=1)
     store.apply(1, encode_command(Set((("old", ""),))))
@@ -174,8 +177,7 @@ def test_watchers() -> None:
 
 @settings(deadline=None)
 @given(COMMANDS)
-def test_encoded_in_steps(command: Command) -> None:
-    """Encoded in steps, a command has the same bytes."""
+def test_encoding_in_steps_gives_the_same_bytes(command: Command) -> None:
     encoded: list[bytes] = []
 
     def steps() -> Generator[None, None, None]:
@@ -186,8 +188,7 @@ def test_encoded_in_steps(command: Command) -> None:
     assert encoded == [encode_command(command)]
 
 
-def test_lines_in_an_envelope() -> None:
-    """The byte form with lines is never used inside of another command."""
+def test_line_encoding_is_never_used_inside_another_command() -> None:
     command = Timestamped(1, Set((("a", ""), ("b", ""))))
     assert decode_command(encode_command(command)) == command
 
@@ -200,8 +201,7 @@ def test_lines_in_an_envelope() -> None:
         Timestamped(1, Idempotent("t", Set((("a", ""), ("b", ""), ("c", "")), 1))),
     ],
 )
-def test_number_of_keys(command: Command) -> None:
-    """The store knows quickly how many keys a command sets."""
+def test_number_of_keys_is_estimated_from_the_encoded_command(command: Command) -> None:
     encoded = encode_command(command)
     assert may_have_parts(encoded, 3)
     assert not may_have_parts(encoded, 4)
@@ -216,8 +216,7 @@ def test_number_of_keys(command: Command) -> None:
         Transaction((Exists("a"),), (Delete("a"), Get("b"))),
     ],
 )
-def test_malformed(command: Command, cut: int) -> None:
-    """A command that breaks off is never applied in part."""
+def test_truncated_command_is_never_partly_applied(command: Command, cut: int) -> None:
     store = KeyValueStore(many_keys=1)
     before = state_of(store)
     encoded = encode_command(command)[:cut]
@@ -228,11 +227,13 @@ def test_malformed(command: Command, cut: int) -> None:
 
 @pytest.mark.parametrize("more", [0, 1])
 @pytest.mark.parametrize("value", ["1", "1\n"])
-def test_damaged(value: str, more: int) -> None:
+def test_damaged_command_is_refused_in_steps_as_it_is_at_once(
+    value: str, more: int
+) -> None:
     """
-    With a wrong byte anywhere, it is refused if a short command is.
+    With a wrong byte anywhere, a long command is refused if a short one would be.
 
-    :param more: how many pairs it says to have that are not there.
+    :param more: the number of pairs that the command claims but does not have.
     """
     whole = encode_command(Set(tuple((key, value) for key in "abcd")))
     for position in range(5, len(whole)):

@@ -45,7 +45,9 @@ LAYOUTS = [
 
 
 @pytest.mark.parametrize(("command", "encoded"), LAYOUTS)
-def test_layout_and_version(command: Command, encoded: bytes) -> None:
+def test_encoding_is_stable_and_requires_version_4(
+    command: Command, encoded: bytes
+) -> None:
     assert encode_command(command) == encoded
     assert decode_command(encoded) == command
     for wrapped in (

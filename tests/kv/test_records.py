@@ -1,4 +1,4 @@
-"""Records in the order of their keys: like a sorted dictionary, in small leaves."""
+"""Records ordered by key: a sorted dictionary that is stored in small leaves."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hraftd.kv.commands import Delete, Set
 from hraftd.kv.records import LEAF_BYTES, LEAF_KEYS, OrderedRecords, Versioned
 from hraftd.kv.store import LISTING_BYTES, KeyValueStore
 
-#: Keys whose order in UTF-16 is another one than in UTF-8, and prefixes of each other.
+#: Keys that sort differently in UTF-16 and UTF-8, and that are prefixes of each other.
 KEYS = ["", "a", "a/", "a/1", "a/10", "a/2", "a0", "b", "é", "\uffff", "\U0001f600"]
 
 
@@ -43,10 +43,9 @@ def sizes(records: OrderedRecords) -> list[tuple[int, int]]:
     st.sampled_from([10, 1000]),
 )
 @settings(max_examples=300, deadline=None)
-def test_against_a_dictionary(
+def test_records_behave_like_a_sorted_dictionary(
     changes: list[tuple[str, bytes | None]], leaf_keys: int, leaf_bytes: int
 ) -> None:
-    """Whatever is put and removed, all pages are those of a sorted dictionary."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(kv_records, "LEAF_KEYS", leaf_keys)
         patch.setattr(kv_records, "LEAF_BYTES", leaf_bytes)
@@ -79,15 +78,15 @@ _TEXT = st.text("abc", max_size=3)
     st.integers(0, 20),
 )
 @settings(max_examples=300, deadline=None)
-def test_draft(
+def test_draft_changes_are_invisible_until_adopted(
     held: list[tuple[str, bytes]],
     changes: list[tuple[str, bytes | None]],
     viewed_at: int,
 ) -> None:
     """
-    Nothing that changes in a draft is seen before the map adopts it, then everything.
+    Changes in a draft all become visible when the map adopts it, and not before.
 
-    A view that is begun before, or in between, stays as it was.
+    A view that was opened before or during the draft does not change.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(kv_records, "LEAF_KEYS", 3)
@@ -118,14 +117,14 @@ def test_draft(
         if view is not None:
             assert [*records.read(view)] == sorted(before.items())
             records.end_view()
-        # As many bytes as are counted.
+        # The actual size equals the counted size.
         counted = [*records._sizes]
         assert [size for _, size in sizes(records)] == counted
 
 
 @pytest.mark.parametrize("step", [1, -1, 7919])
-def test_leaves_are_small(step: int) -> None:
-    """In whatever order keys come, leaves are neither large nor nearly empty."""
+def test_leaves_stay_balanced_for_any_insertion_order(step: int) -> None:
+    """Leaves are neither large nor nearly empty."""
     records = OrderedRecords()
     count = 20_000
     for number in range(count):
@@ -136,8 +135,8 @@ def test_leaves_are_small(step: int) -> None:
     assert len(found) <= 2 * count / LEAF_KEYS + 2
 
 
-def test_leaves_have_few_bytes() -> None:
-    """Large values are few in a leaf; a value that is larger than a leaf has one."""
+def test_leaves_are_limited_in_bytes() -> None:
+    """A leaf holds few large values, and an oversized value gets a leaf of its own."""
     records = OrderedRecords()
     for number in range(1000):
         put(records, f"{number:04}", b"v" * 2000)
@@ -155,7 +154,7 @@ def test_leaves_have_few_bytes() -> None:
 
 @pytest.mark.usefixtures("small_leaves")
 def test_empty_leaves_are_dropped() -> None:
-    """What is removed leaves nothing behind."""
+    """Removed keys leave nothing behind."""
     records = OrderedRecords()
     keys = [f"{number:03}" for number in range(300)]
     for key in keys:
@@ -168,8 +167,10 @@ def test_empty_leaves_are_dropped() -> None:
 
 @pytest.mark.usefixtures("small_leaves")
 @pytest.mark.usefixtures("small_leaves")
-def test_listing_looks_at_few_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A page takes no look at what comes before it, or behind its prefix."""
+def test_listing_visits_only_the_leaves_that_it_needs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A page does not visit keys before its start or after its prefix."""
     sorted_keys: list[int] = []
 
     def counting(keys: list[str]) -> list[str]:
@@ -186,8 +187,8 @@ def test_listing_looks_at_few_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_sorted_keys_are_kept_for_a_few_leaves() -> None:
-    """They stay correct while keys come and go."""
+def test_sorted_keys_are_cached_for_a_few_leaves() -> None:
+    """The cache stays correct while keys are added and removed."""
     records = OrderedRecords()
     expected: set[str] = set()
     rng = Random(1)
@@ -207,7 +208,7 @@ def test_sorted_keys_are_kept_for_a_few_leaves() -> None:
 
 
 def test_equal_states_have_equal_snapshots() -> None:
-    """However a state came to be, its snapshot is made of the same bytes."""
+    """The bytes of a snapshot do not depend on how the state was reached."""
     one, other = KeyValueStore(), KeyValueStore()
     pairs = [(f"k{number % 5000}", "v" * (number % 50)) for number in range(12_000)]
     for index, (key, value) in enumerate(pairs, 1):
@@ -219,8 +220,7 @@ def test_equal_states_have_equal_snapshots() -> None:
     assert [*one.snapshot()] == [*other.snapshot()]
 
 
-def test_pages_of_a_store() -> None:
-    """A page ends at its limit of keys or bytes, and says if there is more."""
+def test_page_ends_at_its_key_or_byte_limit_and_reports_more() -> None:
     store = KeyValueStore()
     assert store.page("", None, 1).items == ()
     for index, key in enumerate("abcd", 1):

@@ -1,4 +1,4 @@
-"""The byte form of a snapshot: what is written comes back, and nothing else gets in."""
+"""The encoding of snapshots: valid data round-trips, and anything else is refused."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def record(key: bytes, value: bytes, index: bytes = bytes(8)) -> bytes:
 
 
 def header(count: int, tokens: int = 0, deadlines: int = 0, clock: int = 0) -> bytes:
-    """Return how the first of the pieces begins that have so many of each."""
+    """Return the header of a snapshot with these counts."""
     return struct.pack(">BQQQQ", 3, count, tokens, deadlines, clock)
 
 
@@ -59,8 +59,8 @@ def deadlines(*records: bytes) -> bytes:
     return part(*records, kind=b"D")
 
 
-def test_layout() -> None:
-    """The layout is fixed: it lies on disks, and other versions of hraftd read it."""
+def test_snapshot_encoding_is_stable() -> None:
+    """Snapshots are stored on disk, and other versions of hraftd read them."""
     store = filled({"é": "vv"}, 258)
     first = (
         b"K\x00\x00\x00\x01"
@@ -83,8 +83,7 @@ def test_layout() -> None:
     ]
 
 
-def test_layout_of_deadlines() -> None:
-    """So is that of the clock, and of the deadlines that go by it."""
+def test_clock_and_deadline_encoding_is_stable() -> None:
     store = KeyValueStore()
     command = Set((("a", "1"), ("é", "2")), ttl=3)
     store.apply(1, encode_command(Timestamped(258, command)))
@@ -109,8 +108,7 @@ def test_layout_of_deadlines() -> None:
     assert [*copy.snapshot()] == [first + keys, second]
 
 
-def test_empty_store() -> None:
-    """Without any key there is one piece, and it restores to nothing."""
+def test_empty_store_has_one_piece_that_restores_to_an_empty_store() -> None:
     assert [*KeyValueStore().snapshot()] == [EMPTY]
     store = filled({"a": "1"})
     restoration = store.restore()
@@ -121,8 +119,7 @@ def test_empty_store() -> None:
     assert store.get("a") is None
 
 
-def test_bytes_of_a_piece() -> None:
-    """No piece has more bytes than the limit, and there are no more than needed."""
+def test_pieces_are_filled_up_to_the_byte_limit() -> None:
     store = filled({str(number): "v" * 1000 for number in range(1000)})
     pieces = [*store.snapshot()]
     sizes = [len(piece) for piece in pieces]
@@ -133,8 +130,8 @@ def test_bytes_of_a_piece() -> None:
     assert copy.get("999") == Versioned("v" * 1000, 1)
 
 
-def test_keys_of_a_piece() -> None:
-    """However short the keys are, a piece has only as many as are quick to encode."""
+def test_number_of_keys_per_piece_is_limited() -> None:
+    """However short the keys are, a piece must be quick to encode."""
     store = filled({str(number): "" for number in range(2 * PIECE_KEYS + 1)})
     counts = [
         int.from_bytes(piece[start : start + 4], "big")
@@ -143,8 +140,8 @@ def test_keys_of_a_piece() -> None:
     assert counts == [PIECE_KEYS, PIECE_KEYS, 1]
 
 
-def test_large_value() -> None:
-    """A value beyond the limit makes a piece of its own; no piece is empty for it."""
+def test_oversized_value_gets_a_piece_of_its_own() -> None:
+    """No empty piece is produced as a result."""
     large = "x" * (3 * PIECE_BYTES)
     pieces = [*filled({"a": "1", "b": large, "c": large, "d": "1"}).snapshot()]
     assert len(pieces) <= 4
@@ -155,8 +152,7 @@ def test_large_value() -> None:
     ]
 
 
-def test_pieces_in_another_order() -> None:
-    """Behind the first piece each can be read by itself."""
+def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
     restoration = KeyValueStore().restore()
     restoration.add(header(3) + part(record(b"a", b"")))
     restoration.add(part(record(b"c", b"")))
@@ -242,8 +238,9 @@ def test_pieces_in_another_order() -> None:
         ),
     ],
 )
-def test_malformed_piece(pieces: list[bytes], why: str) -> None:
-    """Each is refused with a sentence, and the restore with it; the state stays."""
+def test_malformed_piece_fails_the_restore_and_keeps_the_old_state(
+    pieces: list[bytes], why: str
+) -> None:
     store = filled({"old": "1"})
     *good, bad = pieces
     restoration = store.restore()
@@ -274,8 +271,9 @@ def test_malformed_piece(pieces: list[bytes], why: str) -> None:
         ),
     ],
 )
-def test_wrong_number_of_keys(pieces: list[bytes], why: str) -> None:
-    """A snapshot of which pieces are missing, or that has too many, is not taken."""
+def test_snapshot_with_missing_or_extra_records_is_refused(
+    pieces: list[bytes], why: str
+) -> None:
     store = filled({"old": "1"})
     restoration = store.restore()
     for piece in pieces:
@@ -285,8 +283,7 @@ def test_wrong_number_of_keys(pieces: list[bytes], why: str) -> None:
     assert len(store) == 1
 
 
-def test_nothing_gets_in_afterwards() -> None:
-    """What is added to a restore that is over does not reach the store."""
+def test_pieces_added_after_a_restore_has_ended_do_not_reach_the_store() -> None:
     store = filled({"old": "1"})
     restoration = store.restore()
     restoration.add(header(1) + part(record(b"a", b"")))
@@ -312,15 +309,16 @@ def four_pieces(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 
 def add_all_but(pieces: list[bytes], left_out: int) -> Restoration:
-    """Add those that come before a piece."""
+    """Start a restore, and add the pieces that come before ``left_out``."""
     restoration = KeyValueStore().restore()
     for piece in pieces[:left_out]:
         restoration.add(piece)
     return restoration
 
 
-def test_every_truncation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A piece that breaks off anywhere is refused."""
+def test_truncated_piece_is_refused_at_every_length(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     pieces = four_pieces(monkeypatch)
     for number, piece in enumerate(pieces):
         for length in range(len(piece)):
@@ -329,8 +327,10 @@ def test_every_truncation(monkeypatch: pytest.MonkeyPatch) -> None:
                 restoration.add(piece[:length])
 
 
-def test_every_flipped_bit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A flipped bit changes a name, a value or an index, or it is refused."""
+def test_flipped_bit_is_refused_or_only_changes_data(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The data is a name, a value or an index."""
     pieces = four_pieces(monkeypatch)
     outcomes = set()
     for number, piece in enumerate(pieces):

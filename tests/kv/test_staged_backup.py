@@ -1,4 +1,4 @@
-"""A backup that comes piece by piece: all of it in place at once, or nothing."""
+"""A backup arrives piece by piece, and takes effect atomically or not at all."""
 
 from __future__ import annotations
 
@@ -37,15 +37,14 @@ class Restored:
         return self.store.apply(self.index, encode_command(command))
 
     def put(self, name: str, *pieces: bytes, first: int = 0) -> list[object]:
-        """Apply pieces of a restore, and return what came of each."""
+        """Apply pieces of a restore, and return the result of each."""
         return [
             self.apply(BackupPiece(name, number, piece))
             for number, piece in enumerate(pieces, start=first)
         ]
 
 
-def test_all_of_it_at_once() -> None:
-    """Nobody sees any of it before the end, and then nothing of what was there."""
+def test_backup_replaces_the_state_atomically_at_the_last_piece() -> None:
     pieces = backup()
     assert len(pieces) > 3
     restored = Restored()
@@ -57,11 +56,11 @@ def test_all_of_it_at_once() -> None:
     assert found == {"a": "1", "b": "2", "brief": "3"}
 
 
-def test_indexes_tokens_and_deadlines() -> None:
+def test_restore_carries_over_indexes_tokens_and_deadlines() -> None:
     """
-    A key has an index that no other change has had; a deadline is as far away as it
-    was when the backup was made; and writes with a token that are in the backup were
-    done, the others not.
+    Each key gets an index that no other change has had. A deadline is as far away as it
+    was when the backup was made. Only writes whose tokens are in the backup count as
+    done.
     """
     restored = Restored()
     pieces = backup()
@@ -76,8 +75,8 @@ def test_indexes_tokens_and_deadlines() -> None:
     assert anew["first"] == restored.index
 
 
-def test_indexes_ahead_of_the_log() -> None:
-    """They go on behind those of a longer log, and never go back."""
+def test_indexes_continue_after_those_of_a_backup_from_a_longer_log() -> None:
+    """Indexes never decrease."""
     longer = Restored()
     pieces = backup()
     longer.put("r+500", *pieces, b"")
@@ -91,8 +90,7 @@ def test_indexes_ahead_of_the_log() -> None:
     assert restored(copy.snapshot()).index_offset == 1500
 
 
-def test_a_clock_does_not_go_back() -> None:
-    """Time that passes while a backup is restored has passed for its keys as well."""
+def test_time_spent_restoring_counts_against_the_backups_ttls() -> None:
     restored = Restored()
     pieces = backup()
     restored.put("r", pieces[0])
@@ -103,8 +101,8 @@ def test_a_clock_does_not_go_back() -> None:
     assert restored.store.get("brief") is None
 
 
-def test_pieces_that_come_twice() -> None:
-    """A piece whose outcome nobody knew is sent again; so is the end."""
+def test_duplicate_pieces_are_harmless() -> None:
+    """A piece whose outcome is unknown is sent again, and so is the end marker."""
     once, twice = Restored(), Restored()
     pieces = backup()
     once.put("r", *pieces, b"")
@@ -115,14 +113,13 @@ def test_pieces_that_come_twice() -> None:
             )
             assert "keys" in result
     assert state_of(once.store) == state_of(twice.store)
-    # Even the first one, long after the end.
+    # Even the first piece is harmless, long after the end.
     assert once.put("r", pieces[0]) == [{"keys": 3}]
     assert state_of(once.store) == state_of(twice.store)
 
 
 @pytest.mark.parametrize("at", range(6))
-def test_a_snapshot_in_the_middle(at: int) -> None:
-    """Who is restored from a snapshot goes on where the others are."""
+def test_restore_can_continue_from_a_snapshot_taken_midway(at: int) -> None:
     straight, after = Restored(), Restored()
     pieces = [*backup(), b""]
     straight.put("r", *pieces)
@@ -134,8 +131,8 @@ def test_a_snapshot_in_the_middle(at: int) -> None:
     assert state_of(fresh) == state_of(straight.store)
 
 
-def test_two_at_once() -> None:
-    """Who begins ends the one before: their pieces are never mixed."""
+def test_new_restore_aborts_the_previous_one() -> None:
+    """Their pieces are never mixed."""
     restored = Restored()
     pieces = backup()
     restored.put("first", *pieces[:2])
@@ -146,8 +143,9 @@ def test_two_at_once() -> None:
     assert len(restored.store) == 3
 
 
-def test_one_that_nobody_goes_on_with(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It does not stay for ever, and no other command is hindered by it."""
+def test_abandoned_restore_expires_and_blocks_no_other_command(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(staged_backup, "STALE_ENTRIES", 5)
     restored = Restored()
     untouched = Restored()
@@ -162,8 +160,9 @@ def test_one_that_nobody_goes_on_with(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("damaged", [0, 1, -1])
-def test_what_is_no_state(damaged: int) -> None:
-    """It changes nothing, is told with a sentence, and ends the restore."""
+def test_damaged_backup_ends_the_restore_with_an_error_and_no_change(
+    damaged: int,
+) -> None:
     restored, untouched = Restored(), Restored()
     pieces = [*backup(), b""]
     if damaged < 0:
@@ -177,8 +176,8 @@ def test_what_is_no_state(damaged: int) -> None:
     assert state_of(restored.store) == state_of(untouched.store)
 
 
-def test_a_piece_that_is_missing() -> None:
-    """No piece is taken in the place of another one."""
+def test_restore_with_a_missing_piece_is_refused() -> None:
+    """No piece is accepted in place of another."""
     restored = Restored()
     pieces = backup()
     restored.put("r", pieces[0])

@@ -1,4 +1,4 @@
-"""Transactions and conditional writes: what they do, and what they answer."""
+"""Transactions and conditional writes: their effects and their results."""
 
 from __future__ import annotations
 
@@ -71,14 +71,14 @@ def apply(
         (NotChangedAt("k", ()), True, True),
     ],
 )
-def test_conditions(condition: Condition, of_7: bool, of_nothing: bool) -> None:
-    """Each condition, of a key that entry 7 has set and of one that is not there."""
+def test_conditions_are_evaluated_for_present_and_missing_keys(
+    condition: Condition, of_7: bool, of_nothing: bool
+) -> None:
     assert holds(condition, record_of(7, "vé")) == of_7
     assert holds(condition, None) == of_nothing
 
 
-def test_then() -> None:
-    """If all conditions hold, ``then`` is done, all at the one index."""
+def test_then_branch_runs_at_one_index_if_all_conditions_hold() -> None:
     store = filled(a="1", b="2")
     result = apply(
         store,
@@ -96,8 +96,7 @@ def test_then() -> None:
     assert len(store) == 3
 
 
-def test_too_large_changes_nothing() -> None:
-    """A transaction that gets more than it may is not carried out at all."""
+def test_transaction_with_an_oversized_result_changes_nothing() -> None:
     large = "x" * (3 << 20)
     store = filled(a=large, b=large, c="1")
     both = (Set((("c", "2"), ("d", "3"))), Delete("c"), Get("a"), Get("b"))
@@ -110,8 +109,8 @@ def test_too_large_changes_nothing() -> None:
     assert (store.get("c"), store.get("d")) == (None, Versioned("3", 9))
 
 
-def test_one_value_is_never_too_large() -> None:
-    """Whatever one request can set, one can get."""
+def test_single_value_is_never_too_large_to_get() -> None:
+    """Any value that one request can set can also be read by one request."""
     large = "x" * ((8 << 20) - 8)
     store = filled(a=large)
     assert apply(store, 2, (), (Get("a"),)) == TransactionResult(
@@ -119,8 +118,10 @@ def test_one_value_is_never_too_large() -> None:
     )
 
 
-def test_large_result_stops_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A large value is read no more often than it may be, however often asked for."""
+def test_oversized_result_stops_reading_values_early(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The limit applies however often the transaction asks for a large value."""
     reads = []
 
     def counted(record: bytes) -> Versioned:
@@ -149,8 +150,7 @@ RESULTS: list[Result] = [
 
 
 @pytest.mark.parametrize("result", RESULTS)
-def test_results_travel(result: Result) -> None:
-    """Every result is the same on the node that has passed the command on."""
+def test_every_result_round_trips_to_the_forwarding_node(result: Result) -> None:
     assert result_of(decode_value(encode_value(plain(result)))) == result
 
 
@@ -175,7 +175,6 @@ def test_results_travel(result: Result) -> None:
         {"too_large": None},
     ],
 )
-def test_wrong_results(value: object) -> None:
-    """What no command returns is not taken for a result."""
+def test_malformed_results_are_refused(value: object) -> None:
     with pytest.raises(CodecError, match="not the result of a"):
         result_of(value)

@@ -1,6 +1,6 @@
 """
-The key-value store: commands change it, a snapshot holds it still, a restore replaces
-it; and none of these takes long at once.
+The key-value store: commands change it, a snapshot freezes it, and a restore replaces
+it. None of these blocks for long.
 """
 
 from __future__ import annotations
@@ -57,16 +57,14 @@ def put(store: KeyValueStore, index: int, **values: str) -> None:
     store.apply(index, encode_command(Set(tuple(values.items()))))
 
 
-def test_interface() -> None:
-    """It is a state machine."""
+def test_store_provides_istatemachine() -> None:
     verifyObject(IStateMachine, KeyValueStore())
 
 
 @pytest.mark.skipif(
     sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
 )
-def test_nothing_for_the_garbage_collector() -> None:
-    """However many keys there are, the collector is not given more objects to visit."""
+def test_keys_add_no_objects_for_the_garbage_collector_to_track() -> None:
     held = KeyValueStore()
     gc.collect()
     before = len(gc.get_objects())
@@ -80,8 +78,8 @@ def test_nothing_for_the_garbage_collector() -> None:
     assert len(gc.get_objects()) < before + 100
 
 
-def test_one_snapshot_at_a_time() -> None:
-    """One at a time; closed, even unread, or dropped, it is gone."""
+def test_only_one_snapshot_can_be_open_at_a_time() -> None:
+    """A snapshot ends when it is closed, even unread, or dropped."""
     store = KeyValueStore()
     put(store, 1, a="1")
     pieces = store.snapshot()
@@ -98,8 +96,7 @@ def test_one_snapshot_at_a_time() -> None:
     store.snapshot().close()
 
 
-def test_same_pieces_in_every_process() -> None:
-    """The same commands make the same snapshot, whatever the seed of hashes."""
+def test_snapshot_does_not_depend_on_the_hash_seed() -> None:
     script = (
         "from hraftd.kv.codec import encode_command\n"
         "from hraftd.kv.commands import Set\n"
@@ -124,25 +121,25 @@ def test_same_pieces_in_every_process() -> None:
 
 
 class _Held:
-    """How much memory a store of 4 MB in 4,096 keys lets go, and when."""
+    """Tracks when a store of 4 MB in 4,096 keys frees memory, and how much."""
 
     #: Bytes of all values.
     FULL = 4096 * 1024
-    #: At once as much as a piece of a snapshot holds, and what is left of a leaf; with
-    #: what Python needs for each value.
+    #: The most that may be freed at once: a snapshot piece and the rest of a leaf, plus
+    #: Python's overhead for each value.
     MOST = 1.1 * (PIECE_BYTES + LEAF_BYTES)
 
     def __init__(self) -> None:
         self.store = KeyValueStore()
         for number in range(4096):
             put(self.store, number + 1, **{str(number): "v" * 1024})
-        # That is of a few objects, and gone at once.
+        # The history consists of a few objects, and is freed all at once.
         self.store.history.forget()
         self._index = 4096
         self._last, _ = tracemalloc.get_traced_memory()
-        #: The most that was let go at once, in bytes.
+        #: The most that was freed at once, in bytes.
         self.most = 0
-        #: What was let go in all.
+        #: The total that was freed.
         self.total = 0
 
     def poll(self) -> None:
@@ -152,7 +149,7 @@ class _Held:
         self._last = held
 
     def start_anew(self, store: KeyValueStore) -> None:
-        """Forget what was seen, and apply to another store from now on."""
+        """Reset the measurements, and use another store from now on."""
         self.store = store
         self.most = self.total = 0
         self.poll()
@@ -165,7 +162,7 @@ class _Held:
             self.poll()
 
     def assert_gone_bit_by_bit(self) -> None:
-        """See that all of it was let go, and never much of it at once."""
+        """Check that all of the memory was freed, and never much of it at once."""
         assert self.total > 0.9 * self.FULL
         assert self.most < self.MOST
 
@@ -180,7 +177,7 @@ def held() -> Iterator[_Held]:
         tracemalloc.stop()
 
 
-def test_old_state_is_let_go_bit_by_bit(held: _Held) -> None:
+def test_old_state_is_freed_incrementally(held: _Held) -> None:
     """Freeing a million keys at once would take a tenth of a second."""
     restore(held.store, KeyValueStore().snapshot())
     held.poll()
@@ -189,8 +186,8 @@ def test_old_state_is_let_go_bit_by_bit(held: _Held) -> None:
     held.assert_gone_bit_by_bit()
 
 
-def test_old_state_is_let_go_by_the_next_restore(held: _Held) -> None:
-    """Nor do states pile up if only snapshots come, and no command."""
+def test_old_state_is_freed_by_the_next_restore(held: _Held) -> None:
+    """States must not pile up if only snapshots arrive, and no commands."""
     restore(held.store, KeyValueStore().snapshot())
     held.poll()
     no_keys = b"K" + bytes(4)
@@ -202,8 +199,7 @@ def test_old_state_is_let_go_by_the_next_restore(held: _Held) -> None:
     held.assert_gone_bit_by_bit()
 
 
-def test_closed_snapshot_is_let_go_bit_by_bit(held: _Held) -> None:
-    """Nor is it if a snapshot of it was the last that held it."""
+def test_state_held_by_a_closed_snapshot_is_freed_incrementally(held: _Held) -> None:
     pieces = held.store.snapshot()
     restore(held.store, KeyValueStore().snapshot())
     held.go_on()
@@ -213,8 +209,8 @@ def test_closed_snapshot_is_let_go_bit_by_bit(held: _Held) -> None:
     held.assert_gone_bit_by_bit()
 
 
-def test_snapshot_is_let_go_as_it_is_read(held: _Held) -> None:
-    """What a snapshot has read, and nobody else needs, it does not hold on to."""
+def test_snapshot_frees_records_as_they_are_read(held: _Held) -> None:
+    """Only records that nothing else needs can be freed."""
     pieces = held.store.snapshot()
     restore(held.store, KeyValueStore().snapshot())
     held.go_on()
@@ -225,8 +221,8 @@ def test_snapshot_is_let_go_as_it_is_read(held: _Held) -> None:
     assert held.most < 0.2 * held.FULL
 
 
-def test_abandoned_restore_is_let_go_bit_by_bit(held: _Held) -> None:
-    """Nor is what a restore has read that is given up for a later snapshot."""
+def test_abandoned_restore_is_freed_incrementally(held: _Held) -> None:
+    """The restore is abandoned in favour of a later snapshot."""
     other = KeyValueStore()
     given_up = other.restore()
     for piece in held.store.snapshot():
@@ -242,10 +238,10 @@ def test_abandoned_restore_is_let_go_bit_by_bit(held: _Held) -> None:
     assert len(other) == 0
 
 
-def test_copies_once_for_a_snapshot(
+def test_keys_are_copied_on_write_only_once_per_snapshot(
     held: _Held, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Keys are copied before the first change to one of them, until they are read."""
+    """Keys are copied before their first change, unless the snapshot has read them."""
     monkeypatch.setattr(snapshot, "PIECE_KEYS", 999)
 
     def peak_of_a_change() -> int:
@@ -264,7 +260,7 @@ def test_copies_once_for_a_snapshot(
     assert next(pieces)
     assert peak_of_a_change() > 20_000
     pieces.close()
-    # Lets go of what the view had, which would hide a copy made at the same time.
+    # Free what the view held, which would otherwise hide a copy made at the same time.
     peak_of_a_change()
     pieces = crowded.snapshot()
     assert next(pieces)
@@ -278,7 +274,7 @@ def _are_lines(pairs: tuple[tuple[str, str], ...]) -> bool:
 
 @define
 class Model:
-    """What a store holds, in dictionaries and lists that are looked through."""
+    """A simple model of a store, made of dictionaries and lists."""
 
     #: The value of each key, and its deadline.
     keys: dict[str, tuple[Versioned, int | None]] = field(factory=dict)
@@ -339,7 +335,7 @@ class Model:
         return None
 
     def check(self, store: KeyValueStore) -> None:
-        """See that a store holds the same."""
+        """Check that a store has the same contents as the model."""
         found = tuple(sorted((key, value) for key, (value, _) in self.keys.items()))
         assert store.page("", None, 100) == Listing(found, more=False)
         assert len(store) == len(self.keys)
@@ -351,9 +347,9 @@ class Model:
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Commands between a snapshot's beginning, its pieces, its end and its restore."""
+    """Commands interleaved with starting, reading, ending and restoring snapshots."""
 
-    #: Keys in a leaf: so few that there are many, or so many that there is one.
+    #: Keys per leaf: either few enough for many leaves, or enough for a single leaf.
     leaf_keys = 2
     leaf_bytes = 64 * 1024
 
@@ -398,7 +394,7 @@ class StoreMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.reading is not None)
     @rule()
     def read(self) -> None:
-        """Read the next piece; at the end, see what they restore to."""
+        """Read the next piece; at the end, check the state that the pieces restore."""
         assert self.reading is not None
         piece = next(self.reading, None)
         if piece is not None:
@@ -437,7 +433,7 @@ class OneLeaf(StoreMachine):
 
 
 class SmallLeaves(StoreMachine):
-    """With leaves that are full for the bytes they have."""
+    """The same machine, with leaves that are limited by their bytes."""
 
     leaf_keys = 1024
     leaf_bytes = 40

@@ -1,4 +1,4 @@
-"""Lifetimes of keys: what ends them, and what restores and retries do to them."""
+"""TTLs: how keys expire, and how restores and retries affect them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class Told:
     store: KeyValueStore = field(factory=KeyValueStore)
     index: int = 0
-    #: How late it was each time when that was told.
+    #: The store's clock at each notification.
     times: list[int] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:
@@ -37,8 +37,7 @@ class Told:
         return "".join(key for key, _ in self.store.page("", None, 1000).items)
 
 
-def test_no_change_without_room_for_the_result() -> None:
-    """A transaction that is not carried out gives nothing a lifetime."""
+def test_transaction_with_an_oversized_result_sets_no_ttl() -> None:
     told = Told()
     large = "x" * (3 << 20)
     told.do(Set((("a", large),)))
@@ -50,8 +49,7 @@ def test_no_change_without_room_for_the_result() -> None:
     assert told.keys() == "a"
 
 
-def test_in_order_and_so_many_at_once() -> None:
-    """One command removes the keys that are due first, and only so many."""
+def test_keys_expire_in_deadline_order_and_in_limited_batches() -> None:
     told = Told()
     total = EXPIRED_AT_ONCE + 10
     for number in reversed(range(total)):
@@ -65,8 +63,8 @@ def test_in_order_and_so_many_at_once() -> None:
     assert len(told.store) == 0
 
 
-def test_who_is_told() -> None:
-    """Each telling of the time is passed on, also that of a restored state."""
+def test_listener_is_notified_of_every_clock_advance() -> None:
+    """That includes the clock of a restored state."""
     told = Told()
     told.do(Set((("x", "v"),)))
     assert told.times == []
@@ -83,8 +81,7 @@ def test_who_is_told() -> None:
     assert told.times[4:] == [0]
 
 
-def test_nothing_is_left_behind() -> None:
-    """However often a key gets another lifetime, it takes the room of one."""
+def test_renewing_a_ttl_does_not_use_more_memory() -> None:
     told = Told()
 
     def renew(times: int) -> None:
@@ -98,14 +95,14 @@ def test_nothing_is_left_behind() -> None:
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    # What the history of changes keeps is no part of this: about 300 bytes each.
+    # Exclude the history of changes, which keeps about 300 bytes for each.
     assert held < 3000 * 500
     assert told.store.deadlines == 1
     pieces = [*told.store.snapshot()]
     assert sum(map(len, pieces)) < 200
 
 
-def test_many_deadlines_take_no_longer() -> None:
+def test_finding_the_next_deadline_stays_fast_with_many_deadlines() -> None:
     """With fifty times as many deadlines, the next one is found about as soon."""
 
     def measured(count: int) -> float:
