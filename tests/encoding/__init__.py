@@ -1,1 +1,1 @@
-"""Tests of entries and values as bytes."""
+"""Tests of the encoding of entries and values."""

@@ -1,4 +1,4 @@
-"""The byte form of entries: what goes in comes out, and nothing else gets in."""
+"""The encoding of entries: valid data round-trips, and anything else is refused."""
 
 from __future__ import annotations
 
@@ -51,28 +51,28 @@ LOG = numbered(7, (1, NoOp()), (1, b"a command"), (3, MEMBERS), (3, b""))
 
 
 class TestPayload:
-    """What one entry holds."""
+    """The payload of a single entry."""
 
     @given(PAYLOADS)
     @settings(max_examples=150, deadline=None)
-    def test_round_trip(self, payload: object) -> None:
-        """Every payload comes back equal, and has one byte form only."""
+    def test_payload_round_trips_and_has_one_encoding(self, payload: object) -> None:
         data = encode_payload(payload)
         assert decode_payload(data) == payload
         assert encode_payload(decode_payload(data)) == data
 
     @given(st.binary(max_size=60))
     @settings(max_examples=300, deadline=None)
-    def test_any_bytes(self, data: bytes) -> None:
-        """Any other bytes are refused, or are the one form of what they decode to."""
+    def test_arbitrary_payload_bytes_are_refused_or_are_canonical(
+        self, data: bytes
+    ) -> None:
         try:
             payload = decode_payload(data)
         except CodecError:
             return
         assert encode_payload(payload) == data
 
-    def test_configuration_is_readable(self) -> None:
-        """A configuration is one line of JSON behind its kind byte, not escaped."""
+    def test_configuration_is_encoded_as_readable_json(self) -> None:
+        """It is one line of unescaped JSON after the kind byte."""
         data = encode_payload(MEMBERS)
         assert data[1:].decode() == (
             '{"servers":[{"http":"localhost:11000","id":"node0",'
@@ -102,8 +102,9 @@ class TestPayload:
             (b'M{"servers":[],"servers":[]}', "canonical"),
         ],
     )
-    def test_malformed(self, data: bytes, why: str) -> None:
-        """Each malformed payload is refused with a sentence that says why."""
+    def test_malformed_payload_is_refused_with_a_reason(
+        self, data: bytes, why: str
+    ) -> None:
         with pytest.raises(CodecError, match=why):
             decode_payload(data)
 
@@ -121,8 +122,10 @@ class TestPayload:
             ({"id": "node1"}, "same id"),
         ],
     )
-    def test_wrong_members(self, change: dict[str, object], why: str) -> None:
-        """Members of another shape, suffrage or order, or of one id, are refused."""
+    def test_invalid_members_are_refused(
+        self, change: dict[str, object], why: str
+    ) -> None:
+        """The members have the wrong shape, suffrage or order, or share an id."""
         member = {"http": "", "id": "node0", "raft": "a:1", "suffrage": "voter"}
         other = member | {"id": "node1"}
         document = {"servers": [member | change, other]}
@@ -130,8 +133,8 @@ class TestPayload:
         with pytest.raises(CodecError, match=why):
             decode_payload(b"M" + text.encode())
 
-    def test_configuration_by_itself(self) -> None:
-        """Beside a snapshot or on the wire a configuration is the same text."""
+    def test_standalone_configuration_uses_the_same_encoding(self) -> None:
+        """That is how it appears alongside a snapshot and on the wire."""
         members = Configuration(
             (*MEMBERS.servers, Server("n3", "c:1", "c:2", Suffrage.NONVOTER))
         )
@@ -142,8 +145,8 @@ class TestPayload:
             with pytest.raises(CodecError):
                 decode_configuration(wrong)
 
-    def test_configurations_without_a_byte_form(self) -> None:
-        """What could not be read back is not written in the first place."""
+    def test_unencodable_configurations_are_refused(self) -> None:
+        """A configuration that could not be read back is never written."""
         server = Server("node0", "a:1")
         with pytest.raises(CodecError, match="same id"):
             encode_payload(Configuration((server, evolve(server, raft="b:1"))))
@@ -152,17 +155,18 @@ class TestPayload:
 
 
 class TestEntries:
-    """Many entries as one string of bytes."""
+    """Many entries packed into one byte string."""
 
     @given(st.integers(1, 2**60), st.lists(st.tuples(TERMS, PAYLOADS), max_size=6))
     @settings(max_examples=150, deadline=None)
-    def test_round_trip(self, first_index: int, rest: list[tuple[int, object]]) -> None:
-        """Consecutive entries come back equal, each at its index."""
+    def test_packed_entries_round_trip_with_their_indexes(
+        self, first_index: int, rest: list[tuple[int, object]]
+    ) -> None:
         entries = numbered(first_index, *rest)
         assert unpack_entries(pack_entries(entries), first_index) == entries
 
-    def test_layout(self) -> None:
-        """The layout is fixed: other versions of hraftd depend on it."""
+    def test_entry_encoding_is_stable(self) -> None:
+        """Other versions of hraftd depend on it."""
         assert FORMAT == 1
         assert pack_entries(LOG[:2]) == (
             b"\x01"
@@ -172,19 +176,20 @@ class TestEntries:
 
     @given(st.binary(max_size=60).map(lambda data: b"\x01" + data))
     @settings(max_examples=300, deadline=None)
-    def test_any_bytes(self, data: bytes) -> None:
-        """Any other bytes are refused, or are the one form of what they unpack to."""
+    def test_arbitrary_entry_bytes_are_refused_or_are_canonical(
+        self, data: bytes
+    ) -> None:
         try:
             entries = unpack_entries(data, 1)
         except CodecError:
             return
         assert pack_entries(entries) == data
 
-    def test_every_truncation(self) -> None:
+    def test_truncation_within_an_entry_is_refused(self) -> None:
         """
-        Entries that break off within one of them are refused.
+        Data that ends in the middle of an entry is refused.
 
-        A cut between two of them gives those in front of it.
+        A cut between two entries yields the entries before it.
         """
         data = pack_entries(LOG)
         whole = {len(pack_entries(LOG[:count])): count for count in range(len(LOG) + 1)}
@@ -195,8 +200,7 @@ class TestEntries:
                 with pytest.raises(CodecError):
                     unpack_entries(data[:length], 7)
 
-    def test_every_flipped_byte(self) -> None:
-        """A changed byte is refused or gives other entries; nothing else happens."""
+    def test_changed_byte_is_refused_or_decodes_to_other_entries(self) -> None:
         data = pack_entries(LOG)
         for position in range(len(data)):
             flipped = bytearray(data)
@@ -221,33 +225,32 @@ class TestEntries:
             (b"\x01" + struct.pack(">QI", 1, 1) + b"?", "kind"),
         ],
     )
-    def test_malformed(self, data: bytes, why: str) -> None:
-        """Each malformed string of entries is refused with a sentence that says why."""
+    def test_malformed_entries_are_refused_with_a_reason(
+        self, data: bytes, why: str
+    ) -> None:
         with pytest.raises(CodecError, match=why):
             unpack_entries(data, 7)
 
     @pytest.mark.parametrize("first_index", [-1, 0, 2**63 - 1, 2**63, 2**70])
-    def test_impossible_index(self, first_index: int) -> None:
-        """No entry gets an index that a log cannot have, nor one that a disk cannot."""
+    def test_out_of_range_first_index_is_refused(self, first_index: int) -> None:
+        """An index must be valid in a log, and small enough to store on disk."""
         with pytest.raises(CodecError, match="index"):
             unpack_entries(pack_entries(LOG), first_index)
 
-    def test_entries_without_a_byte_form(self) -> None:
-        """A gap, which would silently close up, and impossible terms are refused."""
+    def test_entries_with_a_gap_or_an_impossible_term_cannot_be_packed(self) -> None:
+        """The gap would otherwise disappear silently."""
         with pytest.raises(CodecError, match="expected entry 8, not entry 9"):
             pack_entries((LOG[0], LOG[2]))
         for term in (-1, 0, 2**63):
             with pytest.raises(CodecError, match="term"):
                 pack_entries((Entry(1, term, b""),))
 
-    def test_a_large_value_among_many(self) -> None:
-        """A command of 1 MiB and thousands of small ones fit into one string."""
+    def test_large_entry_and_thousands_of_small_ones_round_trip(self) -> None:
         entries = numbered(1, (1, b"x" * 2**20), *[(2, b"y")] * 5000)
         assert unpack_entries(pack_entries(entries), 1) == entries
 
 
-def test_the_last_index_there_can_be() -> None:
-    """Entries may reach up to the largest index of the format, and no further."""
+def test_entries_may_reach_the_largest_index_but_not_exceed_it() -> None:
     last = 2**63 - 1
     packed = pack_entries((Entry(last, 1, b""),))
     assert unpack_entries(packed, last) == (Entry(last, 1, b""),)

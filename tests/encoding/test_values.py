@@ -1,4 +1,4 @@
-"""The byte form of plain values: what a leader has to tell arrives as it was."""
+"""The encoding of plain values, in which a leader returns its results."""
 
 from __future__ import annotations
 
@@ -32,8 +32,7 @@ def same(one: object, other: object) -> bool:
 
 @given(VALUES)
 @settings(max_examples=300, deadline=None)
-def test_round_trip(value: object) -> None:
-    """Every plain value comes back as it was, its types too."""
+def test_any_plain_value_round_trips_with_its_types(value: object) -> None:
     assert same(decode_value(encode_value(value)), value)
 
 
@@ -50,14 +49,14 @@ def test_round_trip(value: object) -> None:
         ({"k": [None]}, b"o\0\0\0\x01\0\0\0\x01kl\0\0\0\x01n"),
     ],
 )
-def test_layout(value: object, data: bytes) -> None:
-    """It lies in snapshots, and other versions of hraftd read it."""
+def test_value_encoding_is_stable(value: object, data: bytes) -> None:
+    """Values are stored in snapshots, and other versions of hraftd read them."""
     assert encode_value(value) == data
     assert same(decode_value(data), value)
 
 
-def test_text_takes_its_own_length() -> None:
-    """Control characters and half surrogates have a form too, and none is blown up."""
+def test_control_characters_and_lone_surrogates_are_not_escaped() -> None:
+    """They can be encoded, and take no extra space."""
     text = "\x00" * 1000 + "\ud800"
     assert len(encode_value(text)) == 5 + 1000 + 3
     assert decode_value(encode_value(text)) == text
@@ -75,14 +74,13 @@ def test_text_takes_its_own_length() -> None:
         (-(2**63) - 1, "too large"),
     ],
 )
-def test_values_without_a_byte_form(value: object, why: str) -> None:
-    """What is not plain is refused with a sentence that says why."""
+def test_unencodable_value_is_refused_with_a_reason(value: object, why: str) -> None:
     with pytest.raises(CodecError, match=why):
         encode_value(value)
 
 
-def test_depth() -> None:
-    """Nobody can make a reader recurse more than a writer."""
+def test_nesting_depth_is_limited_for_reading_and_writing() -> None:
+    """No input can make the decoder recurse more deeply than the encoder."""
     value: object = None
     for _ in range(MAX_DEPTH):
         value = [value]
@@ -111,16 +109,14 @@ def test_depth() -> None:
         (b"o\0\0\0\x01\0\0\0\x01k", "is truncated"),
     ],
 )
-def test_malformed(data: bytes, why: str) -> None:
-    """Whatever is never written is refused."""
+def test_malformed_value_is_refused(data: bytes, why: str) -> None:
     with pytest.raises(CodecError, match=why):
         decode_value(data)
 
 
 @given(st.sampled_from([b"", b"l", b"o", b"s"]), st.binary(max_size=40))
 @settings(max_examples=300, deadline=None)
-def test_any_bytes(kind: bytes, rest: bytes) -> None:
-    """Any other bytes are refused, or are the one form of what they stand for."""
+def test_arbitrary_bytes_are_refused_or_are_canonical(kind: bytes, rest: bytes) -> None:
     try:
         value = decode_value(kind + rest)
     except CodecError:
@@ -129,8 +125,7 @@ def test_any_bytes(kind: bytes, rest: bytes) -> None:
         assert encode_value(value) == kind + rest
 
 
-def test_every_truncation() -> None:
-    """A value that breaks off anywhere is refused."""
+def test_truncated_value_is_refused_at_every_length() -> None:
     data = encode_value({"results": [None, True, ["value", 42], -1.5], "é": "ж"})
     for length in range(len(data)):
         with pytest.raises((CodecError, struct.error)) as caught:
