@@ -1,1 +1,1 @@
-"""Transcripts that read as lessons, and what keeps them true."""
+"""Transcripts that read as lessons, and the tests that keep them accurate."""

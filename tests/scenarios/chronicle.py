@@ -1,5 +1,5 @@
 """
-What happened in a cluster, in lines that can be read.
+A readable record of what happened in a cluster.
 
 An entry is written as index and term: ``3t2`` is entry 3, made in term 2.
 """
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def describe_configuration(configuration: Configuration) -> str:
-    """Name the voters, and the others if there are any."""
+    """List the voters, and any other members."""
     voters = " ".join(server.id for server in configuration.voters)
     others = ", ".join(
         f"{suffrage.value} {' '.join(ids)}"
@@ -109,7 +109,7 @@ def _words_of_snapshot(request: InstallSnapshot, response: Response | None) -> s
 class _Seen:
     role: str
     commit_index: int
-    #: From the entry that follows ``memory_index`` on.
+    #: The entries after ``memory_index``.
     entries: tuple[Entry, ...]
     memory_index: int
     snapshot_index: int
@@ -121,20 +121,20 @@ class _Seen:
 
 @define(eq=False)
 class Chronicle:
-    """Writes down what servers become and which messages arrive."""
+    """Records changes in the servers' states, and the messages that arrive."""
 
     lines: list[str] = Factory(list)
-    #: Whether messages are written down too, or only what comes of them.
+    #: Whether to record messages too, or only their effects.
     with_messages: bool = True
     _seen: dict[str, _Seen] = Factory(dict)
 
     def begin(self, *, with_messages: bool) -> None:
-        """Begin with what comes of the next command."""
+        """Start recording the next command."""
         self.lines.clear()
         self.with_messages = with_messages
 
     def poll(self, core: ConsensusModule) -> None:
-        """Write down what has changed about a server."""
+        """Record what has changed on a server."""
         server_id, log = core.server_id, core.log
         now = _Seen(
             describe(core),
@@ -153,7 +153,7 @@ class Chronicle:
             self.lines.append(f"{server_id} {now.role}")
         if now.snapshot_index != before.snapshot_index:
             self.lines.append(f"{server_id} has a snapshot at {now.snapshot_index}")
-        # What left the memory was not deleted.
+        # Entries that were evicted from memory were not deleted.
         first = max(before.memory_index, now.memory_index)
         old_ones, new_ones = before.after(first), now.after(first)
         kept = 0
@@ -174,16 +174,16 @@ class Chronicle:
             self.lines.append(f"{server_id} commits up to {now.commit_index}")
 
     def arrived(self, message: Message) -> None:
-        """Write down a message that is about to be handled."""
+        """Record a message that is about to be handled."""
         if self.with_messages:
             self.lines.append(describe_message(message))
 
     def lost(self, message: Message) -> None:
-        """Write down a message that nobody will ever handle."""
+        """Record a message that was lost."""
         if self.with_messages:
             self.lines.append(f"{describe_message(message)} (lost)")
 
     def crashed(self, server_id: str) -> None:
-        """Write down that a server is gone."""
+        """Record that a server has crashed."""
         self._seen.pop(server_id, None)
         self.lines.append(f"{server_id} crashes")

@@ -1,8 +1,8 @@
 """
-The cluster of a transcript, which decides about messages, ticks and crashes.
+The cluster behind a transcript, which controls messages, ticks and crashes.
 
-Nothing happens by itself: time passes in :meth:`Cluster.tick`, messages arrive in
-:meth:`Cluster.deliver`. What happened is written down in :attr:`Cluster.chronicle`.
+Nothing happens by itself: time passes in :meth:`Cluster.tick`, and messages arrive in
+:meth:`Cluster.deliver`. Events are recorded in :attr:`Cluster.chronicle`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def snapshots_keeping(trailing: int) -> SnapshotPolicy:
-    """Return the policy of snapshots on request that leave so many entries."""
+    """Return a policy of on-demand snapshots that keep ``trailing`` entries."""
     return SnapshotPolicy(1 << 30, 1 << 40, trailing, 1 << 40)
 
 
@@ -66,7 +66,8 @@ class Cluster(Group):
         cluster.cluster.cluster_id = "simulated"
         for server_id in logs:
             cluster.start(server_id)
-        # At first they keep their votes back, as they may have run a moment ago.
+        # At first the servers withhold their votes, because they may just have
+        # restarted.
         cluster.lapse()
         return cluster
 
@@ -92,7 +93,7 @@ class Cluster(Group):
             self.settle()
 
     def lapse(self) -> None:
-        """Let all wait until they would vote again, but not yet campaign."""
+        """Let time pass until all servers would vote again, but none campaigns yet."""
         for server_id in self.servers:
             core, timeout = self[server_id], self.timing.election_timeout
             while core.led_term is None and (
@@ -115,9 +116,10 @@ class Cluster(Group):
         self, server_id: str, held_back: Callable[[Message], bool] | None = None
     ) -> None:
         """
-        Let that server win an election among those it reaches.
+        Let that server win an election among the servers that it can reach.
 
-        :param held_back: which messages stay on their way; then it has to win at once.
+        :param held_back: selects messages that stay in transit. If it is given, the
+            server has to win at its first attempt.
         """
         if held_back is None:
             self.settle()
@@ -131,14 +133,14 @@ class Cluster(Group):
     # Messages.
 
     def next_message(self, sender: str, receiver: str) -> Message:
-        """Return the oldest that is on its way from one server to another."""
+        """Return the oldest message in transit from one server to another."""
         for message in self.waiting:
             if (message.sender, message.receiver) == (sender, receiver):
                 return message
         raise AssertionError(f"nothing is on its way from {sender} to {receiver}")
 
     def deliver(self, message: Message) -> None:
-        """Let a message arrive, or get lost where the link is cut."""
+        """Deliver a message, or lose it if the link is cut."""
         if (message.sender, message.receiver) in self.cut_links:
             self.lose(message)
             return
@@ -148,14 +150,14 @@ class Cluster(Group):
         self.turn()
 
     def lose(self, message: Message) -> None:
-        """Let a message get lost, and its sender find out."""
+        """Lose a message, and notify its sender."""
         self.waiting.remove(message)
         self.chronicle.lost(message)
         message.lose()
         self.turn()
 
     def settle(self, held_back: Callable[[Message], bool] | None = None) -> None:
-        """Deliver all but what is held back, until nothing else is on its way."""
+        """Deliver messages until only those that are held back remain in transit."""
         for _ in range(20_000):
             for message in self.waiting:
                 if held_back is None or not held_back(message):
@@ -179,7 +181,7 @@ class Cluster(Group):
         }
 
     def crash(self, server_id: str) -> None:
-        """Stop a server at once. All that was not saved is lost."""
+        """Stop a server immediately. Everything that was not saved is lost."""
         self.chronicle.crashed(server_id)
         self.kill(server_id)
         for message in [one for one in self.waiting if one.is_lost]:

@@ -4,10 +4,10 @@ The language of the transcripts.
 A transcript is prose with commands in it. A line that begins with ``>`` is a command.
 The lines after it, up to an empty one, are its result. All other lines are prose.
 
-Commands that prepare:
+Commands that set up a cluster:
 
 ``cluster NAME ...``
-    Start voters; the first of them has been elected in term 2, and all is committed.
+    Start voters; the first is elected in term 2, and every entry is committed.
 ``server NAME TERM ...``
     A voter whose disk holds a log of entries of these terms.
 ``start [one entry at a time]``
@@ -15,10 +15,10 @@ Commands that prepare:
 ``newcomer NAME``
     Start a server with an empty disk.
 
-Commands that let something happen:
+Commands that make something happen:
 
 ``tick NAME [N]``, ``run N``
-    Time passes at one server; everywhere, with all messages delivered.
+    Time passes at one server (``tick``), or everywhere with all messages delivered.
 ``campaign NAME``
     Time passes at one server until it asks for pre-votes.
 ``patience``
@@ -26,33 +26,33 @@ Commands that let something happen:
 ``elect NAME [holding back requests | holding back entries of term N]``
     That server wins an election; the messages held back are not delivered.
 ``propose NAME KEY[=VALUE] ...``, ``read NAME``
-    Clients ask that leader for something.
+    Clients send that leader writes or a read.
 ``get NAME KEY [by ASSURANCE]``
     A client reads at any server, which may have to ask the leader.
 ``add NAME SERVER [nonvoter] [at HOST]``, ``remove NAME SERVER [by force]``,
 ``transfer NAME [TO]``
-    An operator asks that leader for something. To add a member again changes its
+    An operator sends that leader a request. Adding a member again changes its
     suffrage or its address.
 ``snapshot NAME [keeping N]``
-    That server replaces the applied part of its log by a snapshot, but for so many
+    That server replaces the applied part of its log with a snapshot, except for N
     entries at its end.
 ``deliver [FROM TO]``, ``lose [FROM TO]``
     All messages, or the oldest from one server to another, arrive or get lost.
 ``talk NAME NAME``
     Messages between these two are delivered until there are none.
 ``cut NAME ... | NAME ...``, ``heal``
-    Only servers of the same group reach each other; all servers do again.
+    Only servers in the same group can reach each other; ``heal`` reconnects all.
 ``crash NAME ...``, ``restart NAME ...``
     These servers stop, and lose what is not on their disks; they start again.
 ``stop NAME``
-    That server stops in order.
+    That server shuts down cleanly.
 ``move NAME HOST``
     That server is reached at another host.
 ``slow NAME [KIND]``, ``written NAME [KIND]``, ``fast NAME``
-    Saves of that server wait, or what else its disk does: a ``snapshot``, or to
-    ``read``; the oldest one ends; all end, and none waits any more.
+    ``slow`` holds that server's saves, or its ``snapshot`` or ``read`` operations.
+    ``written`` finishes the oldest one. ``fast`` finishes all and stops holding them.
 
-Commands that show:
+Commands that show the state:
 
 ``logs``
     The logs as rows of terms, as the figures of the paper draw them.
@@ -63,8 +63,8 @@ Commands that show:
 
 If a server refuses something, the result is ``refused`` with the reason.
 
-``quietly`` at the end of a command leaves the messages out, ``silently`` everything. In
-messages ``3t2`` is entry 3, made in term 2.
+``quietly`` at the end of a command omits the messages from its result, and ``silently``
+omits everything. In messages, ``3t2`` is entry 3, created in term 2.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ def is_request(message: Message) -> bool:
 
 
 def brings_entry_of(term: int) -> Callable[[Message], bool]:
-    """Return a test for requests that bring an entry of that term."""
+    """Return a predicate for requests that carry an entry of that term."""
 
     def brings(message: Message) -> bool:
         entries = getattr(message.request, "entries", ())
@@ -113,9 +113,9 @@ def brings_entry_of(term: int) -> Callable[[Message], bool]:
 
 def check(path: Path, request: pytest.FixtureRequest) -> None:
     """
-    Play a transcript, and compare it with what is written there.
+    Run a transcript, and compare the results with those in the file.
 
-    With ``--regenerate-scenarios`` it is written there.
+    With ``--regenerate-scenarios``, the results are written to the file instead.
     """
     text = path.read_text(encoding="utf-8")
     played = Script().play(text)
@@ -131,15 +131,15 @@ class Script:
 
     logs: dict[str, list[int]] = Factory(dict)
     cluster: Cluster = Factory(Cluster)
-    #: Whether the latest command is still being given.
+    #: Whether the latest command is still being issued.
     is_asking: bool = False
 
     def play(self, text: str) -> str:
         """
-        Carry out all commands; return the transcript with what came of them.
+        Run all commands; return the transcript with their results.
 
-        Time passes in ticks. So leaders tell their followers at once what is committed,
-        and not some milliseconds later.
+        Time passes only in whole ticks, so leaders announce commits to their followers
+        immediately rather than a few milliseconds later.
         """
         with patch.object(timers, "TELL_SECONDS", 0.0):
             return self._play(text)
@@ -151,8 +151,7 @@ class Script:
             played.append(line)
             if line.startswith(">"):
                 played += self.command(line[1:].strip())
-                # What was written here before is replaced, up to the empty line or the
-                # next command.
+                # Replace the previous result, up to the empty line or the next command.
                 for old in lines:
                     if not old:
                         played.append("")
@@ -162,7 +161,7 @@ class Script:
         return "\n".join(played).rstrip("\n") + "\n"
 
     def command(self, line: str) -> list[str]:
-        """Carry out one command; return the lines that tell what came of it."""
+        """Run one command; return the lines of its result."""
         words = line.split()
         how = words.pop() if words[-1] in ("quietly", "silently") else ""
         self.cluster.chronicle.begin(with_messages=not how)
@@ -257,7 +256,7 @@ class Script:
         return list(cluster.chronicle.lines)
 
     def _ask(self, request: str, name: str, what: list[str]) -> None:
-        """Ask a server for something that clients or operators want."""
+        """Send a client's or an operator's request to a server."""
         server, cluster = self.cluster.servers[name], self.cluster
         self.is_asking = True
         match request, what:
@@ -294,7 +293,7 @@ class Script:
         self.is_asking = False
 
     def _tell(self, answer: Deferred[object], what: str, outcome: str) -> None:
-        """Write down what becomes of a request."""
+        """Record the outcome of a request."""
         lines = self.cluster.chronicle.lines
 
         def failed(failure: Failure) -> None:
@@ -309,7 +308,7 @@ class Script:
 
     @staticmethod
     def _member(name: str, how: list[str]) -> Server:
-        """Return a server, perhaps a nonvoter or at another host than its own."""
+        """Return a server, optionally as a nonvoter or at a different host."""
         match how:
             case []:
                 return member(name)
@@ -329,7 +328,7 @@ class Script:
 
     def _rows(self) -> list[str]:
         """
-        Draw the logs; of servers that are down, what their disks hold.
+        Draw the logs. For servers that are down, draw what their disks hold.
 
         An entry that a snapshot has replaced is a dot.
         """
