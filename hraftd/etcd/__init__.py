@@ -1,5 +1,5 @@
 """
-The semantics of etcd's requests: a pure function from state and request to changes.
+Evaluates etcd requests as pure functions that map a state to a set of changes.
 
 Each request that may write is one command in the log, and every node evaluates it when
 it applies that entry. The entry's index is what etcd calls the revision. A read-only

@@ -1,5 +1,5 @@
 """
-The format of a backup file: the pieces of a snapshot, one after the other.
+The backup file format: a header followed by the chunks (pieces) of a snapshot.
 
 The first line names the format, and the second is JSON that describes the state. The
 pieces follow, each preceded by its length as an unsigned 32-bit big-endian integer. The
@@ -83,17 +83,17 @@ class BackupHeader:
                     return cls(cluster, index, term, size, bytes.fromhex(digest))
         except (ValueError, RecursionError):
             pass
-        raise BackupDamaged("the header of the backup is damaged")
+        raise BackupDamaged("the backup header is corrupt")
 
 
 def frame(piece: bytes) -> bytes:
-    """Return a piece with its length prefix, as it appears in a backup."""
+    """Return a snapshot chunk with its length prefix, as stored in a backup."""
     return _LENGTH.pack(len(piece)) + piece
 
 
 class BackupReader:
     """
-    Incrementally parses the bytes of a backup into pieces.
+    Incrementally parses a backup file into snapshot chunks (pieces).
 
     :ivar header: the backup's header; ``None`` until it has arrived.
     """
@@ -128,7 +128,7 @@ class BackupReader:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all pieces have been returned."""
+        """Whether the whole backup has been parsed."""
         return self.header is not None and self._size == self.header.size
 
     def end(self) -> None:
@@ -145,12 +145,12 @@ class BackupReader:
         begins = buffer[: len(_FIRST_LINE)]
         if not _FIRST_LINE.startswith(begins):
             raise BackupDamaged(
-                "this is not a backup that this hraftd version can read"
+                "not a backup, or its format is not supported by this version of hraftd"
             )
         end = buffer.find(b"\n", len(_FIRST_LINE))
         if end < 0:
             if len(buffer) > _MAX_HEADER_BYTES:
-                raise BackupDamaged("the header of the backup is damaged")
+                raise BackupDamaged("the backup header is corrupt")
             return None
         header = BackupHeader.decode(bytes(buffer[len(_FIRST_LINE) : end]))
         del buffer[: end + 1]
@@ -162,7 +162,7 @@ class BackupReader:
             return None
         (length,) = _LENGTH.unpack_from(buffer)
         if not 0 < length <= MAX_PIECE_BYTES:
-            raise BackupDamaged("a piece of the backup has an impossible length")
+            raise BackupDamaged("the backup is corrupt: invalid chunk length")
         end = _LENGTH.size + length
         if len(buffer) < end:
             return None
@@ -172,4 +172,4 @@ class BackupReader:
 
     def _check_whole(self, header: BackupHeader) -> None:
         if self._size > header.size or self._digest.digest() != header.digest:
-            raise BackupDamaged("the backup is damaged: its digest does not match")
+            raise BackupDamaged("the backup is corrupt: its digest does not match")

@@ -103,10 +103,10 @@ class Backups:
 
 
 class RestoreUpload:
-    """Sends one backup to the cluster, piece by piece."""
+    """Uploads one backup to the cluster in chunks (pieces)."""
 
     def __init__(self, backups: Backups, on_follower: OnFollower | None) -> None:
-        """Pick a unique name, so that pieces of two backups never get mixed up."""
+        """Pick a unique name, so that concurrent uploads never get mixed up."""
         self._backups = backups
         self._on_follower = on_follower
         self._name = uuid.uuid4().hex
@@ -115,7 +115,7 @@ class RestoreUpload:
 
     def continue_after(self, index: int) -> None:
         """
-        Make indexes continue above any that clients may have seen.
+        Keep indexes after the restore above any that clients may have seen.
 
         Call this before the first piece. If any server is too old to support it,
         indexes simply continue with the log.
@@ -129,14 +129,14 @@ class RestoreUpload:
                 index_offset = index + MAY_BE_LOST
             else:
                 _log.warn(
-                    "clients may know larger indexes than this cluster has after the "
-                    "restore, because a member runs an earlier version"
+                    "a member runs an older version, so indexes after the restore "
+                    "may be lower than those that clients have already seen"
                 )
         self._name = name_with(self._name, index_offset)
 
     async def put(self, piece: bytes) -> Applied:
         """
-        Replicate and apply the next piece.
+        Replicate and apply the next chunk of the backup.
 
         :param piece: empty to mark the end, which replaces the state with the backup.
         :raises Refusal: if the piece was not applied, or its outcome is unknown.
@@ -181,8 +181,10 @@ class RestoreUpload:
                 break
             await deferLater(clock, PAUSE_SECONDS)
         if may_have_happened and is_last:
-            raise unknown("the whole backup was sent, but may or may not be restored")
+            raise unknown(
+                "the whole backup was sent, but it is unknown whether it was restored"
+            )
         raise unavailable(
-            f"no leader accepted the next piece within {PATIENCE_SECONDS:g} seconds; "
-            "nothing has changed, try again"
+            "no leader accepted the next chunk of the backup within "
+            f"{PATIENCE_SECONDS:g} seconds; nothing was changed, try again"
         )

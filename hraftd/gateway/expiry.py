@@ -54,14 +54,14 @@ POLL_SECONDS = 0.1
 
 
 class Expiry(Service):
-    """Advances the cluster's clock while this node leads, so that keys expire."""
+    """Advances the cluster's clock while this node is the leader, so keys expire."""
 
     _log = Logger()
 
     def __init__(
         self, server: RaftServer, store: KeyValueStore, clock: IReactorTime
     ) -> None:
-        """Timestamp what this server proposes. ``clock`` must be monotonic."""
+        """Timestamp this server's proposals. ``clock`` must be monotonic."""
         self._server = server
         self._store = store
         self._clock = clock
@@ -124,7 +124,7 @@ class Expiry(Service):
             self._poll_timer = self._clock.callLater(seconds, self._poll)
 
     def _poll(self) -> None:
-        """Propose a clock entry if one is due; otherwise check again later."""
+        """Propose an entry that advances the cluster time if due, or check later."""
         self._poll_timer = None
         due = self._store.next_due
         if due is None or not self._server.is_established_leader:
@@ -150,6 +150,6 @@ class Expiry(Service):
             NotLeader, LeadershipLost, TransferInProgress, Overloaded, Stopped
         ):
             self._log.failure(
-                "{id} cannot expire keys", failure, id=self._server.server_id
+                "{id} failed to expire keys", failure, id=self._server.server_id
             )
         self._poll_soon(POLL_SECONDS)

@@ -1,4 +1,4 @@
-"""What the result of a command means for the client that sent it."""
+"""Converts command results into outcomes or errors for the client."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hraftd.server.refusals import Refusal, unknown
 
 def outcome_of(index: int, plain: object) -> Applied:
     """
-    Return the outcome of a write, with a result of :mod:`hraftd.kv.results`.
+    Convert a write's raw result into a :mod:`hraftd.kv.results` outcome.
 
     :param index: the index of its entry, as clients see it.
     :param plain: the raw result that the store returned.
@@ -28,13 +28,13 @@ def outcome_of(index: int, plain: object) -> Applied:
         # (draft-ietf-httpapi-idempotency-key-header, 2.7).
         raise Refusal(
             422,
-            "the idempotency key belongs to another request, applied at index "
-            f"{result.index}",
+            "the idempotency key was already used for a different request, applied "
+            f"at index {result.index}",
         )
     if isinstance(result, TooLarge):
         raise Refusal(
             413,
-            f"the values that the transaction reads exceed {result.limit} bytes",
+            f"the values read by the transaction exceed {result.limit} bytes",
         )
     return Applied(index, result)
 
@@ -42,6 +42,6 @@ def outcome_of(index: int, plain: object) -> Applied:
 def not_understood() -> Refusal:
     """Return the refusal for a write whose result this node cannot decode."""
     return unknown(
-        "this node does not understand the leader's answer; does it run another "
-        "version? The request may have been carried out"
+        "cannot decode the leader's response (the leader may be running a different "
+        "version); the request may have been carried out"
     )

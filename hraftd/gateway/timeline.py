@@ -1,5 +1,5 @@
 """
-What has happened to a cluster, as one of its nodes saw it.
+A history of cluster events, as seen by one node.
 
 A :class:`Timeline` keeps recent events, so that a page opened after an election can
 still show it. The server notifies the timeline when its role, term or leader changes,

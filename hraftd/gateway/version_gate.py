@@ -83,8 +83,8 @@ class VersionGate:
         """Return the error message for a wire version that is not allowed yet."""
         members = ", ".join(self.too_old_for(version))
         return (
-            f"this needs wire version {version} on every member; upgrade or start "
-            f"{members}"
+            f"this request requires wire version {version} on every member; upgrade "
+            f"or start {members}"
         )
 
     def accept(self, command: bytes) -> None:

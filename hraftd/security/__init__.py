@@ -3,7 +3,7 @@ TLS on both of a node's ports, and users with permissions, configured by one dir
 
 Read the modules in this order:
 
-- :mod:`hraftd.security.directory`: the files, and the requirements on them.
+- :mod:`hraftd.security.directory`: the files and their requirements.
 - :mod:`hraftd.security.users`: who may do what, and passwords.
 - :mod:`hraftd.security.certificates`: the cluster's certificate authority and the
   certificates that it issues.

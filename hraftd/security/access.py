@@ -1,4 +1,4 @@
-"""What a client needs to talk to a secure cluster."""
+"""The TLS settings and credentials that a client needs for a secure cluster."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 @frozen
 class Access:
-    """How a client verifies nodes and authenticates itself to them."""
+    """A client's settings for verifying nodes and authenticating to them."""
 
     #: Pairs of a TLS context and the server name to request, or ``None`` for the host
     #: in the URL. If the client rejects a certificate, it tries the next pair, because
@@ -46,7 +46,7 @@ Latest: TypeAlias = "Callable[[], Access]"
 @implementer(IStreamClientEndpoint)
 @frozen
 class SecureEndpoint:
-    """A client endpoint that adds TLS, using the client's current access."""
+    """A client endpoint that adds TLS, using the client's current settings."""
 
     latest: Latest
     #: The underlying endpoint, which connects without TLS.
@@ -76,7 +76,7 @@ class SecureEndpoint:
 
 def _reloading(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
     """
-    Return a function that gives the current access, reloaded when files change.
+    Return a getter for the :class:`Access` that reloads it when files change.
 
     This lets long-running programs pick up a new certificate authority.
     """
@@ -108,7 +108,7 @@ def _file_stamp(path: Path) -> tuple[int, ...] | None:
 
 def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     """
-    Return the access for an ordinary client.
+    Return the TLS settings and credentials for an ordinary client.
 
     :param ca: the cluster's ``ca.pem`` file. By default, the system's certificate
         authorities are trusted.
@@ -128,7 +128,7 @@ def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
         except OSError as error:
             raise SecurityError(f"cannot read {ca}: {error.strerror}") from error
         except SecurityError:
-            raise SecurityError(f"{ca} holds no certificate in PEM") from None
+            raise SecurityError(f"{ca} does not contain a PEM certificate") from None
         return Access(((context, None), (context, NODE_NAME)), authorization)
 
     return _reloading([path], read)
@@ -136,7 +136,7 @@ def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
 
 def of_administrator(directory: str | Path) -> Latest:
     """
-    Return the administrator's access, from a copy of the secure directory.
+    Load the administrator's credentials from a copy of the secure directory.
 
     :raises SecurityError: if a required file is missing or invalid.
     """
@@ -148,7 +148,7 @@ def of_administrator(directory: str | Path) -> Latest:
 
 
 def of_contents(contents: Contents) -> Access:
-    """Return the access of the administrator; see :func:`of_administrator`."""
+    """Like :func:`of_administrator`, for files that have already been read."""
     passwords = contents.lines("admin.password")
     if not passwords:
         raise SecurityError(

@@ -71,7 +71,7 @@ class Certificate:
 
     @property
     def seconds_left(self) -> float:
-        """Seconds until it expires, negative afterwards."""
+        """Seconds until the certificate expires; negative once it has expired."""
         return (self.ends - datetime.now(UTC)).total_seconds()
 
     @property
@@ -98,7 +98,7 @@ def _builder(subject: x509.Name, begins: datetime) -> x509.CertificateBuilder:
 
 
 def new_authority() -> tuple[bytes, bytes]:
-    """Return the certificate and the key of a new authority, both in PEM."""
+    """Create a certificate authority; return its certificate and key as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     # A unique name, so that the authorities of two clusters cannot be confused.
     name = x509.Name(
@@ -138,11 +138,11 @@ def _usage(*, of_authority: bool) -> x509.KeyUsage:
 def _authority(
     ca_pem: bytes, key: CertificateIssuerPrivateKeyTypes
 ) -> x509.Certificate:
-    """Return the certificate in ``ca.pem`` that belongs to a key."""
+    """Return the certificate in ``ca.pem`` that matches a private key."""
     for certificate in _load(ca_pem, "ca.pem"):
         if certificate.public_key() == key.public_key():
             return certificate
-    raise SecurityError("ca.key does not belong to any certificate in ca.pem")
+    raise SecurityError("ca.key does not match any certificate in ca.pem")
 
 
 def _load(pem: bytes, name: str) -> list[x509.Certificate]:
@@ -160,7 +160,7 @@ def _load(pem: bytes, name: str) -> list[x509.Certificate]:
         x509.DuplicateExtension,
     ):
         raise SecurityError(
-            f"{name} holds no certificate in PEM, or a damaged one"
+            f"{name} does not contain a valid PEM certificate"
         ) from None
     return certificates
 
@@ -170,12 +170,12 @@ def _load_key(pem: bytes, name: str) -> CertificateIssuerPrivateKeyTypes:
         key = load_pem_private_key(pem, None)
     except TypeError:
         raise SecurityError(
-            f"the key in {name} has a passphrase, which a node cannot prompt for"
+            f"the key in {name} is protected by a passphrase, which is not supported"
         ) from None
     except (ValueError, UnsupportedAlgorithm):
-        raise SecurityError(f"{name} holds no private key in PEM") from None
+        raise SecurityError(f"{name} does not contain a PEM private key") from None
     if not hasattr(key, "sign"):
-        raise SecurityError(f"the key in {name} cannot sign")
+        raise SecurityError(f"the key in {name} cannot be used for signing")
     return key  # type: ignore[return-value]
 
 
@@ -195,8 +195,8 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
     ends, last = now + timedelta(days=_NODE_DAYS), authority.not_valid_after_utc
     if last < now:
         raise SecurityError(
-            "the certificate in ca.pem has expired; make a new directory with hraftd "
-            "secure"
+            "the certificate in ca.pem has expired; create a new directory with "
+            "'hraftd secure'"
         )
     certificate = (
         _builder(subject, min(now, authority.not_valid_before_utc))
@@ -246,7 +246,7 @@ def _general_name(name: str) -> x509.GeneralName:
         # Clients ignore a trailing dot when they compare names.
         return x509.DNSName(name.rstrip(".").encode("idna").decode("ascii"))
     except ValueError:
-        raise SecurityError(f"{name!r} is not a host name") from None
+        raise SecurityError(f"{name!r} is not a valid host name") from None
 
 
 def read_certificate(pem: bytes, name: str) -> Certificate:
@@ -260,7 +260,7 @@ def read_certificate(pem: bytes, name: str) -> Certificate:
     certificate, *intermediates = _load(pem, name)
     key = _load_key(pem, name)
     if key.public_key() != certificate.public_key():
-        raise SecurityError(f"the key in {name} does not belong to its certificate")
+        raise SecurityError(f"the key in {name} does not match its certificate")
     ends = min(each.not_valid_after_utc for each in (certificate, *intermediates))
     return Certificate(pem, ends)
 
@@ -291,8 +291,8 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
     dns = names.get_values_for_type(x509.DNSName) if names else []
     if NODE_NAME not in dns:
         raise SecurityError(
-            f"the certificate in node.pem needs the DNS name {NODE_NAME} among its "
-            "subject alternative names; that name identifies its owner as a node"
+            f"the certificate in node.pem must include the DNS name {NODE_NAME} in "
+            "its subject alternative names; this name identifies its owner as a node"
         )
     uses = _extension(first, x509.ExtendedKeyUsage)
     if uses and not set(uses).issuperset(_USES):

@@ -47,7 +47,7 @@ _DAY = 86_400
 
 @frozen
 class Credentials:
-    """The users, client access and certificates loaded from the directory."""
+    """The users, client settings and certificates loaded from the secure directory."""
 
     users: Users
     #: For requests to the HTTP ports of other nodes.
@@ -87,7 +87,7 @@ class Certificates:
 
     @property
     def is_old(self) -> bool:
-        """Whether these should be rebuilt even though no file has changed."""
+        """Whether the certificates need reloading even though no file has changed."""
         return self.of_node.is_old or bool(self.of_http and self.of_http.has_expired)
 
 
@@ -121,8 +121,9 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
         if invalid := [line for line in lines if not is_certificate_name(line)]:
             others = f" and {len(invalid) - 1} more" if len(invalid) > 1 else ""
             problems.append(
-                f"ignoring the line {invalid[0][:80]!r}{others} of the file 'names'; "
-                "write one host name or IP address on each line, without a port"
+                f"ignoring invalid line {invalid[0][:80]!r}{others} in the file "
+                "'names'; expected one host name or IP address per line, without a "
+                "port"
             )
     http_pem = contents.get("http.pem")
     of_http = None if http_pem is None else read_certificate(http_pem, "http.pem")
@@ -165,7 +166,7 @@ def _is_short(password: str) -> bool:
 
 
 def _reject_short_password(contents: Contents, used: Contents) -> tuple[Contents, str]:
-    """Undo a change to a guessable admin password, and return the reason too."""
+    """Discard a new admin password if it is too short; also return the error."""
     name = "admin.password"
     try:
         new = {*contents.lines(name)} - {*used.lines(name)}
@@ -176,7 +177,7 @@ def _reject_short_password(contents: Contents, used: Contents) -> tuple[Contents
         return contents, ""
     return (
         evolve(contents, files={**contents.files, name: used[name]}),
-        f"a new password in {name} needs {SHORTEST_PASSWORD} or more characters",
+        f"a new password in {name} must have at least {SHORTEST_PASSWORD} characters",
     )
 
 
@@ -186,7 +187,8 @@ class NodeSecurity(Service):
 
     :ivar current: the most recent valid credentials.
     :ivar insecure_too: whether clients and peers without TLS may do everything.
-    :ivar outdated: why some files in the directory are not in use; otherwise empty.
+    :ivar outdated: why some files in the directory could not be loaded; otherwise
+        empty.
     """
 
     _log = Logger()
@@ -225,14 +227,16 @@ class NodeSecurity(Service):
         self._poller = Periodic(reactor, POLL_SECONDS, self._poll)
 
     def access(self) -> Access:
-        """Return the current access for requests to other nodes' HTTP ports."""
+        """Return the current credentials for requests to other nodes' HTTP ports."""
         return self.current.access
 
     @property
     def weaknesses(self) -> Iterator[str]:
         """Messages about security problems that an administrator should fix."""
         if self.outdated:
-            yield f"some files in {self._directory} are not in use: {self.outdated}"
+            yield (
+                f"some files in {self._directory} could not be loaded: {self.outdated}"
+            )
         if self.short_password:
             yield self.short_password
         days = self.current.certificates.seconds_left / _DAY
@@ -248,8 +252,8 @@ class NodeSecurity(Service):
         if not any(map(_is_short, self._used["users"].lines("admin.password"))):
             return ""
         return (
-            f"{self._directory / 'admin.password'} holds a password that can be "
-            f"guessed: it has fewer than {SHORTEST_PASSWORD} characters"
+            f"{self._directory / 'admin.password'} contains a weak password: it has "
+            f"fewer than {SHORTEST_PASSWORD} characters"
         )
 
     def on_change(self, tell: Callable[[], object]) -> None:
@@ -273,7 +277,7 @@ class NodeSecurity(Service):
         return loaded.addCallback(self._apply).addErrback(self._failed)
 
     def _read(self) -> tuple[Credentials, str]:
-        """Return the credentials to use, and why any files were left out."""
+        """Return the credentials to use, and why any files could not be loaded."""
         try:
             contents = read_directory(self._directory)
         except SecurityError as error:
@@ -302,7 +306,7 @@ class NodeSecurity(Service):
         credentials, outdated = found
         if outdated and outdated != self.outdated:
             self._log.warn(
-                "some files in {directory} are not in use: {reason}",
+                "some files in {directory} could not be loaded: {reason}",
                 directory=str(self._directory),
                 reason=outdated,
             )

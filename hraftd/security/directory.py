@@ -76,8 +76,8 @@ class Contents:
         content = self.get(name)
         if content is None:
             raise SecurityError(
-                f"{name} is missing; hraftd secure creates a directory with everything "
-                "needed"
+                f"{name} is missing; run 'hraftd secure' to create a directory with "
+                "all required files"
             )
         return content
 
@@ -126,7 +126,7 @@ def read_directory(directory: Path) -> Contents:
         raise SecurityError(next(iter(errors.values())))
     else:
         raise SecurityError(
-            f"{directory} holds none of the files of hraftd secure; make them with: "
+            f"{directory} does not contain any security files; create them with: "
             f"hraftd secure {directory}"
         )
     return Contents(files, errors)
@@ -137,9 +137,11 @@ def _check_mode(path: Path) -> None:
     if os.name != "posix":
         return
     if path.name in _SECRET and mode & stat.S_IRWXO:
-        raise SecurityError(f"others can read {path}; type: chmod o= {path}")
+        raise SecurityError(
+            f"{path} is accessible to other users; run: chmod o= {path}"
+        )
     if mode & stat.S_IWOTH:
-        raise SecurityError(f"others can change {path}; type: chmod o-w {path}")
+        raise SecurityError(f"{path} is writable by other users; run: chmod o-w {path}")
 
 
 def make_directory(directory: Path) -> tuple[str, ...]:
@@ -236,7 +238,7 @@ def _lines_of(directory: Path, name: str) -> tuple[list[str], list[int]]:
     numbers = [number for number, line in enumerate(lines) if name_in(line) == name]
     if not numbers:
         raise SecurityError(
-            f"there is no user {name}; list them with: hraftd user {directory} --list"
+            f"unknown user {name}; list the users with: hraftd user {directory} --list"
         )
     return lines, numbers
 

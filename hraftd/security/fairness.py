@@ -33,7 +33,7 @@ _TURN_SECONDS = 0.002
 
 
 class TimeSlicer:
-    """Shares time between one kind of slow connection work and everything else."""
+    """Limits the share of reactor time spent on one kind of slow connection work."""
 
     _log = Logger()
 

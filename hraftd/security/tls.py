@@ -63,13 +63,12 @@ _WRONG_TIME = (9, 10)
 
 #: Plain-language versions of OpenSSL's errors for common mistakes.
 _REASONS = {
-    "TLSV1_ALERT_UNKNOWN_CA": "the other side does not trust the authority of our "
-    "certificate",
+    "TLSV1_ALERT_UNKNOWN_CA": "the other side does not trust our certificate authority",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "the other side requires a certificate",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "the other side refuses our certificate",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "the other side rejected our certificate",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "our certificate has expired",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate",
-    "UNSUPPORTED_PROTOCOL": "it speaks only versions of TLS before 1.2",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side did not present a certificate",
+    "UNSUPPORTED_PROTOCOL": "the other side does not support TLS 1.2 or later",
 }
 
 
@@ -123,7 +122,7 @@ class TlsLayer(protocol.Protocol):
         time_slicer: TimeSlicer | None = None,
     ) -> None:
         """
-        Put TLS below a protocol.
+        Wrap a protocol in TLS.
 
         :param server_name: on a client, the name that the server's certificate must
             have; ``None`` on a server.
@@ -280,7 +279,7 @@ class TlsLayer(protocol.Protocol):
             above.transport = self.transport
             above.dataReceived(data)
             return
-        self._report("it connected without TLS")
+        self._report("the client connected without TLS")
         self.transport.write(self._answer_to_plain)
         self.transport.loseConnection()
 
@@ -297,7 +296,9 @@ class TlsLayer(protocol.Protocol):
         if self._owner is not None and self._owner not in self._names():
             self._end(
                 ssl.SSLError(
-                    0, f"its certificate is not for {self._owner}, so it is not a peer"
+                    0,
+                    f"the client's certificate is not valid for {self._owner}, so "
+                    "it is not a peer",
                 )
             )
             return False

@@ -71,7 +71,7 @@ class User:
 
 def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """
-    Return the prefixes for ``read`` and for ``write``.
+    Parse rights into the key prefixes that may be read and written.
 
     :param words: rights such as ``read:config/``, with percent-encoded prefixes.
     :raises SecurityError: if one of them is not a valid right.
@@ -81,20 +81,22 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
         right, colon, prefix = word.partition(":")
         if right not in prefixes or (colon and not prefix):
             raise SecurityError(
-                f"{word!r} is not a right; write read, read:PREFIX, write or "
+                f"invalid right {word!r}; expected read, read:PREFIX, write or "
                 "write:PREFIX"
             )
         try:
             prefixes[right].append(unquote(prefix, errors="strict"))
         except UnicodeDecodeError:
-            raise SecurityError(f"the prefix in {word!r} is not UTF-8") from None
+            raise SecurityError(f"the prefix in {word!r} is not valid UTF-8") from None
     return {right: tuple(found) for right, found in prefixes.items()}
 
 
 def check_name(name: str) -> None:
     """Raise :exc:`SecurityError` if a name is not allowed in the ``users`` file."""
     if name == ADMIN:
-        raise SecurityError("the passwords of admin are in the file admin.password")
+        raise SecurityError(
+            "the name admin is reserved; its passwords are stored in admin.password"
+        )
     if not _NAME.fullmatch(name):
         raise SecurityError(
             f"{name!r} is not a valid user name: use up to 64 letters, digits and ._@-"
@@ -158,7 +160,7 @@ def basic_authorization(user: str) -> bytes:
     """
     if ":" not in user:
         # Do not echo the value: it may be a password without a name.
-        raise SecurityError("give the user as NAME:PASSWORD")
+        raise SecurityError("the user must be given as NAME:PASSWORD")
     return b"Basic " + b64encode(user.encode("utf-8", "surrogateescape"))
 
 
@@ -183,8 +185,8 @@ class Users:
         if text and not text.endswith("\n"):
             # A truncated prefix would grant access to more keys.
             raise SecurityError(
-                "the last line of users has no line break: was the whole file "
-                "copied? If so, add one"
+                "the users file does not end with a newline and may be truncated; if "
+                "it is complete, add a newline"
             )
         users = {}
         for password in admin_passwords:
@@ -206,21 +208,23 @@ class Users:
                     continue
                 if name == ANYONE or not _DIGEST.fullmatch(digest):
                     raise SecurityError(
-                        "write NAME SHA256 RIGHT..., as hraftd user makes it"
+                        "expected NAME SHA256 RIGHT..., as written by 'hraftd user'"
                     )
             except SecurityError as error:
-                raise SecurityError(f"line {number} of users: {error}") from None
+                raise SecurityError(
+                    f"line {number} of the users file: {error}"
+                ) from None
             except ValueError:
                 raise SecurityError(
-                    f"line {number} of users is incomplete: it needs a name, a SHA-256 "
-                    "and rights"
+                    f"line {number} of the users file is incomplete: expected a name, "
+                    "a SHA-256 digest and rights"
                 ) from None
             users[digest] = user
         return cls(users, anyone, _digest(text)[:8])
 
     def find(self, authorization: bytes | None) -> User | None:
         """
-        Return the user of a request.
+        Return the user that a request's credentials identify.
 
         :param authorization: the value of its ``Authorization`` header.
         :return: :attr:`anyone` without that header; ``None`` if the header names no
@@ -245,14 +249,14 @@ class Users:
         """
         name, digest = _read(authorization)
         if not digest:
-            return "its Authorization is neither Basic nor Bearer"
+            return "the Authorization scheme is neither Basic nor Bearer"
         is_known = any(user.name == name for user in self._by_digest.values())
         whose = f" for {name}" if is_known else ""
-        return f"it has an unknown password{whose} (SHA-256 {digest[:8]}...)"
+        return f"unknown password{whose} (SHA-256 {digest[:8]}...)"
 
 
 def _read(authorization: bytes) -> tuple[str, str]:
-    """Return the name and the digest of the password; either may be empty."""
+    """Return a header's user name and password digest; either may be empty."""
     if len(authorization) > _MAX_HEADER:
         return "", ""
     scheme, _, value = authorization.strip().partition(b" ")

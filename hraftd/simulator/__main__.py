@@ -159,7 +159,7 @@ def read_options(arguments: Sequence[str]) -> Namespace:
 
 
 def schedules_of(options: Namespace) -> Callable[[int], Schedule]:
-    """Return a function that builds a schedule with these options from a seed."""
+    """Return a function that builds a simulation run from a seed and options."""
     return partial(
         Schedule,
         seconds=options.seconds,
@@ -229,7 +229,7 @@ def _print_summary(
 
 
 def _draw(options: Namespace, schedule: Schedule, result: Result) -> None:
-    """Rerun a schedule with a recording, which earlier runs omit to save memory."""
+    """Rerun a simulation with recording enabled, and write the requested output."""
     recording = Recording(schedule)
     try:
         schedule.run()

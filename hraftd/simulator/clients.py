@@ -78,7 +78,7 @@ class _Client:
 
 @define(eq=False)
 class Clients:
-    """The clients of one world, with all their requests and responses."""
+    """All simulated clients, with their requests and responses."""
 
     cluster: SimulatedCluster
     rng: Random
@@ -289,7 +289,7 @@ class Clients:
 
     @staticmethod
     def _learn(client: _Client, operation: Operation) -> None:
-        """Remember the latest value of the key that the client knows of."""
+        """Remember the latest value that a client has seen for the key."""
         key = operation.key
         match operation.outcome, operation.request:
             case Read(found=found), _:

@@ -1,5 +1,5 @@
 """
-Draws a recorded history as SVG, with one lane per server and time running down.
+Draws a recorded simulation as SVG, with a column per server and time going down.
 
 A message takes a millisecond, while an election timeout takes half a second. To show
 both, the distance between two events grows with the logarithm of the time between them.
@@ -70,7 +70,7 @@ def draw(
     last: float | None = None,
 ) -> str:
     """
-    Draw part of a history.
+    Draw a period of a recorded simulation as SVG.
 
     :param command: the command that reproduces the history.
     :param first: the start time in seconds. Like ``last``, it is chosen automatically
@@ -205,7 +205,7 @@ class _Picture:
         style: str,
         title: str,
     ) -> None:
-        """Draw a segment of a lane, down to the bottom if ``until`` is ``None``."""
+        """Draw a bar in a server's lane; ``until=None`` extends it to the bottom."""
         y = self._y(since)
         height = max(2.0, self._y(until or self._last) - y)
         places = {"x": x - width / 2, "y": y, "width": width, "height": height}
@@ -249,7 +249,7 @@ class _Picture:
     # Drawing.
 
     def draw_times(self) -> None:
-        """Draw the lane names, the time axis and the narrative."""
+        """Draw the server names, the time axis and the event descriptions."""
         bottom = self._places[-1]
         for name, x in self._lanes.items():
             for y in (self._places[0] - 15, bottom + 20):
@@ -272,7 +272,7 @@ class _Picture:
         self._svg.set("height", f"{max(y, bottom + 30):.0f}")
 
     def draw_servers(self) -> None:
-        """Draw the roles and terms of the servers, and what happens to them."""
+        """Draw each server's roles, terms and events."""
         for server, states in self._servers.items():
             x = self._lanes[server]
             before: State | None = None

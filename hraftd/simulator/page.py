@@ -1,5 +1,5 @@
 """
-Writes a history as an HTML page that can replay it and scrub through it.
+Writes a recorded simulation as an interactive HTML page that replays it.
 
 This is the ``hraftd dev`` page packed into a single file. It is fed the same kinds of
 events that real nodes report.

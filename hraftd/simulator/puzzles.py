@@ -1,5 +1,5 @@
 """
-Histories of servers with one planted bug, for ``hraftd dev --puzzle``.
+Simulations with one deliberately planted bug, for ``hraftd dev --puzzle``.
 
 The page replays the history up to the point where a check failed, and asks which rule
 of Raft the servers broke.
@@ -35,7 +35,7 @@ _FAULTS = ("kill", "partition", "isolate leader")
 
 @frozen
 class Puzzle:
-    """A planted bug, and how to find and explain a history that exposes it."""
+    """A planted bug, with settings that expose it and an explanation."""
 
     #: The rule that the servers break, with its section in the paper.
     rule: str
@@ -52,7 +52,7 @@ class Puzzle:
 
 
 def _forgetful(name: str) -> Callable[..., Any]:
-    """Return a version of a method that forgets the vote it has already cast."""
+    """Wrap a method so that the server forgets the vote it has already cast."""
     right = getattr(ConsensusModule, name)
 
     def wrong(core: ConsensusModule, request: object) -> object:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def hear(target: object, **listeners: Callable[..., object]) -> None:
-    """Wrap methods of ``target`` so that a listener gets their arguments first."""
+    """Wrap methods of ``target`` to call a listener with their arguments first."""
 
     def heard(name: str, listener: Callable[..., object]) -> Callable[..., object]:
         method = getattr(target, name)
@@ -62,7 +62,7 @@ class State:
 
 @define
 class Interval:
-    """A period during which a server was paused or a path was blocked."""
+    """A period during which a server was paused or a network path was blocked."""
 
     began: float
     #: ``None`` if it lasts beyond the end of the recording.
@@ -89,7 +89,7 @@ class Message:
 
 @define(eq=False)
 class Recording:
-    """The messages and the states of one schedule."""
+    """The messages and server states recorded during one simulation run."""
 
     schedule: Schedule
     #: All messages, in the order in which they were sent.
@@ -198,7 +198,7 @@ class Recording:
         return arrived
 
     def finish(self) -> None:
-        """End the recording. Call this after the schedule has run."""
+        """End the recording. Call this after the simulation has run."""
         now = self.schedule.world.now
         for message in self.messages:
             path, receiver = message.stream.path, message.stream.receiver

@@ -1,5 +1,5 @@
 """
-Runs many schedules, sequentially or in several processes.
+Runs many simulations (schedules), sequentially or in several processes.
 
 Results are returned in seed order, so they do not depend on the number of processes. If
 several schedules fail, the one with the lowest seed is reported.
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 @frozen
 class Result:
-    """The outcome and statistics of one schedule."""
+    """The outcome and statistics of one simulation run."""
 
     seed: int
     #: The failure and how to reproduce it; ``None`` if the schedule passed.
@@ -46,12 +46,12 @@ class Result:
 
 
 def silence() -> None:
-    """Discard this process's log output. Schedules still observe log events."""
+    """Discard this process's log output; simulations still see log events."""
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
 
 
 def collect_rarely() -> None:
-    """Make garbage collection rare while a schedule is running."""
+    """Reduce the frequency of garbage collection while a simulation runs."""
     # Frequent collections slow the simulation down noticeably, and even an hour of
     # virtual time does not exhaust memory. Garbage is collected between schedules.
     gc.set_threshold(200_000, 10, 10)
@@ -60,7 +60,7 @@ def collect_rarely() -> None:
 
 
 def run(make: Callable[[int], Schedule], seed: int) -> Result:
-    """Run the schedule for one seed. A failure is returned, not raised."""
+    """Run the simulation for one seed. A failure is returned, not raised."""
     # Errors left in the previous schedule's objects must not be blamed on this one.
     gc.collect()
     schedule = make(seed)

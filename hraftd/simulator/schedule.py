@@ -1,5 +1,5 @@
 """
-One history, from its seed to its end.
+A schedule: one complete simulation run, determined by its seed.
 
 A :class:`Schedule` derives everything from its seed: the number of servers and their
 settings, what the clients do, and which faults occur. It runs for a few seconds of
@@ -85,13 +85,13 @@ _LEVELS = (
 
 
 class ScheduleFailed(Exception):
-    """A check failed. The message says which one, and how to reproduce it."""
+    """A check failed. The message names the check and how to reproduce the failure."""
 
 
 @implementer(ILogObserver)
 @define(eq=False)
 class Schedule:
-    """One history. While it runs, it observes what its servers log."""
+    """One simulation run. It also observes its servers' log events."""
 
     seed: int
     #: Seconds of virtual time before all faults end.
@@ -218,7 +218,7 @@ class Schedule:
         self.world.happened = self._happened
 
     def _choose_crowd(self) -> None:
-        """Make the clients of some worlds a crowd, whose writes are batched."""
+        """In some runs, make clients send simultaneously so that writes are batched."""
         rng = Random(f"{self.seed} crowd")
         # A schedule that is meant to show bootstrapping needs no busy clients.
         if rng.random() >= _CROWDS or self.agrees:
@@ -264,7 +264,7 @@ class Schedule:
             )
 
     def _vote_policy(self) -> VotePolicy:
-        """In some worlds, demote unresponsive voters after a short time."""
+        """In some runs, demote unresponsive voters after a short time."""
         rng = Random(f"{self.seed} votes")
         is_chosen = rng.random() < 0.3
         if is_chosen if self.only is None else LET_DIE in self.only:
@@ -272,7 +272,7 @@ class Schedule:
         return VotePolicy()
 
     def run(self) -> None:
-        """Run the history. Raises :exc:`ScheduleFailed` if a check fails."""
+        """Run the simulation. Raises :exc:`ScheduleFailed` if a check fails."""
         globalLogPublisher.addObserver(self)
         try:
             self._run()
@@ -298,7 +298,7 @@ class Schedule:
 
     @property
     def command(self) -> str:
-        """The command that reproduces this history."""
+        """The command line that reproduces this run."""
         words = [
             f"python -m hraftd.simulator --seed {self.seed} --schedules 1",
             f"--seconds {self.seconds:g}",
@@ -312,7 +312,7 @@ class Schedule:
         return " ".join(words)
 
     def __call__(self, event: LogEvent) -> None:
-        """Add a log event to the transcript; an unexpected failure ends the history."""
+        """Add a log event to the transcript; an unexpected failure ends the run."""
         failure = event.get("log_failure")
         if failure is not None and event["log_level"] >= LogLevel.error:
             self.monitor.object_to(failure.value)
@@ -325,7 +325,7 @@ class Schedule:
             raise self.monitor.violation
 
     def _start_without_data(self) -> None:
-        """Start machines without data at random times, while faults are occurring."""
+        """Start machines with empty disks at random times, while faults occur."""
         rng = Random(f"{self.seed} founders")
         expected = rng.randint(len(self._names) // 2 + 1, len(self._names))
         founders = Founders(self.cluster, self._names, expected)

@@ -1,5 +1,5 @@
 """
-Describes a recorded history in words, and picks the period worth showing.
+Describes a recorded simulation in words, and picks the most interesting period.
 
 Both :mod:`hraftd.simulator.diagram` and :mod:`hraftd.simulator.page` use these
 descriptions.
@@ -64,7 +64,7 @@ _MAX_SECONDS, _MAX_MESSAGES = 2.5, 90
 
 @frozen
 class Sentence:
-    """One line of the narrative that accompanies a history."""
+    """One line of the commentary on a recorded simulation."""
 
     time: float
     text: str
@@ -124,7 +124,7 @@ def _busiest(recording: Recording, now: float) -> tuple[float, float]:
 
 
 def sentences(recording: Recording) -> list[Sentence]:
-    """Return all sentences in chronological order."""
+    """Return the descriptions of all notable events in chronological order."""
     found = [*_roles(recording), *_lines(recording), *_pauses(recording)]
     if recording.violated is not None:
         text = f"violated: {recording.violation}"
@@ -143,7 +143,7 @@ def _roles(recording: Recording) -> Iterator[Sentence]:
 
 
 def _change(before: State, state: State) -> tuple[str, float, str] | None:
-    """Return the kind, weight and text of a role change, if it is notable."""
+    """Return the kind, importance and description of a notable role change."""
     match before.role, state.role:
         case _, "pre-candidate":
             words = "has not heard from a leader, and starts a pre-vote"
@@ -196,7 +196,7 @@ def _lines(recording: Recording) -> Iterator[Sentence]:
 
 
 def _cut_off(recording: Recording, time: float) -> str:
-    """Describe the paths that became blocked at this time; empty if none did."""
+    """Describe the network paths that became blocked at this time, if any."""
     unheard = defaultdict[str, list[str]](list)
     for (sender, receiver), intervals in sorted(recording.blocks.items()):
         if any(one.began == time for one in intervals):

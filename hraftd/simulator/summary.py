@@ -1,4 +1,4 @@
-"""Totals over many schedules, formatted as a table."""
+"""Totals over many simulation runs, formatted as a table."""
 
 from __future__ import annotations
 

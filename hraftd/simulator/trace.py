@@ -1,5 +1,5 @@
 """
-The transcript of a world: one line per event, for reading or comparing.
+The transcript of a simulation: one line per event, for reading or comparing.
 
 Each line has a time, a subject and a sentence. The subject is the id of a server or the
 name of a client; ``*`` is the whole world, ``ops`` the operators, ``log`` a line that a
@@ -41,7 +41,7 @@ class Line:
 
 @define(eq=False)
 class Transcript:
-    """The lines of one history, and how often each kind of event has happened."""
+    """The event log of one simulation run, with a count of each kind of event."""
 
     _world: World
     #: Whether lines are kept.
@@ -55,7 +55,7 @@ class Transcript:
         return list(map(str, self.said))
 
     def say(self, who: str, what: str, kind: str | None = None) -> None:
-        """Add a line, if lines are being kept."""
+        """Add a line to the transcript, if it is enabled."""
         if self.is_open:
             self.said.append(Line(self._world.now, who, shortened(what), kind))
 

@@ -36,7 +36,7 @@ def new_app() -> App:
 
     @app.handle_errors(NotFound)
     def not_found(self: object, request: Any, failure: Failure) -> bytes:
-        return refuse(request, 404, "there is nothing at this path")
+        return refuse(request, 404, "no route matches this path")
 
     @app.handle_errors(MethodNotAllowed)
     def not_allowed(self: object, request: Any, failure: Failure) -> bytes:

@@ -43,7 +43,7 @@ def value_of(
     is_raw: bool,
 ) -> bytes:
     """
-    Respond with the value in a key's record, if the preconditions hold.
+    Respond with a key's value, if the preconditions hold.
 
     :param ttl: the key's remaining TTL in seconds, if it has one.
     :param is_raw: whether to send the bare value instead of JSON.
@@ -134,6 +134,4 @@ def not_met(reply: Reply, found: Versioned | None) -> bytes:
     """Respond to a failed precondition with the key's current value."""
     if found is not None:
         tag(reply, found.index)
-    return refuse(
-        reply, 412, "the precondition does not hold", **value_and_index(found)
-    )
+    return refuse(reply, 412, "precondition failed", **value_and_index(found))

@@ -54,7 +54,7 @@ class LoginThrottle:
         self._over_at = max(self._over_at, until - (FIRST - 1) * PAUSE_SECONDS)
 
     def _key(self, address: str) -> str:
-        """Return the key under which an address is counted."""
+        """Return the key used to count an address's failed logins."""
         known = self._forgotten_at
         if address not in known and len(known) >= MAX_ADDRESSES:
             now = self._clock.seconds()

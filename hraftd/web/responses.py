@@ -152,7 +152,7 @@ def json_answer(request: Reply, code: int, body: bytes) -> bytes:
 
 
 def raw_answer(request: Reply, code: int, kind: bytes, body: bytes) -> bytes:
-    """Like :func:`json_answer`, for a body of another Content-Type."""
+    """Like :func:`json_answer`, for a body with a different Content-Type."""
     request.describe(code, kind, len(body))
     return body
 
@@ -183,7 +183,7 @@ def unbuffered(request: Reply) -> None:
 
 
 def as_stream(request: Reply) -> None:
-    """Give a ``HEAD`` response the header that twisted.web sets for a stream."""
+    """Mark a ``HEAD`` response as chunked, to match the streamed ``GET``."""
     request.setHeader(b"Transfer-Encoding", b"chunked")
 
 

@@ -112,7 +112,7 @@ class GateTests(Cluster):
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
         assert (refusal.code, refusal.sentence) == (
             503,
-            "this needs wire version 4 on every member; upgrade or start c",
+            "this request requires wire version 4 on every member; upgrade or start c",
         )
         self.seen["a"]["c"] = 4
         self.successResultOf(self.begin_restore())

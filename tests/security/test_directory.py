@@ -110,13 +110,13 @@ def test_files_with_unsafe_permissions_are_refused(directory: Path) -> None:
     for name, mode in (("ca.key", 0o644), ("admin.password", 0o604), ("users", 0o606)):
         before = (directory / name).stat().st_mode
         (directory / name).chmod(mode)
-        with pytest.raises(SecurityError, match=f"{name}; type: chmod"):
+        with pytest.raises(SecurityError, match=f"{name} is .*; run: chmod"):
             read_directory(directory).get(name)
         (directory / name).chmod(before)
     (directory / "ca.key").chmod(0o640)
     assert read_directory(directory).get("ca.key")
     directory.chmod(0o777)
-    with pytest.raises(SecurityError, match="others can change"):
+    with pytest.raises(SecurityError, match="writable by other users"):
         read_directory(directory)
 
 
@@ -159,9 +159,9 @@ def test_truncated_users_file_is_rejected(directory: Path, node: NodeSecurity) -
             Credentials.of(read_directory(directory), [])
     path.write_text(whole[:-9])
     (line,) = poll(node)
-    assert "no line break" in line
+    assert "does not end with a newline" in line
     assert node.current.users is before
-    with pytest.raises(SecurityError, match="no line break"):
+    with pytest.raises(SecurityError, match="does not end with a newline"):
         add_user(directory, "app", [])
     assert path.read_text() == whole[:-9]
 
@@ -248,10 +248,10 @@ def test_invalid_change_is_ignored_and_logged_once(
     before = node.current
     (directory / "users").write_text("app\n")
     (line,) = poll(node)
-    assert "line 1 of users" in line
+    assert "line 1 of the users file" in line
     assert poll(node) == []
     assert node.current is before
-    assert "line 1 of users" in node.outdated
+    assert "line 1 of the users file" in node.outdated
     (directory / "users").write_text("# nobody\n")
     (line,) = poll(node)
     assert "loaded new certificates" in line
@@ -268,7 +268,7 @@ def test_short_new_password_is_ignored_but_other_changes_apply(
     (directory / "admin.password").write_text("admin\n")
     password = add_user(directory, "app", [])
     poll(node)
-    assert "admin.password needs 16 or more" in node.outdated
+    assert "admin.password must have at least 16" in node.outdated
     assert node.short_password == ""
     assert node.current.access.authorization == authorization
     assert node.current.users.find(f"Bearer {password}".encode()) is not None

@@ -43,36 +43,39 @@ REFUSED = {
     "a second object behind it": (b'{"a": "1"}{"b": "2"}', "Extra data"),
     "a zero byte behind it": (b'{"a": "1"}\x00', "Extra data"),
     "a control sign in a string": (b'{"a": "\x01"}', "not a single JSON object"),
-    "an array": (b'["a", "1"]', "not an object"),
-    "a string": (b'"a"', "not an object"),
-    "a number": (b"1", "not an object"),
-    "null": (b"null", "not an object"),
+    "an array": (b'["a", "1"]', "must be a JSON object"),
+    "a string": (b'"a"', "must be a JSON object"),
+    "a number": (b"1", "must be a JSON object"),
+    "null": (b"null", "must be a JSON object"),
     "an empty object": (b"{}", "no key"),
-    "a key twice": (b'{"a": "1", "a": "1"}', "'a' twice"),
-    "a key twice, spelled differently": (b'{"a": "1", "\\u0061": "2"}', "'a' twice"),
+    "a key twice": (b'{"a": "1", "a": "1"}', "duplicate name 'a'"),
+    "a key twice, spelled differently": (
+        b'{"a": "1", "\\u0061": "2"}',
+        "duplicate name 'a'",
+    ),
     "an empty key": (b'{"": "1"}', "empty"),
-    "a number as value": (b'{"a": 1}', "'a' is not a string"),
-    "a fraction as value": (b'{"a": 1.5e3}', "'a' is not a string"),
-    "null as value": (b'{"a": null}', "'a' is not a string"),
-    "true as value": (b'{"a": true}', "'a' is not a string"),
-    "an array as value": (b'{"a": ["1"]}', "'a' is not a string"),
-    "an object as value": (b'{"a": {"b": "1"}}', "'a' is not a string"),
-    "an empty object as value": (b'{"a": {}}', "'a' is not a string"),
-    "one bad value of two": (b'{"a": "1", "b": 2}', "'b' is not a string"),
-    "NaN": (b'{"a": NaN}', "'a' is not a string"),
-    "Infinity": (b'{"a": -Infinity}', "'a' is not a string"),
+    "a number as value": (b'{"a": 1}', "'a' must be a string"),
+    "a fraction as value": (b'{"a": 1.5e3}', "'a' must be a string"),
+    "null as value": (b'{"a": null}', "'a' must be a string"),
+    "true as value": (b'{"a": true}', "'a' must be a string"),
+    "an array as value": (b'{"a": ["1"]}', "'a' must be a string"),
+    "an object as value": (b'{"a": {"b": "1"}}', "'a' must be a string"),
+    "an empty object as value": (b'{"a": {}}', "'a' must be a string"),
+    "one bad value of two": (b'{"a": "1", "b": 2}', "'b' must be a string"),
+    "NaN": (b'{"a": NaN}', "'a' must be a string"),
+    "Infinity": (b'{"a": -Infinity}', "'a' must be a string"),
     "a lone surrogate as value": (b'{"a": "\\ud800"}', "surrogate"),
     "a lone surrogate as key": (b'{"\\udfff": "1"}', "surrogate"),
     "lone surrogates twice": (b'{"\\ud800": "", "\\ud800": ""}', "surrogate"),
-    "an encoded surrogate": (b'{"a": "\xed\xa0\x80"}', "not UTF-8"),
+    "an encoded surrogate": (b'{"a": "\xed\xa0\x80"}', "not valid UTF-8"),
     "two byte order marks": (
         b"\xef\xbb\xbf" * 2 + b'{"a": "1"}',
         "not a single JSON object",
     ),
     "only a byte order mark": (b"\xef\xbb\xbf", "empty"),
     "UTF-16": ('{"a": "1"}'.encode("utf-16"), "the body is UTF-16"),
-    "Latin-1": ('{"a": "é"}'.encode("latin-1"), "not UTF-8"),
-    "an overlong form": (b'{"a": "\xc0\xaf"}', "not UTF-8"),
+    "Latin-1": ('{"a": "é"}'.encode("latin-1"), "not valid UTF-8"),
+    "an overlong form": (b'{"a": "\xc0\xaf"}', "not valid UTF-8"),
 }
 
 
@@ -92,7 +95,7 @@ def test_deeply_nested_body_is_refused_without_crashing(opening: bytes) -> None:
     with pytest.raises(Refusal, match=r"nested|not one JSON") as refused:
         pairs(opening * (LARGE_BYTES // len(opening)), LIMITS)
     assert refused.value.code == 400
-    with pytest.raises(Refusal, match=r"not a string") as refused:
+    with pytest.raises(Refusal, match=r"must be strings") as refused:
         pairs(opening * 1_000_000, LIMITS)
     assert refused.value.code == 400
 
@@ -100,7 +103,7 @@ def test_deeply_nested_body_is_refused_without_crashing(opening: bytes) -> None:
 def test_huge_number_is_refused_without_being_converted() -> None:
     """Converting a million digits would take a long time."""
     begun = time.process_time()
-    with pytest.raises(Refusal, match="not a string"):
+    with pytest.raises(Refusal, match="must be strings"):
         pairs(b'{"a": ' + b"9" * 1_000_000 + b"}", LIMITS)
     assert time.process_time() - begun < 1
 
@@ -220,7 +223,7 @@ def test_error_explains_quotes_stripped_by_the_shell() -> None:
 
 def test_raw_value_must_be_utf8() -> None:
     """The body of a ``PUT`` may be any text."""
-    with pytest.raises(Refusal, match="the value is not UTF-8") as refused:
+    with pytest.raises(Refusal, match="the value is not valid UTF-8") as refused:
         raw_value(b"\xff", "a", LIMITS)
     assert refused.value.code == 400
 
@@ -249,13 +252,13 @@ def test_join_body_defaults_to_a_voter(voter: bytes, suffrage: Suffrage) -> None
 
 @pytest.mark.parametrize("voter", [b"0", b"null", b'"false"', b"[]", b'""', b"{}"])
 def test_voter_field_must_be_a_boolean(voter: bytes) -> None:
-    with pytest.raises(Refusal, match="'voter' is not true or false") as refused:
+    with pytest.raises(Refusal, match="'voter' must be true or false") as refused:
         newcomer(b'{"id": "a", "addr": "x:1", "voter": %b}' % voter)
     assert refused.value.code == 400
 
 
 def test_duplicate_voter_field_is_refused() -> None:
-    with pytest.raises(Refusal, match="'voter' twice"):
+    with pytest.raises(Refusal, match="duplicate name 'voter'"):
         newcomer(b'{"voter": true, "id": "a", "addr": "x:1", "voter": false}')
 
 

@@ -160,7 +160,7 @@ class JoinTests(AgainstScript):
         joining = {"id": "node3", "addr": "db3:12000"}
         answer = self.ask("POST", "/join", {**joining, "http": "localhost:11000"})
         assert answer.code == 400
-        assert "only works on that machine" in answer.json["error"]
+        assert "is a loopback address" in answer.json["error"]
         assert self.server.newcomers == []
         for http in ("db3:11000", None):
             more = {} if http is None else {"http": http}

@@ -69,7 +69,7 @@ def test_follower_gets_the_log_positions_from_the_leader(cluster: Cluster) -> No
 def test_leader_report_reconnects_after_its_password_is_refused() -> None:
     """An open page keeps working after the nodes get new passwords."""
     member = {"id": "b", "match_index": 1, "last_contact_ms": 2}
-    answers = [{"error": "this needs a user"}, {"nodes": [member], "leader": "a"}]
+    answers = [{"error": "authentication required"}, {"nodes": [member], "leader": "a"}]
 
     class Connection:
         """Gets one response, using the credentials current when it was opened."""

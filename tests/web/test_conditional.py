@@ -43,7 +43,7 @@ class PutTests(AgainstOneNode):
         assert answer.code == 412
         assert answer.headers["ETag"] == newer
         assert answer.json == {
-            "error": "the precondition does not hold",
+            "error": "precondition failed",
             "value": "2",
             "index": int(newer.strip('"')),
         }
@@ -113,7 +113,9 @@ class PutTests(AgainstOneNode):
             for name in ("If-Match", "If-None-Match"):
                 answer = self.ask(method, path, b"", {name: "*"})
                 assert answer.code == 400, path
-                assert answer.json["error"].startswith(f"{name} is for one key")
+                assert answer.json["error"].startswith(
+                    f"{name} is only supported for a single key"
+                )
         assert self.node.server.status().last_log_index == before
 
 

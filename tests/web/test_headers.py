@@ -73,7 +73,7 @@ def test_if_match_with_only_weak_tags_is_refused() -> None:
 @pytest.mark.parametrize("tags", [b'"*"', b'W/"*"', b'"1", "*"'])
 def test_quoted_star_is_refused(name: str, tags: bytes) -> None:
     """As a tag, ``"*"`` would match nothing, so a lock could be overwritten."""
-    with pytest.raises(Refusal, match=r"takes \* without quotes") as refused:
+    with pytest.raises(Refusal, match=r"send \* without quotes") as refused:
         preconditions(with_header(name, tags), "k")
     assert refused.value.code == 400
 
@@ -95,7 +95,7 @@ def test_star_tests_whether_the_key_exists() -> None:
     ],
 )
 def test_malformed_entity_tags_are_refused(name: str, value: bytes) -> None:
-    with pytest.raises(Refusal, match=f"{name} takes") as refused:
+    with pytest.raises(Refusal, match=f"{name} must be") as refused:
         preconditions(with_header(name, value), "k")
     assert refused.value.code == 400
 

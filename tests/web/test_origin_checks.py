@@ -112,7 +112,7 @@ def test_dns_rebinding_cannot_be_used_to_read_keys(node: OneNode) -> None:
     for path in ("/key/foo", "/key", "/status", "/watch", "/backup"):
         answer = request(node, f"GET {path}", *rebound)
         assert answer.code == 403
-        assert "no node of this cluster is called evil.example" in answer.json["error"]
+        assert "unknown host name evil.example" in answer.json["error"]
     for path in ("/healthz", "/readyz"):
         assert request(node, f"GET {path}", *rebound).code == 200
 
@@ -201,5 +201,5 @@ def test_configured_origin_is_normalised_to_the_form_browsers_send(
     "text", ["", "*", "null", "localhost:3000", "http://x/page", "http://é", "http://"]
 )
 def test_invalid_origin_is_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="is not the origin of a page"):
+    with pytest.raises(ValueError, match="invalid origin"):
         parse_origin(text)

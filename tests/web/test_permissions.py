@@ -147,20 +147,28 @@ def test_every_route_has_an_explicit_access_rule(nodes: SecureNodes) -> None:
 def test_denial_says_what_to_do_or_names_the_user_and_key(nodes: SecureNodes) -> None:
     """The message is the same whether or not the key exists."""
     for user, sentence in (
-        (None, "this needs a user: -u NAME:PASSWORD"),
+        (None, "authentication required; use -u NAME:PASSWORD"),
         ("app:wrong", "wrong name or password"),
         ("reader:app_password", "wrong name or password"),
     ):
         answer = nodes.ask("GET /key/app/x", user)
         assert (answer.code, answer.json) == (401, {"error": sentence})
     for line, body, sentence in (
-        ("GET /key/other/x", "", "app may not read 'other/x'"),
-        ("GET /key/other/none", "", "app may not read 'other/none'"),
-        ("GET /key", "", "app may not read all keys"),
-        ("GET /watch?prefix=a", "", "app may not read all keys with the prefix 'a'"),
-        ("PUT /key/config/x", "", "app may not write 'config/x'"),
-        ("POST /key", '{"x": "1"}', "app may not write 'x'"),
-        ("POST /snapshot", "", "app may not do this; only admin may"),
+        ("GET /key/other/x", "", "app is not allowed to read 'other/x'"),
+        ("GET /key/other/none", "", "app is not allowed to read 'other/none'"),
+        ("GET /key", "", "app is not allowed to read all keys"),
+        (
+            "GET /watch?prefix=a",
+            "",
+            "app is not allowed to read all keys with the prefix 'a'",
+        ),
+        ("PUT /key/config/x", "", "app is not allowed to write 'config/x'"),
+        ("POST /key", '{"x": "1"}', "app is not allowed to write 'x'"),
+        (
+            "POST /snapshot",
+            "",
+            "app is not allowed to do this; it requires the admin user",
+        ),
     ):
         answer = nodes.ask(line, "app", body)
         assert (answer.code, answer.json) == (403, {"error": sentence})
@@ -421,16 +429,16 @@ def test_denial_is_logged_with_user_and_address_but_no_password(
     assert [formatEvent(event) for event in events] == [
         f"refused {line} from 192.168.1.1: {reason}"
         for line, reason in (
-            ("'GET /key/%1b%0a'", "app may not do that"),
-            ("'PUT /key/x'", "app may not do that"),
-            ("'GET /status'", "it has no user"),
+            ("'GET /key/%1b%0a'", "permission denied for app"),
+            ("'PUT /key/x'", "permission denied for app"),
+            ("'GET /status'", "no credentials provided"),
             (
                 "'GET /status'",
-                f"it has an unknown password for app (SHA-256 {digests[0]}...)",
+                f"unknown password for app (SHA-256 {digests[0]}...)",
             ),
-            ("'GET /status'", f"it has an unknown password (SHA-256 {digests[1]}...)"),
-            ("'GET /status'", f"it has an unknown password (SHA-256 {digests[2]}...)"),
-            ("'GET /status'", "its Authorization is neither Basic nor Bearer"),
+            ("'GET /status'", f"unknown password (SHA-256 {digests[1]}...)"),
+            ("'GET /status'", f"unknown password (SHA-256 {digests[2]}...)"),
+            ("'GET /status'", "the Authorization scheme is neither Basic nor Bearer"),
         )
     ]
 

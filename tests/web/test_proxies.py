@@ -65,7 +65,9 @@ def test_log_shows_the_client_address_behind_a_trusted_proxy() -> None:
         with capturedLogs() as events:
             nodes.ask("GET /status", None, "", *headers)
         said = {formatEvent(event) for event in events}
-        assert said == {f"refused 'GET /status' from {address}: it has no user"}
+        assert said == {
+            f"refused 'GET /status' from {address}: no credentials provided"
+        }
 
 
 def test_forwarded_header_that_is_not_utf8_is_tolerated() -> None:

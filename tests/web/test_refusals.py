@@ -53,33 +53,35 @@ REQUESTS = [
     (
         ("POST", "/key", b'{"foo": "bar"}'),
         ClientRequest(encode_command(PAIR)),
-        "no answer within 10 seconds; the write may or may not happen",
+        "timed out after 10 seconds; the write may or may not take effect",
     ),
     (
         ("PUT", "/key/foo", b"bar"),
         ClientRequest(encode_command(PAIR)),
-        "no answer within 10 seconds; the write may or may not happen",
+        "timed out after 10 seconds; the write may or may not take effect",
     ),
     (
         ("DELETE", "/key/foo", None),
         ClientRequest(encode_command(Delete("foo"))),
-        "no answer within 10 seconds; the write may or may not happen",
+        "timed out after 10 seconds; the write may or may not take effect",
     ),
     (
         ("POST", "/join", json.dumps(JOIN).encode()),
         AddServer(OTHER),
         "after 10 seconds node2 is not a voter yet; it may be catching up, or waiting "
-        "for the vote of a silent member; try again",
+        "to replace an unresponsive voter; try again",
     ),
     (
         ("DELETE", "/nodes/node2", None),
         RemoveServer("node2"),
-        "after 10 seconds node2 has not been removed yet, but may still be; try again",
+        "after 10 seconds node2 has not been removed yet, but the removal may still "
+        "complete; try again",
     ),
     (
         ("POST", "/leader", b'{"id": "node1"}'),
         TransferLeadership("node1"),
-        "after 10 seconds no node has taken over yet, but one still may; try again",
+        "after 10 seconds no node has taken over as leader yet, but the transfer may "
+        "still complete; try again",
     ),
 ]
 
@@ -184,8 +186,8 @@ def test_non_member_refuses_requests_without_forwarding_them(
         check(
             answer,
             503,
-            "this node is not a member of the cluster, or no longer one; try another "
-            "node",
+            "this node is not a member of the cluster (it may have been removed); try "
+            "another node",
         )
     assert not server.asked
     assert not server.proposed
@@ -253,19 +255,20 @@ def test_no_redirect_to_a_leader_without_a_usable_http_address(http: str) -> Non
         (
             {"reused": 7},
             422,
-            "the idempotency key belongs to another request, applied at index 7",
+            "the idempotency key was already used for a different request, "
+            "applied at index 7",
         ),
         (
             {"too_large": 1000},
             413,
-            "the values that the transaction reads exceed 1000 bytes",
+            "the values read by the transaction exceed 1000 bytes",
         ),
         *(
             (
                 unknown,
                 504,
-                "this node does not understand the leader's answer; does it run "
-                "another version? The request may have been carried out",
+                "cannot decode the leader's response (the leader may be running a "
+                "different version); the request may have been carried out",
             )
             for unknown in ({"later": 1}, "x", 7, {"first": 1})
         ),
@@ -289,10 +292,11 @@ def test_rejected_or_unrecognised_results_become_http_errors(
         (LeadershipLost("x"), "the leader lost its leadership; try again"),
         (Overloaded("x"), "x"),
         (Stopped("x"), "this node or the leader is stopping; try again"),
-        (ConnectionLost(), "the leader did not answer; try again"),
+        (ConnectionLost(), "the leader did not respond; try again"),
         (
             None,
-            "no leader has confirmed within 10 seconds that this node is up to date",
+            "timed out after 10 seconds waiting for a leader to confirm that this "
+            "node is up to date",
         ),
     ],
 )
@@ -311,10 +315,7 @@ def test_failed_read_returns_503_never_an_unknown_outcome(
         (Stopped("x"), "this node is stopping"),
         (
             None,
-            (
-                "the snapshot is not ready after 9 seconds and is still being "
-                "taken; try again"
-            ),
+            ("the snapshot is still in progress after 9 seconds; try again"),
         ),
     ],
 )

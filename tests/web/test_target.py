@@ -79,7 +79,9 @@ def test_key_in_path_is_decoded_once_and_keeps_plus_signs(
 
 @pytest.mark.parametrize("segment", ["%FF", "%C3", "%ED%A0%80", "%C3%A9" * 512 + "x"])
 def test_overlong_or_non_utf8_key_in_path_is_refused(segment: str) -> None:
-    with pytest.raises(Refusal, match=r"not UTF-8|longer than 1024 bytes") as refused:
+    with pytest.raises(
+        Refusal, match=r"not valid UTF-8|longer than 1024 bytes"
+    ) as refused:
         key_in_path(segment, Limits())
     assert refused.value.code == 400
 
@@ -120,10 +122,10 @@ def test_redirect_and_forward_parameters_are_parsed(
     [
         ("redirect&forward", "not both"),
         ("redirect=no&forward", "not both"),
-        ("forward&forward", "twice"),
-        ("forward=maybe", "forward takes true or false, not 'maybe'"),
-        ("redirect=2", "redirect takes true or false, not '2'"),
-        ("level=none", "'level' is not known here"),
+        ("forward&forward", "duplicate query parameter"),
+        ("forward=maybe", "forward must be true or false, not 'maybe'"),
+        ("redirect=2", "redirect must be true or false, not '2'"),
+        ("level=none", "unknown query parameter 'level'"),
     ],
 )
 def test_conflicting_or_invalid_redirect_and_forward_are_refused(
@@ -179,7 +181,7 @@ def test_freshness_takes_a_unit_or_defaults_to_seconds(
     ],
 )
 def test_invalid_freshness_is_refused(duration: str) -> None:
-    with pytest.raises(Refusal, match=r"freshness takes a time such as") as refused:
+    with pytest.raises(Refusal, match=r"freshness must be a duration") as refused:
         consistency(
             parameters(f"level=none&freshness={duration}", *FRESH), ReadLevel.NONE
         )
@@ -194,13 +196,13 @@ def test_invalid_freshness_is_refused(duration: str) -> None:
             ReadLevel.NONE,
             "none, local, weak, lease, linearizable, strong, auto",
         ),
-        ("level", ReadLevel.NONE, "'' is not a read level"),
-        ("level=Weak", ReadLevel.NONE, "'Weak' is not a read level"),
-        ("level=none&level=weak", ReadLevel.NONE, "twice"),
+        ("level", ReadLevel.NONE, "unknown read level ''"),
+        ("level=Weak", ReadLevel.NONE, "unknown read level 'Weak'"),
+        ("level=none&level=weak", ReadLevel.NONE, "duplicate query parameter"),
         ("level=weak&freshness=1s", ReadLevel.NONE, "requires level=local, not weak"),
         ("level=auto&freshness=1s", ReadLevel.NONE, "requires level=local, not auto"),
         ("freshness=1s", ReadLevel.STRONG, "requires level=local, not strong"),
-        ("redirect", ReadLevel.NONE, "'redirect' is not known here"),
+        ("redirect", ReadLevel.NONE, "unknown query parameter 'redirect'"),
     ],
 )
 def test_invalid_level_or_freshness_on_a_non_local_read_is_refused(
@@ -264,7 +266,7 @@ def test_ttl_is_rounded_up_to_whole_milliseconds(seconds: str, expected: int) ->
 )
 def test_invalid_ttl_is_refused(text: str) -> None:
     """The message says what is accepted, and quotes at most a line of the input."""
-    with pytest.raises(Refusal, match="ttl takes seconds") as refused:
+    with pytest.raises(Refusal, match="invalid ttl") as refused:
         milliseconds(text)
     assert refused.value.code == 400
     assert len(refused.value.sentence) < 300

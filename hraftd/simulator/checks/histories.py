@@ -191,7 +191,7 @@ class _Order:
                     self.tokens[token] = result
 
     def _dry_run(self, write: Write) -> object:
-        """Return the result that a transaction would have, without changing a key."""
+        """Return the result that a transaction would have, without applying it."""
         if not isinstance(write, Transaction):
             return None
         trial = _Order({})
@@ -255,7 +255,7 @@ class _Order:
 
     def seen_by(self, operation: Operation, since: int) -> int:
         """
-        Return the first index, at or after ``since``, at which a read was correct.
+        Return the first index at or after ``since`` whose state matches a read.
 
         :param since: the index that a linearizable read must have seen.
         """
@@ -312,7 +312,7 @@ def _check_independent(index: int, writes: Sequence[Write]) -> None:
 
 
 def _keys_of(part: Write | Part, *, changed_only: bool) -> set[str]:
-    """Return the keys that a write uses, independently of the batcher's code."""
+    """Return the keys that a write uses, without relying on the batcher's code."""
     match part:
         case Set(pairs):
             return {key for key, _ in pairs}
@@ -328,7 +328,7 @@ def _keys_of(part: Write | Part, *, changed_only: bool) -> set[str]:
 
 
 def _size_of(result: object) -> int:
-    """Return the size in bytes of the values in a result, which are ASCII."""
+    """Return the total size in bytes of the (ASCII) values in a result."""
     found = result.results if isinstance(result, TransactionResult) else ()
     return sum(
         INDEX_BYTES + len(each.value) for each in found if isinstance(each, Versioned)
@@ -355,7 +355,7 @@ class Stamps:
     def recorded(
         self, process: Process, stamp: Callable[[bytes], bytes | None]
     ) -> Callable[[bytes], bytes | None]:
-        """Wrap ``stamp`` so that the time of each stamping is recorded."""
+        """Wrap ``stamp`` to record the virtual time of each timestamp it assigns."""
         self._rates.add(process.rate)
 
         def watched(command: bytes) -> bytes | None:

@@ -60,7 +60,7 @@ def state_of(store: KeyValueStore) -> tuple[object, ...]:
 
 
 class MonitoredStore(KeyValueStore):
-    """The real store, whose content is compared after each command."""
+    """The real store, with its contents checked against others after each command."""
 
     def __init__(
         self, server_id: str, monitor: Monitor, piece_bytes: int, many_keys: int
@@ -106,7 +106,7 @@ class _MonitoredServer:
 
 class Monitor:
     """
-    Checks all servers of one world.
+    Checks all servers in one simulation.
 
     :ivar violation: the first error; ``None`` if there was none.
     :ivar on_elected: called with the id and term of each newly elected leader.
@@ -264,7 +264,7 @@ class Monitor:
         self._show(self.observer.answered, server_id, request, response)
 
     def expect_read_index(self, follower_id: str) -> Callable[[int], int]:
-        """Return a check for the read index that a follower is requesting now."""
+        """Return a function that validates the read index a follower is requesting."""
         committed = max(self.observer.committed, default=0)
 
         def check(index: int) -> int:

@@ -1,5 +1,5 @@
 """
-The content of all disks, and the checks that depend on it.
+Tracks the contents of all disks, and checks the invariants that depend on them.
 
 :class:`ObservedDisks` is the part of
 :class:`~hraftd.simulator.checks.observer.Observer` that checks writes and messages: no
@@ -57,7 +57,7 @@ class ObservedDisk:
 
     @property
     def snapshot_index(self) -> int:
-        """The last index in the snapshot; 0 without one."""
+        """The index of the snapshot's last entry; 0 if there is no snapshot."""
         return 0 if self.snapshot is None else self.snapshot.last_index
 
 
@@ -154,7 +154,7 @@ class ObservedDisks:
         snapshot: Snapshot,
         pieces: tuple[Piece, ...],
     ) -> None:
-        """Check that a saved snapshot is newer and complete (camunda 3573)."""
+        """Check that a snapshot is complete and the newest so far (camunda 3573)."""
         self._check_snapshot(server_id, snapshot)
         require(
             snapshot.last_index > disk.snapshot_index,
@@ -223,7 +223,7 @@ class ObservedDisks:
 
     def answered(self, server_id: str, request: Request, response: Response) -> None:
         """
-        Check that the state which a response promises is on disk.
+        Check that the state acknowledged by a response is already on disk.
 
         A server that has since moved to a later term may have replaced entries that it
         accepted in the request's term. The response is then treated as if it had been
@@ -270,7 +270,7 @@ class ObservedDisks:
 def check_succession(
     server_id: str, before: HardState, after: HardState | ConsensusModule
 ) -> None:
-    """Check that terms never decrease and votes last for a term (Raft 5.2)."""
+    """Check that terms never decrease and a term's vote is final (Raft 5.2)."""
     require(
         after.current_term > before.current_term
         or (

@@ -1,5 +1,5 @@
 """
-Checks Raft's invariants over a whole history: figure 3 and its supporting rules.
+Checks Raft's invariants (figure 3 and related rules) throughout a simulation.
 
 :class:`Observer` is called for each event at each server. It remembers all leaders, all
 committed entries, the contents of each disk and the last index that each state machine
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 @define
 class _Life:
-    """One run of a server, and its state when it was last checked."""
+    """A server from start to exit, and its state when it was last checked."""
 
     server: ConsensusModule
     hard_state: HardState
@@ -219,7 +219,7 @@ class Observer(ObservedDisks):
     @staticmethod
     def _check_configuration(life: _Life) -> None:
         """
-        Check that the configuration matches the log, and changes step by step.
+        Check that the configuration matches the log, and changes one step at a time.
 
         A leader may begin a change only when the previous one and an entry of its own
         term are committed (dissertation 4.1; Ongaro on raft-dev, 2015).
@@ -277,7 +277,7 @@ class Observer(ObservedDisks):
                 _require_in_log(server, entry)
 
     def _check_committed(self, life: _Life, kept: int) -> None:
-        """Check State Machine Safety, and that the commit index never goes back."""
+        """Check State Machine Safety, and that the commit index never decreases."""
         server, log = life.server, life.server.log
         commit_index = server.commit_index
         require(
@@ -310,7 +310,7 @@ class Observer(ObservedDisks):
         life.commit_index = commit_index
 
     def _check_commitment(self, life: _Life, entry: Entry) -> None:
-        """Check that a leader commits each entry first, once a majority stores it."""
+        """Check that an entry is first committed by a leader, and is on a majority."""
         server = life.server
         require(
             server.led_term is not None,
@@ -338,7 +338,7 @@ class Observer(ObservedDisks):
                 _require_in_log(other.server, entry)
 
     def _check_stable(self, life: _Life, kept: int) -> None:
-        """Check that the entries that a server believes to be on its disk are there."""
+        """Check that the entries a server considers durable are on its disk."""
         server, log = life.server, life.server.log
         disk = self._disks[server.server_id]
         first = max(min(disk.compared, kept), log.memory_index) + 1
@@ -418,7 +418,7 @@ class Observer(ObservedDisks):
         )
 
     def handed_out(self, server: ConsensusModule, ready: Ready) -> None:
-        """Check what a server is going to apply, and the reads that it allows."""
+        """Check the entries a server is about to apply, and the reads it allows."""
         life = self._lives[server.server_id]
         disk = self._disks[server.server_id]
         for entry in ready.committed:
@@ -466,7 +466,7 @@ class Observer(ObservedDisks):
         disk.applied = snapshot.last_index
 
     def asked(self, server: ConsensusModule, round_: int) -> None:
-        """Remember what is committed when a read begins to wait for a round."""
+        """Record the commit index when a read starts waiting for a heartbeat round."""
         life = self._lives[server.server_id]
         life.reads[round_] = max(self.committed, default=0)
 

@@ -1,1 +1,1 @@
-"""What happens in a world: faults, and the actions of operators."""
+"""Simulated events: faults and operator actions."""

@@ -46,7 +46,7 @@ class Faults:
     _blocked: dict[tuple[str, str], int] = field(factory=dict)
 
     def set_clocks(self) -> None:
-        """Choose the speed of each machine's clock, if this world has skewed clocks."""
+        """Choose each machine's clock rate, if this simulation has clock skew."""
         if "skew" in self.kinds:
             for machine in self.cluster.machines.values():
                 machine.rate = self._rate()
@@ -215,7 +215,7 @@ class Faults:
         return names
 
     def _block(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """Block the path from the first to the second machine of each pair."""
+        """Block traffic from the first machine of each pair to the second."""
         for pair in pairs:
             self._blocked[pair] = self._blocked.get(pair, 0) + 1
             self.cluster.network.block(*pair)
@@ -226,7 +226,7 @@ class Faults:
         return bool(pairs)
 
     def _unblock(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """Unblock these paths, except those that another fault still blocks."""
+        """Unblock these network paths, unless another fault still blocks them."""
         if self.is_over:
             return
         for pair in pairs:
@@ -272,13 +272,13 @@ class Faults:
         return leader is not None and self._block_for_a_while(self._around(leader))
 
     def _around(self, *machines: Machine) -> list[tuple[str, str]]:
-        """Return all paths between these machines and the rest, in both directions."""
+        """Return all network paths between these machines and the rest, both ways."""
         names = [machine.server_id for machine in machines]
         others = [other for other in self.cluster.machines if other not in names]
         return _both_ways(names, others)
 
     def mistreat(self, how: str) -> bool:
-        """Make some paths lose, duplicate or reorder a fraction of their messages."""
+        """Make some network paths lose, duplicate or reorder some messages."""
         network = self.cluster.network
         some, part = self.rng.choice((0.3, 1.0)), self.rng.choice((0.03, 0.2, 0.5))
         paths = [
@@ -297,7 +297,7 @@ class Faults:
             path.calm()
 
     def clog(self) -> bool:
-        """Make the path from one server to another slow."""
+        """Add latency to the network path from one server to another."""
         names, network = self._names(), self.cluster.network
         if len(names) < 2:
             return False

@@ -1,5 +1,5 @@
 """
-Machines without data that agree on which of them bootstraps the cluster.
+Simulates how machines with empty disks agree on which one bootstraps the cluster.
 
 Each machine queries the others over the faulty network and passes the responses to the
 real :class:`~hraftd.server.bootstrap.Bootstrap`, just as :mod:`hraftd.node.joining`
@@ -46,7 +46,7 @@ class Founders:
     begun: set[str] = field(factory=set)
 
     def started(self, machine: Machine) -> None:
-        """Enrol a server that has just started, unless it is already in a cluster."""
+        """Begin bootstrapping a newly started server, unless it is already a member."""
         running = machine.running
         assert running is not None
         if machine.server_id in self.names and running.server.cluster_id is None:

@@ -100,7 +100,7 @@ class Operators:
         self.join(machine)
 
     def join(self, machine: Machine, what: str = "add") -> None:
-        """Ask to add a machine's server with its current address and suffrage."""
+        """Request that a server join with its current address and suffrage."""
         member = machine.member
         if self.rng.random() < 0.5 and not self.is_over:
             # Restart it during a write, while it receives the log or a snapshot.
@@ -130,7 +130,7 @@ class Operators:
         return [member.id for member in machine.members]
 
     def remove(self) -> None:
-        """Ask to remove a random member, unless it is the only one."""
+        """Request the removal of a random member, unless it is the only one."""
         members = self._members()
         if len(members) > 1:
             self._ask_to_remove("remove", self.rng.choice(members))
@@ -176,7 +176,7 @@ class Operators:
             self.join(machine, "move")
 
     def move_all(self) -> None:
-        """Restart all members at new addresses, which each of them then announces."""
+        """Restart all members at new addresses, and have each announce its address."""
         self.cluster.transcript.count("moved", "*", "all members move")
         for machine in self.cluster.running:
             if machine.server.is_member:
@@ -185,7 +185,7 @@ class Operators:
                 self.cluster.world.after(1, None, self._ask_to_be_moved, machine)
 
     def _ask_to_be_moved(self, machine: Machine) -> None:
-        """Announce a new address until it is accepted, as a node's joiner does."""
+        """Announce a new address until the cluster accepts it, as a real node does."""
         known = {one.id: one for one in self._latest_members()}.get(machine.server_id)
         if self.is_over or known is None or known.raft == machine.address:
             return
@@ -221,7 +221,7 @@ class Operators:
 
     def _latest_members(self) -> Sequence[Server]:
         """
-        Return the members according to the leader, or to its likeliest successor.
+        Return the members known to the leader, or to the most likely next leader.
 
         The commit index is ignored, because no server knows it after a restart.
         """
@@ -237,14 +237,14 @@ class Operators:
         return () if latest is None else latest.configuration.servers
 
     def change_suffrage(self) -> None:
-        """Ask to make a random server a voter or a nonvoter."""
+        """Request that a random server become a voter or a nonvoter."""
         machine = self._random_machine()
         if machine is not None:
             machine.suffrage = self.rng.choice((Suffrage.VOTER, Suffrage.NONVOTER))
             self.join(machine, "vote")
 
     def transfer(self) -> None:
-        """Ask to transfer leadership to a random member, or to any member."""
+        """Request a leadership transfer, to a random member or with no target."""
         members = self._members()
         to = self.rng.choice([None, *members])
         self._ask(

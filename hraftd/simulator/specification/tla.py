@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @frozen(eq=False)
 class Named:
-    """A value that occurs several times. A module writes it once, under a name."""
+    """A repeated value that the TLA+ module defines once and refers to by name."""
 
     value: dict[str, Any] | tuple[Any, ...]
 
@@ -77,7 +77,7 @@ def literal(value: Value, name: Callable[[Named], str] | None = None) -> str:
 
 
 def module(traces: Sequence[tuple[frozenset[str], Sequence[Event]]]) -> str:
-    """Return a TLA+ module of traces, each given as its founders and its events."""
+    """Format traces as a TLA+ module; each has its initial members and its events."""
     lines = ["---- MODULE Traces ----", "EXTENDS Raft"]
     names: dict[str, str] = {}
 

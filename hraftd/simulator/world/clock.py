@@ -32,7 +32,7 @@ _MAX_EVENTS_PER_MS = 50_000
 
 @define(eq=False)
 class ScheduledEvent:
-    """A call at a moment of virtual time, in a process or in the world."""
+    """A call scheduled at a virtual time, either in a process or globally."""
 
     run: Callable[..., object]
     arguments: tuple[Any, ...]
@@ -45,7 +45,7 @@ class ScheduledEvent:
 
 @define(eq=False)
 class Process:
-    """One run of a server, which can be paused or killed."""
+    """A simulated server process, which can be paused or killed."""
 
     name: str
     #: The rate of its clock, in seconds per second of world time.
@@ -61,7 +61,7 @@ class Process:
 
 class World:
     """
-    The virtual time and the event queue of one world.
+    The virtual time and event queue of one simulation.
 
     :ivar now: seconds since the world began.
     :ivar events: how many events have happened.
@@ -83,7 +83,7 @@ class World:
         run: Callable[..., object],
         *arguments: Any,
     ) -> ScheduledEvent:
-        """Schedule a call, in a process or in the world. A past time means now."""
+        """Schedule a call, in a process or globally. A past time means now."""
         event = ScheduledEvent(run, arguments, process)
         self.put(time, event)
         return event

@@ -1,5 +1,5 @@
 """
-All machines of one world, and the servers that run on them.
+The simulated machines, and the servers that run on them.
 
 :class:`SimulatedCluster` holds the state that the machines share. A :class:`Machine`
 has a disk and an address. It starts a server from the contents of its disk, as a node
@@ -57,7 +57,7 @@ _HAND_OVER_SECONDS = 1.0
 
 @define(eq=False)
 class SimulatedCluster:
-    """The settings and state that all machines of one world share."""
+    """The settings and state shared by all simulated machines."""
 
     world: World
     monitor: Monitor
@@ -189,7 +189,7 @@ class Machine:
 
     @property
     def members(self) -> Sequence[Server]:
-        """The members of its cluster, as its server knows them."""
+        """The cluster members known to this machine's server."""
         return self.server.status().configuration.servers
 
     def start(self, *, begins: bool = False) -> None:
@@ -277,7 +277,7 @@ class Machine:
         )
 
     def failed(self, failure: Failure) -> None:
-        """End the process after this event, as a node does when its disk fails."""
+        """Exit after the current event, as a real node does when its disk fails."""
         if failure.check(DiskTrouble) is None:
             self.cluster.monitor.failed(failure)
         self._end_soon(self.running, "failed", "exits because its disk failed")

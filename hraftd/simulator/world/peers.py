@@ -1,5 +1,5 @@
 """
-The links of a simulated server to the other members.
+A simulated server's links to the other members.
 
 The links are real (:mod:`hraftd.peers.links`). Only their connections
 (:mod:`hraftd.simulator.world.network`) and the handshake are simulated. A server

@@ -44,7 +44,7 @@ _RETRY_SECONDS = 0.1
 
 
 class DiskTrouble(StorageError):
-    """A disk error injected by the schedule."""
+    """A disk error injected by the simulator."""
 
 
 @define(eq=False)
@@ -101,7 +101,7 @@ class _Operation:
 
 @implementer(IStorage)
 class SimulatedStorage:
-    """The storage of one process, on the disk of its machine."""
+    """One process's storage, backed by its machine's simulated disk."""
 
     def __init__(self, world: World, process: Process, disk: Disk) -> None:
         self._world = world
@@ -197,7 +197,7 @@ class SimulatedStorage:
         operation.done.callback(result)
 
     def _break_down(self, operation: _Operation) -> None:
-        """Fail this write and all others, though its data may be on the disk."""
+        """Fail this write and all others; its data may still reach the disk."""
         disk = self._disk
         what = "is full" if disk.is_full else "does not write"
         self._refusal = DiskTrouble(f"the disk of {disk.server_id} {what}")

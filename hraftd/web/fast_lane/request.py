@@ -36,7 +36,7 @@ _WITH_BODY = _WITHOUT_BODY + b"Content-Type: %b\r\nContent-Length: %d\r\n"
 
 
 class Route(msgspec.Struct, frozen=True):
-    """One HTTP method of one Klein rule."""
+    """A fast-lane route: one Klein URL rule combined with one HTTP method."""
 
     method: bytes
     #: The path up to its parameter, and the path's first segment.
@@ -51,7 +51,7 @@ class Route(msgspec.Struct, frozen=True):
 
 @define(eq=False)
 class Context:
-    """State shared by all requests of one lane."""
+    """State shared by all requests that one fast lane serves."""
 
     #: Returns the current time on the reactor's clock.
     seconds: Callable[[], float]

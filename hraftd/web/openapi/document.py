@@ -39,7 +39,7 @@ _TTL_LEFT: Json = {
 
 #: The description and body schema of each error, keyed by status.
 _ERRORS = {
-    "307": ("With ``redirect``: the address of the leader.", "NotLeader"),
+    "307": ("The leader's address, if ``redirect`` was requested.", "NotLeader"),
     "400": ("The request is invalid.", "Error"),
     "401": ("The credentials are missing or wrong (secure clusters only).", "Error"),
     "403": ("The user or the originating page is not allowed to do this.", "Error"),
@@ -53,7 +53,7 @@ _ERRORS = {
     "413": ("The body, or something in it, is too large.", "Error"),
     "415": ("The body is compressed, or is a multipart form.", "Error"),
     "421": ("This node is not the leader. Nothing was changed.", "NotLeader"),
-    "422": ("The idempotency key belongs to another request.", "Error"),
+    "422": ("The idempotency key was already used for a different request.", "Error"),
     "429": ("Too many wrong passwords from this address.", "Error"),
     "500": ("An internal error; see the node's log.", "Error"),
     "503": ("Try again later. Nothing was changed.", "Error"),
@@ -134,10 +134,13 @@ _TOKEN = _text("^[!-~]{1,128}$")
 #: All parameters, keyed by the name under which operations refer to them.
 _PARAMETERS = {
     "key": _parameter(
-        "path", "key", "The key, percent-encoded. Slashes need no encoding.", ref("Key")
+        "path",
+        "key",
+        "The key, percent-encoded. Slashes do not need to be encoded.",
+        ref("Key"),
     ),
     "id": _parameter("path", "id", "The id of a member.", ref("NodeId")),
-    "file": _parameter("path", "file", "The name of the file.", _FILE),
+    "file": _parameter("path", "file", "The name of a static file.", _FILE),
     "forward": _parameter(
         "query", "forward", "On a follower, forward the request to the leader.", _FLAG
     ),
@@ -160,7 +163,8 @@ _PARAMETERS = {
     "new_ttl": _parameter(
         "query",
         "ttl",
-        "The new TTL from now: seconds, a duration such as 30m, or none to remove it.",
+        "The new TTL, counted from now: seconds, a duration such as 30m, or none to "
+        "remove the TTL.",
         {"anyOf": [_TTL, {"const": "none"}]},
         required=True,
     ),
@@ -202,7 +206,7 @@ _PARAMETERS = {
     "force": _parameter(
         "query",
         "force",
-        "Remove the member even if the cluster stops without its vote.",
+        "Remove the member even if the cluster would lose its majority.",
         _FLAG,
     ),
     "if_match": _parameter(
@@ -220,7 +224,8 @@ _PARAMETERS = {
     "token": _parameter(
         "header",
         "Idempotency-Key",
-        "A retry with the same key has no effect and returns the original response.",
+        "Makes retries safe: repeating a request with the same key has no further "
+        "effect and returns the original response.",
         _TOKEN,
     ),
 }
@@ -411,14 +416,14 @@ _PATHS: Json = {
     "/status": {
         "get": _operation(
             operation_id="status",
-            summary="The state of this node and its cluster",
+            summary="Get the status of this node and its cluster",
             response=_success("Status"),
         ),
     },
     "/nodes": {
         "get": _operation(
             operation_id="nodes",
-            summary="The members of the cluster, as this node sees them",
+            summary="List the cluster members known to this node",
             response=_success("Nodes"),
         ),
     },
@@ -435,7 +440,7 @@ _PATHS: Json = {
     "/join": {
         "post": _operation(
             operation_id="join",
-            summary="Add a member, or change its address or vote",
+            summary="Add a member, or change its address or voting status",
             response=_success("Changed"),
             errors=(409, *_BODY_ERRORS),
             parameters=("forward", "redirect"),
@@ -445,7 +450,7 @@ _PATHS: Json = {
     "/leader": {
         "get": _operation(
             operation_id="leader",
-            summary="The leader, as known to this node",
+            summary="Get the leader known to this node",
             response=_success("Led"),
             errors=(503,),
         ),
@@ -472,7 +477,8 @@ _PATHS: Json = {
             operation_id="backup",
             summary="Download a consistent copy of the cluster's data",
             response=_raw(
-                "A backup for ``POST /restore``.", "application/octet-stream"
+                "A backup that can be sent to ``POST /restore``.",
+                "application/octet-stream",
             ),
             errors=(503,),
             parameters=("level", "freshness"),
@@ -491,7 +497,7 @@ _PATHS: Json = {
     "/healthz": {
         "get": _operation(
             operation_id="healthz",
-            summary="Whether the process works, or should be restarted",
+            summary="Check whether the process is healthy or needs a restart",
             response=_success("Alive"),
             errors=(503,),
         ),
@@ -499,7 +505,7 @@ _PATHS: Json = {
     "/readyz": {
         "get": _operation(
             operation_id="readyz",
-            summary="Whether this node is ready for requests",
+            summary="Check whether this node is ready for requests",
             response=_success("Ready"),
             errors=(503,),
         ),
@@ -509,7 +515,7 @@ _PATHS: Json = {
             operation_id="metrics",
             summary="Metrics for Prometheus",
             response=_raw(
-                "The metrics, in the format selected by Accept.",
+                "The metrics, in the format selected by the Accept header.",
                 "text/plain",
                 "application/openmetrics-text",
             ),
@@ -525,7 +531,7 @@ _PATHS: Json = {
     "/": {
         "get": _operation(
             operation_id="page",
-            summary="The page that shows the cluster, for browsers",
+            summary="Get the cluster status page",
             response=_raw("The page.", "text/html"),
             errors=(404,),
             not_modified=_NOT_MODIFIED,
@@ -534,7 +540,7 @@ _PATHS: Json = {
     "/events": {
         "get": _operation(
             operation_id="events",
-            summary="Stream cluster events to the page",
+            summary="Stream cluster events to the status page",
             response=_raw(
                 "Server-sent events with JSON data: first past events, then each "
                 "change as it happens, and the state once a second.",
@@ -547,7 +553,7 @@ _PATHS: Json = {
         "parameters": [ref("file", "parameters")],
         "get": _operation(
             operation_id="pageFile",
-            summary="A file of the page",
+            summary="Get a static file used by the status page",
             response=_raw("The file.", "text/css", "text/javascript", "image/svg+xml"),
             errors=(404,),
             not_modified=_NOT_MODIFIED,
@@ -556,7 +562,7 @@ _PATHS: Json = {
     "/version": {
         "get": _operation(
             operation_id="etcdVersion",
-            summary="The version of etcd's API",
+            summary="Get the supported etcd API version",
             response=_success("Etcd"),
         ),
     },

@@ -34,7 +34,7 @@ Members: TypeAlias = dict[str, Any]
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """What a large body may contain."""
+    """The expected structure of a large JSON body."""
 
     #: Decodes the body. The type must not allow empty objects or nested lists, so that
     #: limiting the number of strings also limits everything else.
@@ -84,7 +84,7 @@ def small_document(body: bytes) -> Members:
     body = body.removeprefix(BOM_UTF8)
     text = text_of(body)
     if not text.strip(" \t\r\n"):
-        raise Refusal(400, "the body is empty; it should be a JSON object")
+        raise Refusal(400, "the body is empty; expected a JSON object")
     if is_nested_too_deeply(text):
         raise Refusal(
             400, f"the body is nested too deeply: more than {MAX_NESTING} levels"
@@ -98,7 +98,7 @@ def small_document(body: bytes) -> Members:
         )
         raise _invalid_json(body, reason) from None
     if not isinstance(members, dict):
-        raise Refusal(400, "the body is JSON, but not an object")
+        raise Refusal(400, "the body must be a JSON object")
     return members
 
 
@@ -128,7 +128,7 @@ def _large_document(
         raise _invalid_json(body, str(error)) from None
     yield
     if shape.count_strings(members) != strings:
-        raise Refusal(400, "the body names a member of an object twice")
+        raise Refusal(400, "a JSON object in the body has a duplicate name")
     return members
 
 
@@ -157,7 +157,7 @@ def text_of(body: bytes, what: str = "the body") -> str:
     try:
         return body.decode("utf-8")
     except UnicodeDecodeError as error:
-        reason = f"{what} is not UTF-8, from byte {error.start} on"
+        reason = f"{what} is not valid UTF-8 (at byte {error.start})"
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             reason = f"{what} is UTF-16; save it as UTF-8"
         raise Refusal(400, reason) from None
@@ -193,7 +193,7 @@ def _object(members: list[tuple[str, object]]) -> dict[str, object]:
         for name, _ in members:
             size_of(name, "a name in the body")
             if name in names:
-                raise Refusal(400, f"the body names {quote_briefly(name)} twice")
+                raise Refusal(400, f"duplicate name {quote_briefly(name)} in the body")
             names.add(name)
     return found
 

@@ -44,7 +44,7 @@ def at_once(steps: Generator[None, None, _Read]) -> _Read:
 
 
 class LongBodies:
-    """The large bodies that one node is parsing."""
+    """The queue of large request bodies that a node is parsing."""
 
     def __init__(self) -> None:
         self._lock = DeferredLock()

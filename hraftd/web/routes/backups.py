@@ -1,5 +1,5 @@
 """
-The routes ``GET /backup`` and ``POST /restore``, which stream all data of the cluster.
+``GET /backup`` and ``POST /restore``, which stream all of the cluster's data.
 
 A backup is never held in memory in full. The node reads it from disk as fast as the
 client reads the response. During a restore, it reads the request as fast as the cluster
@@ -232,7 +232,7 @@ class Upload:
         sentence = str(error)
         if _ONE_LINE.match(self._beginning):
             sentence = (
-                "the backup has lost its line breaks, which curl -d removes; send it "
+                "the backup's line breaks are missing (curl -d strips them); send it "
                 "with --data-binary @FILE"
             )
         return Refusal(400, sentence)

@@ -32,7 +32,7 @@ class OperationsAPI:
 
     @app.route("/healthz", methods=["GET"])
     def healthz(self, request: Request) -> bytes:
-        """Report whether the process works; if not, it should be restarted."""
+        """Report whether the process is healthy or needs a restart."""
         query(request)
         self._readiness.check_alive()
         return answer(request, 200, {"alive": True})

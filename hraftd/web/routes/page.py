@@ -37,7 +37,7 @@ POLICY = (
 
 @frozen
 class _File:
-    """One file of the page, in memory."""
+    """A static file used by the status page, held in memory."""
 
     kind: bytes
     content: bytes
@@ -47,7 +47,7 @@ class _File:
 
 @cache
 def _read_files() -> dict[str, _File]:
-    """Return the files of the page, keyed by name."""
+    """Return the status page's static files, keyed by name."""
     files = {}
     for path in DIRECTORY.iterdir():
         if path.suffix in KINDS:
@@ -63,7 +63,7 @@ class PageAPI:
     app = new_app()
 
     def __init__(self, events: ClusterEvents) -> None:
-        """Read the files of the page."""
+        """Load the status page's static files."""
         self._files = _read_files()
         self._events = events
 

@@ -1,5 +1,5 @@
 """
-The route ``GET /watch``, which sends changes of keys as they happen.
+The route ``GET /watch``, which streams key changes as they happen.
 
 This module parses the request, and either rejects it or starts the response.
 :mod:`hraftd.web.watchers` sends the changes.
@@ -35,7 +35,7 @@ _MAX_INDEX = 10**18
 _CLUSTER = b"Hraftd-Cluster"
 
 #: The error for an index that belongs to another cluster or was never issued.
-_UNKNOWN_INDEX = "this cluster does not know that index; list the keys again"
+_UNKNOWN_INDEX = "that index is unknown to this cluster; list the keys again"
 
 
 class WatchAPI:
@@ -47,7 +47,7 @@ class WatchAPI:
         self, client_requests: Gateway, server: RaftServer, watchers: Watchers
     ) -> None:
         """
-        Watch the keys that this server changes.
+        Serve watch requests from this server's history of changes.
 
         :param watchers: all watchers on this node.
         """
@@ -111,7 +111,7 @@ def _last_event_id(request: Request) -> int | None:
     if not found:
         return None
     if len(found) > 1:
-        raise Refusal(400, "the header Last-Event-ID is given twice")
+        raise Refusal(400, "duplicate Last-Event-ID header")
     return _index("Last-Event-ID", found[0].decode("utf-8", "replace"))
 
 
@@ -122,7 +122,5 @@ def _index(name: str, number: str) -> int:
     except ValueError:
         index = _MAX_INDEX
     if index >= _MAX_INDEX:
-        raise Refusal(
-            400, f"{name} takes the index of an entry, not {quote_briefly(number)}"
-        )
+        raise Refusal(400, f"{name} must be a log index, not {quote_briefly(number)}")
     return index

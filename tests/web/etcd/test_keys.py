@@ -102,7 +102,7 @@ class KeyTests(WithNode):
                 "kv/txn", success=[*more, {"request_txn": {"success": reads}}]
             )
             assert answer.code == 413
-            assert "more than 8388608 bytes" in answer.json["error"]
+            assert "exceeds 8388608 bytes" in answer.json["error"]
         self.fill(1000)
         count = {"request_range": {"key": A, "range_end": Z, "count_only": True}}
         answer = self.ask("kv/txn", success=[{"request_put": kv("b")}, *[count] * 200])
