@@ -1,4 +1,4 @@
-"""Fixtures that start nodes, and what is shown of them when a test fails."""
+"""Fixtures that start nodes, and show their logs when a test fails."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
 
 @pytest.fixture(scope="session")
 def _trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
-    """Run a cluster of three, since to start one takes seconds."""
+    """Run one shared cluster of three, because starting one takes seconds."""
     for processes in _processes(tmp_path_factory.mktemp("trio")):
         members = processes.cluster(3)
         yield members
@@ -49,10 +49,7 @@ def _trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
 
 @pytest.fixture
 def trio(_trio: list[Node]) -> list[Node]:
-    """
-    Return a cluster of three that many tests use; whatever has happened in those
-    before, all of its nodes run.
-    """
+    """Return the shared cluster of three, with any stopped nodes restarted."""
     for node in _trio:
         if not node.is_running:
             node.launch()
@@ -62,7 +59,7 @@ def trio(_trio: list[Node]) -> list[Node]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: Any, call: Any) -> Generator[None, Any, Any]:
-    """Show the logs of all nodes beside the failure of a test."""
+    """Attach the logs of all nodes to the report of a failed test."""
     report = yield
     if report.failed:
         for processes in _running:

@@ -1,8 +1,9 @@
 """
-Containers of namespaces: processes, mounts, a host name and a network of their own.
+Containers built from namespaces for processes, mounts, host name and network.
 
-Each has another address at each start, and finds the others by name, as with Docker and
-Kubernetes. All of it is in namespaces of this test, and is gone when they are.
+As with Docker and Kubernetes, a container gets a new address at each start and finds
+the others by name. Everything lives in the test's own namespaces and disappears with
+them.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ exec nsenter --net="/run/netns/$1-$2" \\
 
 
 class Container:
-    """A process with what belongs to it; it can be started again and again."""
+    """A process in its own namespaces, which can be restarted."""
 
     def __init__(self, machine: Machine, name: str, line: Sequence[str]) -> None:
         """
@@ -63,7 +64,7 @@ class Container:
         self._line = line
         self.name = name
         self.address: str | None = None
-        #: More variables, for its processes and for what is run in it.
+        #: Extra environment variables for its processes and for commands run in it.
         self.environment: dict[str, str] = {}
         self.data = machine.directory / name
         self.data.mkdir()
@@ -76,7 +77,7 @@ class Container:
         return self.log_file.read_text("utf-8", "replace")
 
     def start(self) -> None:
-        """Start the process, under a new address."""
+        """Start the process with a new address."""
         number = next(self._machine.numbers)
         self.address = f"10.0.1.{number}"
         self._machine.write_names()
@@ -91,7 +92,7 @@ class Container:
             )
 
     def _first(self) -> int:
-        """Return the number that the container's process 1 has outside."""
+        """Return the host's process id for the container's process 1."""
         assert self._process is not None
         unshare = self._process.pid
 
@@ -109,7 +110,7 @@ class Container:
         return int(until(child, f"{self.name} has a process"))
 
     def stop(self) -> None:
-        """Send SIGTERM to process 1, as every runtime does, and wait for its end."""
+        """Send SIGTERM to process 1, as every runtime does, and wait for it to exit."""
         assert self._process is not None
         subprocess.run(["kill", "-TERM", str(self._first())], check=True)
         self._process.wait(DEADLINE)
@@ -162,23 +163,23 @@ class Machine:
         self.inside += ["--preserve", "--net", "--mount", "unshare", "--mount"]
 
     def add(self, name: str, line: Sequence[str]) -> Container:
-        """Return a container that is still to be started."""
+        """Return a new container that has not been started yet."""
         container = Container(self, name, line)
         self.containers.append(container)
         return container
 
     def write_names(self) -> None:
-        """Let each name stand for its container, and ``hraftd`` for all that run."""
+        """Map each name to its container, and ``hraftd`` to all running ones."""
         lines = ["127.0.0.1 localhost"]
         for container in self.containers:
             if container.address:
                 lines.append(f"{container.address} {container.name}")
                 lines.append(f"{container.address} {container.name}.hraftd hraftd")
-        # In place, as it is mounted elsewhere.
+        # Write in place, because the file is bind-mounted elsewhere.
         self._names.write_text("\n".join([*lines, ""]))
 
     def end(self) -> None:
-        """End all containers, and the network with them."""
+        """Stop all containers and remove the network."""
         for container in self.containers:
             container.kill()
         assert self._process.stdin is not None

@@ -1,4 +1,4 @@
-"""Sends the same requests to etcd and to hraftd, and compares what they answer."""
+"""Sends the same requests to etcd and to hraftd, and compares the responses."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _SORTED_BY = {
     SortTarget.VALUE: "value",
 }
 
-#: The fields of a header that are each server's own.
+#: The header fields that are expected to differ between the servers.
 _IDENTITIES = ("cluster_id", "member_id", "raft_term")
 
 #: Seconds that a lease may have lost since it was granted; more than a test takes.
@@ -37,7 +37,7 @@ _LEASE_AGE = 600
 
 @define
 class RevisionMap:
-    """Which index of hraftd is which revision of etcd."""
+    """The mapping between hraftd's indexes and etcd's revisions."""
 
     #: For etcd's revisions from 1 on, the index at which hraftd reached that state.
     _indexes: list[int] = field(factory=list)
@@ -185,7 +185,7 @@ def _revision_in(answer: Fields) -> int:
 
 
 def _normalised(request: Fields, answer: Fields) -> Fields:
-    """Return an answer without ids, times, and the orders that etcd leaves open."""
+    """Return a response without ids, times or any order that etcd leaves open."""
     answer = dict(answer)
     if "result" in answer:
         answer["result"] = _normalised(request, answer["result"])

@@ -29,10 +29,10 @@ Filter = Enum("Filter", "NOPUT NODELETE", start=0)
 #: A revision that neither server reaches.
 FUTURE = 10**12
 
-#: As the end of a range: all keys from its beginning on.
+#: As the end of a range, selects all keys from the start of the range onwards.
 NO_END = b"\0"
 
-#: Neighbours in the order of bytes, and bytes that mean something in hraftd's storage.
+#: Bytes that sort next to each other, and bytes that are special in hraftd's storage.
 _BYTES = b"\x00\x01\n /0ab\x7f\x80\xc3\xfe\xff"
 _KEYS = (
     b"\0",
@@ -52,7 +52,7 @@ _VALUES = (
 )
 _LEASES = (1, 10, 11, 2**53 + 1, 2**63 - 1)
 
-#: Seconds. No lease ends by itself during a test.
+#: In seconds, long enough that no lease expires during a test.
 _TTLS = (3600, 86_400, 10**8)
 
 _MAX_DEPTH = 3
@@ -60,7 +60,7 @@ _MAX_DEPTH = 3
 
 @frozen
 class Revision:
-    """A revision of etcd, which has to be translated for hraftd."""
+    """An etcd revision, which has to be translated for hraftd."""
 
     number: int
     #: Whether hraftd gets its last index with this state, rather than the first.
@@ -71,7 +71,7 @@ class Revision:
 
 @define
 class Generator:
-    """Makes requests for a few dozen keys, so that they often meet."""
+    """Generates requests for a few dozen keys, so that they often collide."""
 
     _random: Random
     #: etcd's current revision.
@@ -131,7 +131,7 @@ class Generator:
         return self._random.random() < probability
 
     def _some(self, probability: float, **fields: object) -> Fields:
-        """Return each of the fields with a probability."""
+        """Return the fields, including each with the given probability."""
         return {name: fields[name] for name in fields if self._chance(probability)}
 
     def _member(self, enumeration: type[Enum]) -> Enum:
@@ -271,7 +271,7 @@ class Generator:
                 return txn
 
     def _grant(self) -> Fields:
-        # With the id 0, each server would choose another one.
+        # With id 0, each server would choose a different id.
         ttl = self._random.choice(_TTLS) if self._chance(0.95) else 10**10
         return {"ID": self._random.choice(_LEASES), "TTL": ttl}
 
@@ -366,7 +366,7 @@ def spell(value: Any, random: Random) -> Any:
 
 
 def _nulls(fields: Fields, random: Random) -> Fields:
-    """Return, now and then, fields that a request of this kind has, as ``null``."""
+    """Occasionally return optional fields of this request, set to ``null``."""
     related = {
         "sort_order": ("limit", "sort_target", "keys_only", "range_end", "revision"),
         "prev_kv": ("key",),

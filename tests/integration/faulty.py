@@ -1,5 +1,5 @@
 """
-Nodes in other circumstances: with a fault built in, as process 1 like in a container,
+Nodes in unusual conditions: with an injected fault, as process 1 (as in a container),
 or with a log that goes to a pipe or a terminal.
 """
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def start_with(node: Node, fault: str) -> None:
-    """Let a node run some Python before its own; nothing is started yet."""
+    """Configure a node to run some Python code before it starts."""
     _, *arguments = node.arguments()
     node.line = [
         sys.executable,
@@ -29,13 +29,13 @@ def start_with(node: Node, fault: str) -> None:
 
 
 def log_to(node: Node, path: str) -> None:
-    """Let a node have its standard output there; nothing is started yet."""
+    """Configure a node to write its standard output to a path."""
     arguments = node.arguments()
     node.line = ["sh", "-c", 'exec "$@" >"$0" 2>&1', path, *arguments]
 
 
 def own_processes() -> list[str]:
-    """Return a command that runs the rest of its line as process 1, or skip."""
+    """Return a command prefix that runs a program as process 1, or skip the test."""
     unshare = ["unshare", "--user", "--map-root-user", "--pid", "--fork"]
     unshare += ["--mount-proc", "--kill-child"]
     try:
@@ -46,7 +46,7 @@ def own_processes() -> list[str]:
 
 
 def children_of(pid: int) -> list[int]:
-    """Return the processes that this one has started, on Linux."""
+    """Return the child processes of a process (Linux only)."""
     return [
         int(child)
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()

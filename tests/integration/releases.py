@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 #: The commits of released versions.
 RELEASED = {"0.1.0": "0a32680", "0.2.0": "f303423", "0.3.0": "46a1b17"}
 
-#: Runs the hraftd beside it as the command that follows; ``twistd`` would take the
-#: plugin that is installed.
+#: Runs the command that follows with the hraftd package next to this script. ``twistd``
+#: would otherwise use the installed plugin.
 LAUNCHER = """\
 import sys
 from pathlib import Path
@@ -60,7 +60,7 @@ def released(
             "git fetch --unshallow"
         )
     with tarfile.open(archive) as source:
-        # Python before 3.11.4, which Debian 12 has, knows no filters.
+        # Python before 3.11.4, as in Debian 12, has no extraction filters.
         source.extraction_filter = getattr(tarfile, "data_filter", None)
         source.extractall(folder)
     launcher = folder / "launcher.py"

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-#: Runs the command after it as a node that looks at its directory all the time, and not
-#: every few seconds, and that warns as often, and not once a day.
+#: Runs a node that polls its secure directory and repeats its warnings five times a
+#: second, instead of every few seconds and once a day.
 ATTENTIVE = (
     sys.executable,
     "-c",
@@ -36,7 +36,7 @@ ATTENTIVE = (
 
 
 def shown(node: Node, name: str, authorities: bytes) -> int:
-    """Return the serial number of the certificate that a node shows to that name."""
+    """Return the serial number of the certificate served for a host name."""
     context = for_clients(authorities)
     with (
         socket.create_connection(("127.0.0.1", node.http_port), DEADLINE) as connection,
@@ -48,16 +48,16 @@ def shown(node: Node, name: str, authorities: bytes) -> int:
 
 
 def status_of(node: Node, ca: Path, user: str, key: str) -> int:
-    """Return what a user who sets a key is answered."""
+    """Return the HTTP status that a user gets when setting a key."""
 
     def answer(client: Client) -> int | None:
         try:
             client.set(key, "x")
         except Refused as error:
-            # After some wrong passwords it is a 429.
+            # After several wrong passwords the status is 429.
             return 401 if error.status == 429 else error.status
         except OutcomeUnknown:
-            # On a busy machine the first answer may be too late.
+            # On a busy machine the first request may time out.
             return None
         return 200
 
@@ -73,7 +73,7 @@ def run(*arguments: str) -> str:
 
 @pytest.fixture
 def secure_directory(tmp_path: Path) -> Path:
-    """Return a directory as ``hraftd secure`` makes it."""
+    """Return a directory like the one that ``hraftd secure`` creates."""
     path = tmp_path / "secure"
     make_directory(path)
     return path
@@ -82,9 +82,9 @@ def secure_directory(tmp_path: Path) -> Path:
 @pytest.fixture
 def speaking_tls(secure_directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """
-    Let the clients of the tests be the administrator of a secure cluster.
+    Make the test clients act as the administrator of a secure cluster.
 
-    They ask without TLS, and without a password, where a node does not speak it.
+    They fall back to plain HTTP without a password if a node does not speak TLS.
     """
     latest = of_administrator(secure_directory)
 
@@ -102,7 +102,7 @@ def speaking_tls(secure_directory: Path, monkeypatch: pytest.MonkeyPatch) -> Non
                     raise ConnectionRefusedError(str(error)) from error
                 super().connect()
             except OSError as error:
-                # Nothing was asked yet.
+                # No request has been sent yet.
                 self.sock.close()
                 raise ConnectionRefusedError(str(error)) from error
 

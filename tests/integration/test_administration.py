@@ -1,4 +1,4 @@
-"""What administrators type, on real nodes: users, backups, options, a move."""
+"""Administration of real nodes: users, backups, options and moving a member."""
 
 from __future__ import annotations
 
@@ -29,8 +29,9 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.usefixtures("speaking_tls")
-def test_users(processes: Processes, secure_directory: Path) -> None:
-    """Each command changes what a user may do on a node that runs."""
+def test_user_commands_change_rights_on_a_running_node(
+    processes: Processes, secure_directory: Path
+) -> None:
     directory, ca = str(secure_directory), secure_directory / "ca.pem"
     node = processes.start("node0", options=("--secure", directory), prefix=ATTENTIVE)
     until(node.leads, "it leads")
@@ -58,7 +59,7 @@ def test_users(processes: Processes, secure_directory: Path) -> None:
     run("user", directory, "--set-rights", "till", "read")
     until_answered(second, "shops/berlin", 403)
     assert "are not in use" not in node.log, "it has seen half of a file"
-    # Copied by a program that had no room for it.
+    # Simulate a copy that was truncated by a full disk.
     users = (secure_directory / "users").read_text()
     (secure_directory / "users").write_text("")
     until(lambda: "the users file is empty" in node.log, "it refuses the file")
@@ -71,7 +72,7 @@ def test_users(processes: Processes, secure_directory: Path) -> None:
 
 
 def printed_backups() -> list[str]:
-    """Return the command lines in the documents that make a backup, cron's too."""
+    """Return the documented backup commands, including the cron job."""
     text = "".join(path.read_text("utf-8") for path in (ROOT / "docs").glob("*.rst"))
     [daily] = re.findall(
         r"^    15 3 \* \* \* backup /\S+/(hraftd backup .*)$", text, re.M
@@ -81,8 +82,10 @@ def printed_backups() -> list[str]:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-def test_printed_backups(processes: Processes, tmp_path: Path) -> None:
-    """They replace the last backup by another one, and never by an error."""
+def test_documented_backup_commands_never_save_an_error_as_a_backup(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """They replace the previous backup only with a new backup."""
     alone = processes.start("alone", join=[f"localhost:{free_port()}"])
     node = processes.start("node0")
     until(node.leads, "it leads")
@@ -104,12 +107,14 @@ def test_printed_backups(processes: Processes, tmp_path: Path) -> None:
             assert (file.read_bytes() == b"precious") != is_done
 
 
-def test_a_proxy_and_a_page(processes: Processes) -> None:
-    """Their options let the address of a client through, and the script of a page."""
+def test_options_trust_a_proxy_and_allow_a_cross_origin_page(
+    processes: Processes,
+) -> None:
+    """The proxy can pass on a client's address, and the page's script is allowed."""
     page = "https://page.example"
     node = processes.start(
         "node0",
-        # With one dash, as the original has its options.
+        # With a single dash, as in the original hraftd.
         options=[
             *("-allow-origin", page, "-trust-proxy", "127.0.0.1"),
             *("--audit-log", "audit"),
@@ -127,8 +132,8 @@ def test_a_proxy_and_a_page(processes: Processes) -> None:
     assert line["address"] == "10.1.2.3"
 
 
-def test_a_member_that_was_moved(processes: Processes) -> None:
-    """Without ``--join`` it hears no leader, and says why; with it, it is back."""
+def test_moved_member_needs_join_to_update_its_address(processes: Processes) -> None:
+    """Without ``--join`` it cannot hear from the leader, and says why."""
     nodes = processes.cluster(3)
     moved = nodes[0]
     moved.stop()
@@ -149,8 +154,9 @@ def test_a_member_that_was_moved(processes: Processes) -> None:
     moved.learns("after", "x")
 
 
-def test_some_of_the_keys(processes: Processes, tmp_path: Path) -> None:
-    """One prefix comes back from a backup, and another one is deleted."""
+def test_one_prefix_can_be_restored_and_another_deleted(
+    processes: Processes, tmp_path: Path
+) -> None:
     node = processes.start("node0")
     copy = processes.start("copy", options=["--inmem"])
     for one in (node, copy):

@@ -1,4 +1,4 @@
-"""Certificates over the years: public ones, a new authority, clocks that are wrong."""
+"""Certificates in the long run: public ones, a new authority, wrong clocks."""
 
 from __future__ import annotations
 
@@ -28,12 +28,14 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.usefixtures("speaking_tls")
 
-#: The name by which the public knows a cluster. No node can be reached by it here.
+#: The public name of the cluster. It does not resolve to any node here.
 PUBLIC = "kv.example.com"
 
 
-def test_a_public_certificate(processes: Processes, secure_directory: Path) -> None:
-    """Nodes join by address, and commands work there, whatever names it has."""
+def test_public_certificate_does_not_break_joins_or_commands(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """Nodes and commands connect by address, whatever names the certificate has."""
     public = Authority("public")
     (secure_directory / "http.pem").touch(0o600)
     (secure_directory / "http.pem").write_bytes(public.issue([PUBLIC]))
@@ -52,10 +54,10 @@ def test_a_public_certificate(processes: Processes, secure_directory: Path) -> N
     assert 99 < float(seconds) / 86_400 < 100
 
 
-def test_another_authority(
+def test_authority_can_be_replaced_without_interrupting_clients(
     processes: Processes, secure_directory: Path, tmp_path: Path
 ) -> None:
-    """The change that ``docs/security.rst`` describes stops no program and no call."""
+    """The steps are those in ``docs/security.rst``."""
     secure = ("--secure", str(secure_directory))
     user = f"app:{add_user(secure_directory, 'app', ['write:app/'])}"
     # As conf/README.rst does it for Kubernetes.
@@ -105,7 +107,7 @@ def test_another_authority(
     with (
         Program(tmp_path / "watch", line=watching).running() as watch,
         blocking.Client(endpoints, **access) as client,
-        # This thread has a loop if a browser was tested in it before.
+        # This thread has an event loop if a browser test ran in it earlier.
         ThreadPoolExecutor(1) as thread,
     ):
         awaited = aio.Client(endpoints, **access)
@@ -125,12 +127,13 @@ def test_another_authority(
 
 
 @pytest.mark.skipif(WHY_NO_WALL_CLOCK is not None, reason=str(WHY_NO_WALL_CLOCK))
-def test_wrong_clocks(
+def test_certificates_keep_working_when_a_clock_is_wrong(
     processes: Processes, secure_directory: Path, tmp_path: Path
 ) -> None:
     """
-    What a node makes while its clock is ahead is good for the others, and later. It
-    does without certificates that have expired, and makes its own anew.
+    A certificate that a node issues while its clock is ahead is valid for the other
+    nodes, and stays valid later. The node ignores expired certificates, and reissues
+    its own.
     """
     public = Authority("public")
     (secure_directory / "http.pem").touch(0o600)

@@ -1,4 +1,4 @@
-"""A cluster becomes secure, and what it was, while clients go on."""
+"""Turning security on and off again while clients keep working."""
 
 from __future__ import annotations
 
@@ -34,10 +34,12 @@ def restart_all(nodes: Sequence[Node], *options: str) -> None:
 
 
 @pytest.mark.usefixtures("speaking_tls")
-def test_there_and_back(processes: Processes, secure_directory: Path) -> None:
+def test_security_can_be_turned_on_and_off_under_load(
+    processes: Processes, secure_directory: Path
+) -> None:
     """
-    In two rounds of restarts each way nobody has to wait longer than for a new leader,
-    and everybody reads what was written.
+    Each direction takes two rolling restarts. No client waits longer than for an
+    election, and every client reads what was written.
     """
     nodes = processes.cluster(3)
     secure = ("--secure", str(secure_directory))
@@ -56,7 +58,7 @@ def test_there_and_back(processes: Processes, secure_directory: Path) -> None:
     assert clients.longest_gap() < ONE_ELECTION
 
 
-#: Runs a node that logs five times a second what others log once a day.
+#: Runs a node that logs its daily messages five times a second.
 HASTY = (
     sys.executable,
     "-c",
@@ -67,8 +69,10 @@ HASTY = (
 )
 
 
-def test_who_has_not_changed(processes: Processes, secure_directory: Path) -> None:
-    """Each day the log names those who still come without TLS."""
+def test_log_names_clients_that_still_connect_without_tls(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """The message is repeated every day."""
     options = ("--secure", str(secure_directory), "--insecure-too")
     node = processes.start("node0", options=options, prefix=HASTY)
     said = "the client at 127.0.0.1 still connects without TLS"
@@ -76,7 +80,7 @@ def test_who_has_not_changed(processes: Processes, secure_directory: Path) -> No
 
 
 def plain(node: Node) -> bytes:
-    """Return what a node answers to a client without TLS."""
+    """Return a node's response to a client without TLS."""
     with socket.create_connection(("127.0.0.1", node.http_port), 10) as connection:
         head = b"GET /status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
         connection.sendall(head)

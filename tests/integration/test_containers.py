@@ -1,8 +1,8 @@
 """
-The commands of ``conf/README.rst`` for containers, with a new address at each start.
+The container commands in ``conf/README.rst``, with a new address at each start.
 
-Neither Docker nor Kubernetes is needed: :class:`Runtime` does what their commands mean.
-Like them it tries nothing twice, so the page has to say when to wait.
+Neither Docker nor Kubernetes is needed, because :class:`Runtime` emulates their
+commands. Like them, it never retries, so the README has to say when to wait.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs namespaces of Linux"),
 ]
 
-#: Nodes that find each other, and import all of hraftd, on a machine that is busy.
+#: Seconds for nodes to import hraftd and find each other on a busy machine.
 LONG = 60.0
 
 
 class Runtime:
-    """What the files in ``conf/`` describe, and the commands that change it."""
+    """Emulates the deployments in ``conf/`` and the commands that change them."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -86,7 +86,8 @@ class Runtime:
             case ["kubectl", "delete", "pvc", volume]:
                 shutil.rmtree(self._find(volume.removeprefix("data-")).data)
             case ["kubectl", "create", "secret", "generic", _, source]:
-                # The files are behind a link, in a directory that all could change.
+                # The files are reached through a symlink, in a world-writable
+                # directory.
                 source = source.removeprefix("--from-file=")
                 shutil.copytree(self._folder / source, self._secret / "..1")
                 for file in (self._secret / "..1").iterdir():
@@ -118,7 +119,7 @@ class Runtime:
         container.start()
 
     def _scale(self, count: int) -> None:
-        """Have that many pods: the newest ones go first."""
+        """Scale to this many pods, removing the newest first."""
         [container] = self._nodes["template"]["spec"]["containers"]
         while len(self._pods) > count:
             self._pods.pop().stop()
@@ -153,7 +154,7 @@ def is_ready(container: Container) -> bool:
 
 
 def status(container: Container) -> dict[str, Any]:
-    """Return what a node says of itself; empty if it does not answer."""
+    """Return a node's status, or an empty dict if it does not respond."""
     asked = container.run(
         *("python3", "-c"),
         "import urllib.request as u;"
@@ -183,17 +184,19 @@ def until_together(containers: Sequence[Container]) -> str:
 
 
 def typed() -> dict[str, list[str]]:
-    """Return the commands of the page for Docker, Kubernetes, and for a secret."""
+    """Return the README's commands for Docker, Kubernetes and the secret."""
     _, text = text_of("conf/README.rst").split("\nContainers\n---")
     parts = re.split(r"^\*\*(Kubernetes|With passwords)", text, flags=re.M)[::2]
     lines = [[one.line for one in commands(part)] for part in parts]
     return dict(zip(("docker", "kubernetes", "secret"), lines, strict=True))
 
 
-def test_docker(runtime: Runtime) -> None:
+def test_docker_cluster_is_healthy_and_survives_a_full_restart(
+    runtime: Runtime,
+) -> None:
     """
-    A node is process 1, stops when it is told to, and is healthy. All nodes find each
-    other after all have stopped.
+    Each node runs as process 1 and stops on request. The nodes find each other again
+    after all of them have stopped.
     """
     for line in typed()["docker"]:
         runtime.type(line)
@@ -215,8 +218,7 @@ def test_docker(runtime: Runtime) -> None:
         assert "Traceback" not in container.log
 
 
-def test_kubernetes(runtime: Runtime) -> None:
-    """Of five nodes, one is taken away."""
+def test_kubernetes_cluster_scales_down_from_five_nodes(runtime: Runtime) -> None:
     for line in typed()["kubernetes"]:
         if "scale" in line:
             runtime.type("kubectl scale statefulset/hraftd --replicas 5")
@@ -225,7 +227,7 @@ def test_kubernetes(runtime: Runtime) -> None:
     until_together(runtime.containers[:4])
 
 
-def test_secret(runtime: Runtime) -> None:
+def test_kubernetes_secret_makes_the_cluster_secure(runtime: Runtime) -> None:
     runtime.type(f"{command('hraftd')} secure secure")
     for line in [*typed()["secret"], *typed()["kubernetes"][:3]]:
         runtime.type(line)

@@ -17,11 +17,8 @@ if TYPE_CHECKING:
     from tests.nodes import Processes
 
 
-def test_five_bear_two_failures(processes: Processes) -> None:
-    """
-    Five nodes work without two; without three, they read, and say that they cannot
-    write, in bounded time.
-    """
+def test_five_nodes_tolerate_two_failures_but_not_three(processes: Processes) -> None:
+    """With three nodes down, reads work and writes are refused in bounded time."""
     nodes = processes.cluster(5)
     write(nodes, alive="five")
     for node in nodes[:2]:
@@ -36,7 +33,7 @@ def test_five_bear_two_failures(processes: Processes) -> None:
     began = time.monotonic()
     first = leader.set(alive="two")
     assert first.status in (503, 504)
-    # The limit for a write is ten seconds; it is over when the leader steps down.
+    # A write times out after ten seconds, or fails earlier if the leader steps down.
     assert time.monotonic() - began < 9
     if first.status == 504:
         assert first.content["outcome"] == "unknown"
@@ -54,8 +51,8 @@ def test_five_bear_two_failures(processes: Processes) -> None:
     write(nodes[2:], alive="three again")
 
 
-def test_batched_writes_survive_the_death_of_leaders(processes: Processes) -> None:
-    """None is lost, and none is applied twice when its client retries it."""
+def test_batched_writes_survive_leader_crashes(processes: Processes) -> None:
+    """No write is lost, and none is applied twice when its client retries it."""
     nodes = processes.cluster(3)
     with Counters(nodes) as counters:
         for _ in range(3):

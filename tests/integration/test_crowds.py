@@ -1,4 +1,4 @@
-"""Many clients that want something slow at the same moment, and one that does not."""
+"""A burst of expensive requests does not starve a client with a cheap one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CROWD = 300
 
 
 def hello() -> bytes:
-    """Return how a client begins TLS; the curve makes it slow for the node."""
+    """Return a TLS ClientHello with a curve that is expensive for the node."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_ecdh_curve("secp384r1")
     sent = ssl.MemoryBIO()
@@ -32,10 +32,9 @@ def hello() -> bytes:
 
 @pytest.mark.skipif(sys.platform == "win32", reason="cannot stop a process for a while")
 @pytest.mark.parametrize("kind", ["requests", "handshakes"])
-def test_a_crowd(
+def test_read_is_served_before_most_of_a_burst_of_slow_work(
     processes: Processes, request: pytest.FixtureRequest, kind: str
 ) -> None:
-    """Whoever reads a key is answered before most of the others."""
     if kind == "handshakes":
         request.getfixturevalue("speaking_tls")
         directory = request.getfixturevalue("secure_directory")

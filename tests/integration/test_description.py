@@ -1,10 +1,9 @@
 """
-The OpenAPI document, held against a running node by schemathesis.
+Checks a running node against the OpenAPI document, using schemathesis.
 
-Requests are made up from the document: such as it says one may make, and such as it
-says one may not. Each answer has to be one that the document describes: status,
-headers, Content-Type and JSON. What is asked is decided by the document alone, so that
-a route is tested as soon as it is in there.
+Both valid and invalid requests are generated from the document. The status, headers,
+Content-Type and JSON of each response must match the document. The requests depend on
+the document alone, so a route is tested as soon as it is documented.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-# What they import takes longer than many tests do, so they are no plugin of pytest's.
+# These are slow to import, so they are not loaded as pytest plugins.
 schemathesis = pytest.importorskip("schemathesis")
 requests = pytest.importorskip("requests")
 
@@ -34,16 +33,16 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-#: Requests of each kind, and what is left of them when so many seconds are over since
-#: the first: a machine that has much else to do should not spend minutes on this.
+#: The number of requests of each kind, which drops to EXAMPLES_LATER after SECONDS, so
+#: that a busy machine does not spend minutes on this.
 EXAMPLES = 8
 SECONDS = 10.0
 EXAMPLES_LATER = 2
 
-#: An answer of theirs does not end.
+#: Routes whose responses are endless streams.
 ENDLESS = {"/events", "/watch", "/v3/watch"}
 
-#: Nothing that is made up is a backup, or a request that etcd knows.
+#: Generated data is never a valid backup or etcd request.
 NOT_MADE_UP = ("/restore", "/v3/")
 
 CHECKS = [
@@ -58,7 +57,7 @@ MODES = [schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGAT
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sequence[Node]]:
-    """Run a node that leads, and one that never will: it has no vote."""
+    """Run a leader, and a non-voting node that can never become the leader."""
     processes = Processes(tmp_path_factory.mktemp("description"))
     try:
         leader = processes.start("node0", options=["--inmem"])
@@ -73,7 +72,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sequence[Node]]:
 
 @pytest.fixture(scope="module")
 def began(pair: Sequence[Node]) -> float:
-    """Return when the first question was asked."""
+    """Return the time of the first request."""
     return time.monotonic()
 
 
@@ -83,14 +82,14 @@ def enough(began: float) -> int:
 
 
 def asked() -> Iterator[Any]:
-    """Yield all that may be asked for, but for what never ends, rightly and wrongly."""
+    """Yield each non-streaming operation, for valid and for invalid requests."""
     load_all_checks()
     for found in schemathesis.openapi.from_dict(DESCRIPTION).get_all_operations():
         operation = found.ok()
         path = DESCRIPTION["paths"][operation.path]
         described = {*path, *path[operation.method]}
         for mode in MODES:
-            # Nothing can be wrong with a request that has nothing to say.
+            # A request without parameters or a body cannot be invalid.
             may_be_wrong = described & {"parameters", "requestBody"}
             name = f"{operation.method.upper()} {operation.path} {mode.value}"
             if operation.path not in ENDLESS and (mode is MODES[0] or may_be_wrong):
@@ -98,7 +97,7 @@ def asked() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize(("operation", "mode"), list(asked()))
-def test_answers_are_as_described(
+def test_responses_match_the_openapi_document(
     operation: Any,
     mode: Any,
     pair: Sequence[Node],
@@ -106,8 +105,8 @@ def test_answers_are_as_described(
     request: pytest.FixtureRequest,
 ) -> None:
     """
-    Whatever one asks for, as it may be asked for or not, at a leader and at a node that
-    does not lead: the answer is one that the document describes, and never a 500.
+    For valid and invalid requests, on the leader and on another node, the response
+    matches the document and is never a 500.
     """
     nobody = f"127.0.0.1:{free_port()}"
     codes: set[int] = set()
@@ -123,7 +122,7 @@ def test_answers_are_as_described(
     @given(case=operation.as_strategy(generation_mode=mode))
     def ask(case: Any) -> None:
         if operation.path == "/join" and isinstance(case.body, dict):
-            # To look for a host of any name takes long, and would be rude.
+            # Resolving arbitrary host names would be slow and impolite.
             case.body |= {"addr": nobody} if "addr" in case.body else {}
         for node in pair:
             response = case.call(
@@ -139,16 +138,14 @@ def test_answers_are_as_described(
         assert codes - {400}, "nothing that one may ask for is understood"
 
 
-def test_the_document_is_served(pair: Sequence[Node]) -> None:
-    """Word for word."""
+def test_openapi_document_is_served_unchanged(pair: Sequence[Node]) -> None:
     for node in pair:
         response = requests.get(f"http://{node.http}/openapi.json", timeout=15)
         assert response.headers["Content-Type"] == "application/json"
         assert response.json() == json.loads(json.dumps(DESCRIPTION))
 
 
-def test_the_endless_answer(pair: Sequence[Node]) -> None:
-    """A watch is answered with what the document says."""
+def test_watch_stream_matches_the_openapi_document(pair: Sequence[Node]) -> None:
     content = DESCRIPTION["paths"]["/watch"]["get"]["responses"]["200"]["content"]
     for node in pair:
         with requests.get(

@@ -1,4 +1,4 @@
-"""A node that may open few files, and clients that would take them all."""
+"""A node with few file descriptors, and clients that try to use them all."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 if sys.platform != "win32":
     import resource
 
-#: What the queue of a port takes while the node accepts nobody.
+#: Connections that fit in a port's backlog while the node is not accepting.
 BURST = 48
 
 
 @pytest.fixture(params=["plain", "secure"])
 def few(processes: Processes, request: pytest.FixtureRequest) -> Node:
-    """Start a node that may open 48 files, which is the least."""
+    """Start a node that may open only 48 files, which is the minimum."""
     if sys.platform == "win32":
         pytest.skip("Windows has no such limit")
     secure = []
@@ -43,14 +43,14 @@ def few(processes: Processes, request: pytest.FixtureRequest) -> Node:
 
 
 def connect(clients: ExitStack, port: int, count: int) -> None:
-    """Open idle connections, for as long as the clients are there."""
+    """Open idle connections, which stay open until ``clients`` is closed."""
     for _ in range(count):
         client = socket.create_connection(("localhost", port), timeout=10)
         clients.enter_context(client)
 
 
 def still_works(node: Node) -> None:
-    """Check that the node serves a client, and has not missed a descriptor."""
+    """Check that the node serves a client and never ran out of descriptors."""
     value = "x" * 1_000_000
     assert node.set(large=value).status == 200
     node.learns("large", value)
@@ -61,16 +61,15 @@ def still_works(node: Node) -> None:
     assert "Too many open files" not in node.log
 
 
-def test_idle_clients(few: Node) -> None:
-    """With many more idle connections than descriptors, the disk still works."""
+def test_idle_connections_leave_enough_descriptors_for_the_disk(few: Node) -> None:
     with ExitStack() as clients:
         for port in (few.http_port, few.raft_port):
             connect(clients, port, 64)
         still_works(few)
 
 
-def test_all_at_once(few: Node) -> None:
-    """So it does when the node finds all of them in one step."""
+def test_burst_of_connections_leaves_enough_descriptors_for_the_disk(few: Node) -> None:
+    """The node finds all the connections waiting in one reactor turn."""
     with ExitStack() as clients:
         with few.standing_still():
             for port in (few.http_port, few.raft_port):
@@ -78,11 +77,12 @@ def test_all_at_once(few: Node) -> None:
         still_works(few)
 
 
-def test_a_reactor_that_watches_few(processes: Processes) -> None:
-    """The node serves others beside more idle clients than select() can watch."""
+def test_node_survives_more_idle_clients_than_select_can_watch(
+    processes: Processes,
+) -> None:
     node = processes.prepare("node0")
     if sys.platform != "win32":
-        # Windows has no other, and macOS uses it unless it is told otherwise.
+        # Windows has only this reactor, and macOS uses it by default.
         _, *arguments = node.arguments()
         node.line = [command("twistd"), "-n", "--pidfile=", "--reactor=select"]
         node.line += ["hraftd", *arguments]

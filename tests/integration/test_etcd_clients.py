@@ -1,4 +1,4 @@
-"""Programs that were written for etcd's JSON API use a node without a change."""
+"""Clients written for etcd's JSON API work with hraftd unchanged."""
 
 from __future__ import annotations
 
@@ -25,8 +25,9 @@ except ImportError:
 pytestmark = pytest.mark.skipif(etcd3 is None, reason='pip install ".[slow]"')
 
 
-def test_etcd3_py(trio: list[Node]) -> None:
-    """Keys, a transaction, a lease that is kept alive, and a watch."""
+def test_etcd3_py_can_use_keys_transactions_leases_and_watches(
+    trio: list[Node],
+) -> None:
     client = etcd3.Client("127.0.0.1", trio[1].http_port, timeout=20)
     events = []
     watcher = client.Watcher(key="t/", prefix=True)
@@ -53,8 +54,7 @@ def test_etcd3_py(trio: list[Node]) -> None:
     watcher.stop()
 
 
-def test_etcd3gw(trio: list[Node]) -> None:
-    """The methods that OpenStack's programs call."""
+def test_etcd3gw_methods_used_by_openstack_work(trio: list[Node]) -> None:
     client = etcd3gw.client("127.0.0.1", trio[2].http_port, api_path="/v3/", timeout=20)
     assert client.status()["version"]
     client.put("g/a", "1")
@@ -93,8 +93,7 @@ def test_etcd3gw_watch_receives_a_burst(trio: list[Node]) -> None:
     assert [event["kv"]["value"] for event in events] == [*values, b"later"]
 
 
-def test_tooz(trio: list[Node]) -> None:
-    """Members at all nodes take turns with one lock."""
+def test_tooz_lock_is_exclusive_across_nodes(trio: list[Node]) -> None:
     is_taken = threading.Lock()
 
     def work(number: int) -> int:

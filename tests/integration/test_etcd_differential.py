@@ -33,13 +33,13 @@ pytestmark = pytest.mark.skipif(
     reason="install etcd (Debian: apt-get install etcd-server)",
 )
 
-#: A run has so many rounds of so many requests. Watches end with their round.
+#: The size of a run. Each watch lasts for one round.
 ROUNDS = 10
 REQUESTS_PER_ROUND = 100
 
 EVERYTHING = {"key": b"\0", "range_end": NO_END}
 
-#: Both servers refuse these ranges, each in its own words.
+#: Both servers refuse these ranges, with different messages.
 MALFORMED = (
     *(b"{", b"[]", b'{"key": "YQ"}', b'{"key": "-_8="}', b'{"key": 1}'),
     *(
@@ -114,7 +114,9 @@ def pair(processes: Processes, etcd_port: int) -> Iterator[Pair]:
 
 
 @pytest.mark.parametrize("run", range(3))
-def test_random_requests(pair: Pair, run: int) -> None:
+def test_random_requests_get_the_same_responses_as_from_etcd(
+    pair: Pair, run: int
+) -> None:
     random = Random(f"{SEED}/{run}")
     generator = Generator(random)
     errors: Counter[str | None] = Counter()
@@ -135,7 +137,7 @@ def test_random_requests(pair: Pair, run: int) -> None:
     assert events > 500
 
 
-def test_malformed_requests_and_documented_differences(pair: Pair) -> None:
+def test_malformed_requests_fail_and_documented_differences_remain(pair: Pair) -> None:
     """If one of the differences is gone, remove it from the documentation too."""
     pair.compare("kv/put", {"key": b"a"})
     servers = pair.etcd, pair.hraftd

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from tests.etcd_json import Message
     from tests.nodes import Node, Processes
 
-#: Seconds of the lease that is kept alive: more than an election, less than the test.
+#: The TTL of the renewed lease in seconds: longer than an election, shorter than the
+#: test.
 TTL = 5
 
 COUNTER = {"key": "counter"}
@@ -43,7 +44,8 @@ class Holder:
         self._stopping = Event()
         self._thread = Thread(target=self._run)
         self._error = ""
-        #: When each round ended in which the keepalive and the write were answered.
+        #: The end time of each round in which the keepalive and the write were
+        #: answered.
         self.rounds: list[float] = []
         #: The increments that were acknowledged, and those with an unknown outcome.
         self.increments = self.unknown = 0
@@ -114,10 +116,10 @@ def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
 
 @pytest.mark.parametrize("released", ["0.3.0"], indirect=True)
 @pytest.mark.parametrize("leading", ["old", "new"])
-def test_writes_and_leases_while_the_last_old_member_restarts(
+def test_writes_and_leases_survive_upgrading_the_last_old_member(
     processes: Processes, released: Path, leading: str
 ) -> None:
-    """A lease that 0.3.0 granted lives as long as it is renewed, and no other does."""
+    """A lease granted by 0.3.0 lives while it is renewed, and expires otherwise."""
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     first, second, last = nodes
     upgrade(first)
@@ -135,7 +137,7 @@ def test_writes_and_leases_while_the_last_old_member_restarts(
             for holder in holders:
                 holder.until_more()
 
-        # The old member has had no request of this API, so it deletes no such keys.
+        # The old member has received no etcd request, so it does not delete these keys.
         abandon_lease(first)
         check_progress()
         last.stop()

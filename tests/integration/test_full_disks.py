@@ -1,4 +1,4 @@
-"""A cluster whose disks are all full starts, and takes deletes until it has room."""
+"""A cluster with full disks still starts, and accepts deletes to free space."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _wait_for_reserve(disk: SmallDisk) -> None:
 
 @pytest.fixture
 def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
-    """Start three nodes; return the disk of each, on which there is a reserve."""
+    """Start three nodes, and return their disks once each has a reserve."""
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
     with ExitStack() as stack:
@@ -52,8 +52,10 @@ def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
         processes.end()
 
 
-def test_full_disks(processes: Processes, disks: dict[str, SmallDisk]) -> None:
-    """Nobody has to find room first: each node gives up what it has kept."""
+def test_cluster_with_all_disks_full_starts_by_using_its_reserves(
+    processes: Processes, disks: dict[str, SmallDisk]
+) -> None:
+    """The operator does not have to free any space first."""
     nodes = processes.nodes
     write(nodes, some="where")
     for node in nodes:
@@ -76,12 +78,12 @@ def test_full_disks(processes: Processes, disks: dict[str, SmallDisk]) -> None:
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-def test_some_full_disks(
+def test_nodes_with_full_disks_rejoin_once_space_is_freed(
     processes: Processes, disks: dict[str, SmallDisk], is_leader: bool
 ) -> None:
     """
-    Nodes that a supervisor starts again and again are back when there is room, whatever
-    the others have written meanwhile. A leader lets one of them lead.
+    Nodes that a supervisor keeps restarting come back once there is space, whatever the
+    others have written meanwhile. The leader can then hand over to one of them.
     """
     nodes = processes.nodes
     leader = leader_among(nodes)
@@ -121,10 +123,10 @@ def test_some_full_disks(
     until_level(nodes)
 
 
-def test_full_of_its_own_data(processes: Processes) -> None:
+def test_deletes_and_a_snapshot_free_a_disk_full_of_keys(processes: Processes) -> None:
     """
-    Deletes and a snapshot make room again, however often the node has to start, and
-    however many snapshots were refused before.
+    That works however often the node has to restart, and however many snapshots were
+    refused before.
     """
     if (missing := why_no_small_disk()) is not None:
         pytest.skip(missing)
@@ -138,7 +140,7 @@ def test_full_of_its_own_data(processes: Processes) -> None:
         numbers = count()
 
         def ask(method: str, path: str, content: object = None) -> Answer | None:
-            """Ask the node, which a supervisor starts again."""
+            """Send a request, restarting the node as a supervisor would."""
             if not node.is_running:
                 node.start()
             with suppress(OSError):

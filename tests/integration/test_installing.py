@@ -26,8 +26,7 @@ def python(directory: Path, program: str) -> str:
 
 
 @pytest.mark.skipif(not (ROOT / "setup.py").exists(), reason="needs the checkout")
-def test_editable(tmp_path: Path) -> None:
-    """After ``pip install -e .``, the plugin of the checkout is one of Twisted's."""
+def test_twisted_finds_the_plugin_after_an_editable_install(tmp_path: Path) -> None:
     pytest.importorskip("setuptools", reason="needs setuptools to build with")
     checkout, site = tmp_path / "checkout", tmp_path / "site"
     checkout.mkdir()

@@ -1,4 +1,4 @@
-"""How nodes become members, and how they do not."""
+"""How nodes join a cluster, and when they are refused."""
 
 from __future__ import annotations
 
@@ -16,19 +16,18 @@ if TYPE_CHECKING:
 
 
 def members_of(node: Node) -> list[tuple[str, str, str]]:
-    """Return what a node knows of its cluster: ids, addresses, who votes."""
+    """Return the id, address and suffrage of each member that a node knows."""
     return [
         (member["id"], member["raft"], member["suffrage"])
         for member in node.status()["members"]
     ]
 
 
-def test_joiner_comes_first(processes: Processes) -> None:
+def test_joiner_keeps_retrying_until_its_target_is_up(processes: Processes) -> None:
     """
-    A joiner that is up before the server it joins goes on trying, and says so.
+    The joiner logs that it is waiting only once, not on every attempt.
 
-    It says it once, not each time it tries, and never begins a cluster of its own. The
-    first of those that it is to ask never answers at all.
+    It never creates a cluster of its own. The first of its addresses never responds.
     """
     dead = f"localhost:{free_port()}"
     node0 = processes.prepare("node0")
@@ -47,11 +46,11 @@ def test_joiner_comes_first(processes: Processes) -> None:
     until(lambda: node1.log.count("joined cluster") == 1, "and then says that it has")
 
 
-def test_two_clusters_do_not_mix(processes: Processes) -> None:
+def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
     """
-    A node of another cluster, at an address that a cluster expects, is refused.
+    The foreign node runs at an address where the cluster expects a member.
 
-    Both sides say so, once and not with every attempt; neither is harmed.
+    Both sides log this once, not on every attempt, and neither is harmed.
     """
     node0 = processes.start("node0")
     node1 = processes.start("node1", join=[node0.http])
@@ -68,7 +67,7 @@ def test_two_clusters_do_not_mix(processes: Processes) -> None:
     refusal = f"node1 belongs to cluster {theirs}, not to {ours}"
     until(lambda: refusal in node0.log, "node0 hears why")
     until(lambda: refusal in stranger.log, "the stranger tells")
-    # Time for more attempts; the links try again each second at most.
+    # Allow time for more attempts; the links retry at least once a second.
     attempts = time.monotonic() + 2.5
     until(lambda: time.monotonic() > attempts)
     assert node0.log.count(refusal) == 1
@@ -77,12 +76,13 @@ def test_two_clusters_do_not_mix(processes: Processes) -> None:
     assert stranger.leads()
     assert stranger.get("whose") == "its own"
     assert node0.get("whose") is None
-    # It may not notice, but for this line, that its own cluster dials it elsewhere.
+    # Without this log line, nobody might notice that its own cluster dials another
+    # address.
     assert "the cluster knows node1 by the Raft address" in stranger.log
 
 
-def test_removed_while_it_was_off(processes: Processes) -> None:
-    """A node that is back while the leader still sends to it joins again."""
+def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> None:
+    """It comes back while the leader is still sending to it."""
     nodes = processes.cluster(3)
     leader = leader_among(nodes)
     back = next(node for node in nodes if node is not leader)
@@ -95,8 +95,9 @@ def test_removed_while_it_was_off(processes: Processes) -> None:
     until(back.is_voter, "it has its vote")
 
 
-def test_join_that_comes_late(processes: Processes) -> None:
-    """A node that has begun a cluster of its own says how to join another one."""
+def test_node_with_its_own_cluster_explains_how_to_join_another(
+    processes: Processes,
+) -> None:
     first, second = nodes = [processes.start(name) for name in ("node0", "node1")]
     for node in nodes:
         until(node.leads, "it leads")
@@ -111,11 +112,13 @@ def test_join_that_comes_late(processes: Processes) -> None:
     assert len(members_of(first)) == 2
 
 
-def test_removed_and_all_others_moved(processes: Processes) -> None:
+def test_isolated_removed_node_suggests_join_before_recover(
+    processes: Processes,
+) -> None:
     """
-    A member that can ask nobody does not know that it was removed.
+    A member that cannot reach any other does not know that it was removed.
 
-    So it names that possibility before the last resort, as ``hraftd recover`` does.
+    So it mentions that possibility before the last resort, as ``hraftd recover`` does.
     """
     nodes = processes.cluster(3)
     removed, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))
@@ -149,7 +152,7 @@ def test_removed_and_all_others_moved(processes: Processes) -> None:
     removed.learns("still", "here")
 
 
-def test_needed_for_a_majority(processes: Processes) -> None:
+def test_removal_that_would_lose_the_majority_is_refused(processes: Processes) -> None:
     nodes = processes.cluster(3)
     down, needed, leader = sorted(nodes, key=lambda node: node is leader_among(nodes))
     down.kill()
@@ -162,8 +165,8 @@ def test_needed_for_a_majority(processes: Processes) -> None:
     assert leader.ask("DELETE", f"/nodes/{needed.id}").status == 200
 
 
-def test_removed_long_ago(processes: Processes) -> None:
-    """A member that nobody tells of its removal asks why it has no leader."""
+def test_node_that_missed_its_removal_finds_out_by_asking(processes: Processes) -> None:
+    """Nobody notifies it, so it asks the others why it has no leader."""
     nodes = processes.cluster(3)
     removed, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))
     removed.join = ()

@@ -1,4 +1,4 @@
-"""A log that cannot be written does not hold up a node, and a log file can be moved."""
+"""A blocked log does not stall a node, and log files can be rotated."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def full_pipe(tmp_path: Path) -> Iterator[tuple[str, int]]:
 
 
 def reader(descriptor: int) -> Callable[[], str]:
-    """Return a function that returns all that has come from a descriptor so far."""
+    """Return a function that returns everything read from a descriptor so far."""
     pieces: list[bytes] = []
 
     def read() -> str:
@@ -67,11 +67,10 @@ def is_served_and_stops(node: Node) -> None:
     assert time.monotonic() - began < STOP_SECONDS
 
 
-def test_stuck_reader(processes: Processes, full_pipe: tuple[str, int]) -> None:
-    """
-    The node runs, though nobody reads its log. When somebody does, the log says how
-    many lines are missing.
-    """
+def test_blocked_log_drops_lines_and_reports_how_many(
+    processes: Processes, full_pipe: tuple[str, int]
+) -> None:
+    """The node keeps running while nobody reads its log."""
     name, descriptor = full_pipe
     node = processes.prepare("node0")
     log_to(node, name)
@@ -94,8 +93,8 @@ def test_stuck_reader(processes: Processes, full_pipe: tuple[str, int]) -> None:
     assert node.ended() == TERMINATED
 
 
-def test_paused_terminal(processes: Processes) -> None:
-    """Ctrl-S pauses what one sees of a node, and not the node."""
+def test_paused_terminal_does_not_pause_the_node(processes: Processes) -> None:
+    """Ctrl-S pauses only the output."""
     # Windows has no such module.
     from termios import TCOOFF, TCOON, tcflow
 
@@ -119,8 +118,7 @@ def test_paused_terminal(processes: Processes) -> None:
     os.close(there)
 
 
-def test_reader_that_is_gone(processes: Processes) -> None:
-    """A node whose terminal was closed goes on without one."""
+def test_node_keeps_running_after_its_terminal_is_closed(processes: Processes) -> None:
     here, there = os.openpty()
     node = processes.prepare("node0")
     log_to(node, os.ttyname(there))
@@ -131,10 +129,10 @@ def test_reader_that_is_gone(processes: Processes) -> None:
     is_served_and_stops(node)
 
 
-def test_log_file_that_is_moved(processes: Processes) -> None:
+def test_log_file_is_rotated_by_sighup_and_sigusr1(processes: Processes) -> None:
     """
-    ``logrotate`` moves the log file, and sends SIGHUP; SIGUSR1 lets the node itself
-    begin a new one.
+    ``logrotate`` moves the log file and sends SIGHUP. On SIGUSR1, the node rotates the
+    file itself.
     """
     node = processes.prepare("node0")
     file, old = node.directory / "file", node.directory / "old"
@@ -154,8 +152,8 @@ def test_log_file_that_is_moved(processes: Processes) -> None:
     assert node.log == ""
 
 
-def test_audit_log_that_is_moved(processes: Processes) -> None:
-    """It is opened again like the log, and has the last write before a stop."""
+def test_audit_log_is_reopened_after_rotation(processes: Processes) -> None:
+    """It also contains the last write before a shutdown."""
     node = processes.start("node0", options=["--audit-log", "audit"])
     file, old = node.directory / "audit", node.directory / "old"
     until(node.leads, "it leads")
@@ -175,8 +173,7 @@ def test_audit_log_that_is_moved(processes: Processes) -> None:
     assert "secret" not in old.read_text() + file.read_text()
 
 
-def test_reason_of_a_failed_start(processes: Processes) -> None:
-    """It is logged whatever the level."""
+def test_failed_start_is_logged_at_any_log_level(processes: Processes) -> None:
     node = processes.start("node0", options=["--log-level", "critical"])
     second = processes.prepare("node1", options=node.options)
     second.http_port = node.http_port

@@ -17,7 +17,7 @@ def _members(node: Node) -> set[str]:
 
 
 def _remove(nodes: list[Node], leaving: Node) -> None:
-    """Remove a node from the cluster of these, and take it out of the list."""
+    """Remove a node from the cluster and from the list."""
     answer = ask_leader(nodes, "DELETE", f"/nodes/{leaving.id}")
     assert answer.status == 200, answer
     nodes.remove(leaving)
@@ -26,11 +26,12 @@ def _remove(nodes: list[Node], leaving: Node) -> None:
     )
 
 
-def test_one_to_five_to_three_under_load(processes: Processes) -> None:
+def test_cluster_grows_to_five_and_shrinks_to_three_under_load(
+    processes: Processes,
+) -> None:
     """
-    A cluster grows from one to five and shrinks to three while clients write; its
-    leader is removed on the way. No answered write is lost, and at no time is there
-    none that succeeds for longer than an election takes.
+    The leader is among the removed nodes. No acknowledged write is lost, and writes
+    never pause for longer than an election.
     """
     first = processes.start("node0")
     everyone = [first] + [
@@ -54,7 +55,7 @@ def test_one_to_five_to_three_under_load(processes: Processes) -> None:
         lambda: all(_members(node) == {one.id for one in nodes} for node in nodes),
         "three are left",
     )
-    # Who was removed may run on: it disturbs nobody.
+    # A removed node may keep running without disturbing the cluster.
     term = leader_among(nodes).status()["term"]
     write(nodes, still="here")
     assert leader_among(nodes).status()["term"] == term
@@ -62,8 +63,10 @@ def test_one_to_five_to_three_under_load(processes: Processes) -> None:
     assert clients.longest_gap() < ONE_ELECTION
 
 
-def test_who_is_forgotten(processes: Processes) -> None:
-    """A fourth node replaces a dead voter, but a dead copy without a vote stays."""
+def test_dead_voter_is_replaced_but_dead_read_replica_is_kept(
+    processes: Processes,
+) -> None:
+    """A fourth node replaces the dead voter; a dead non-voting member stays."""
     votes = ("--dead-after", "1s", "--forget-after", "1s")
     nodes = processes.cluster(3, options=votes)
     dead, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))
@@ -79,10 +82,12 @@ def test_who_is_forgotten(processes: Processes) -> None:
     write([*others, newcomer], still="here")
 
 
-def test_rolling_restart_under_load(processes: Processes) -> None:
+def test_rolling_restart_under_load_needs_no_election_timeout(
+    processes: Processes,
+) -> None:
     """
-    All nodes are restarted, one after the other, the leader too, while clients write;
-    the leader hands over first, so that clients need not wait for an election.
+    All nodes are restarted in turn while clients write. The leader hands over first, so
+    that clients need not wait for an election.
     """
     nodes = processes.cluster(3, options=("--on-follower", "forward"))
     with Clients(nodes, seed=2) as clients:
@@ -98,6 +103,6 @@ def test_rolling_restart_under_load(processes: Processes) -> None:
             clients.until_more(50)
     judge(clients, nodes)
     assert clients.longest_gap() < ONE_ELECTION
-    # No request was answered "maybe"; those that got no answer at all met a port that
-    # nobody listened on.
+    # No response reported an unknown outcome. Requests without a response found the
+    # port closed.
     assert 504 not in clients.statuses

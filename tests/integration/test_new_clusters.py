@@ -1,4 +1,4 @@
-"""Clients that go on when a cluster is lost, and a new one takes its place."""
+"""Clients keep working when a lost cluster is replaced by a new one."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ def token_of(client: Client) -> int:
         return lock.token
 
 
-def test_a_new_cluster_from_a_backup(processes: Processes) -> None:
+def test_restored_cluster_continues_after_the_old_indexes(processes: Processes) -> None:
     """
-    It goes on behind the last index that clients of the old one know, on all nodes and
-    when they start again; so they take nothing new for what they had.
+    All nodes do so, even after a restart, so clients of the old cluster never
+    mistake a new value for one they have seen.
     """
     old = processes.start("old")
     backup = BytesIO()
@@ -61,7 +61,8 @@ def test_a_new_cluster_from_a_backup(processes: Processes) -> None:
             next(changes)
         ran = client.update("color", lambda color: f"dark {color}")
 
-        # A second restore, of a state with the same indexes, goes on as well.
+        # A second restore, of a state with the same indexes, also moves the indexes
+        # forward.
         backup = BytesIO()
         client.backup(backup.write)
         backup.seek(0)
@@ -79,8 +80,10 @@ def test_a_new_cluster_from_a_backup(processes: Processes) -> None:
         assert seen.headers["etag"] == f'"{index}"'
 
 
-def test_a_node_from_an_old_copy(processes: Processes, tmp_path: Path) -> None:
-    """What clients know of lost entries is no index of later ones."""
+def test_node_started_from_an_old_copy_never_reuses_an_index(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """Clients may still know the indexes of the lost entries."""
     nodes: list[Node] = processes.cluster(3)
     left = nodes[0]
     with Client(left.http) as client:

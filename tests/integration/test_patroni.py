@@ -1,7 +1,7 @@
 """
 Patroni, unchanged, keeps PostgreSQL available on a secure cluster of three nodes.
 
-Never may two PostgreSQL servers be primaries, whatever becomes of the nodes.
+There must never be two PostgreSQL primaries, whatever happens to the nodes.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ pytestmark = pytest.mark.skipif(
     reason='pip install ".[slow]", apt-get install postgresql',
 )
 
-#: Seconds for which a primary may lead without a word of the store. Patroni takes no
-#: fewer.
+#: Seconds for which a primary may stay in charge without hearing from the store. This
+#: is Patroni's minimum.
 LEASE = 20
 
-#: PostgreSQL does not run as root. Its package brings this user.
+#: PostgreSQL refuses to run as root. Its package creates this user.
 _OWNER: dict[str, Any] = (
     {"user": "postgres", "group": "postgres", "extra_groups": []}
     if sys.platform != "win32" and os.getuid() == 0
@@ -73,7 +73,7 @@ class Member(Program):
     api_port: int = field(factory=free_port)
 
     def configure(self, store: dict[str, Any]) -> None:
-        """Write the file that Patroni reads: the sample, with other places."""
+        """Write Patroni's configuration: the sample, with other paths and ports."""
         settings = yaml.safe_load((ROOT / "conf/patroni.yml").read_text())
         assert settings["bootstrap"]["dcs"]["ttl"] == LEASE
         settings["name"], settings["etcd3"] = self.name, store
@@ -104,7 +104,7 @@ class Member(Program):
         return connection
 
     def role(self) -> str | None:
-        """Return what PostgreSQL says that it is; ``None`` if it does not answer."""
+        """Return PostgreSQL's role, or ``None`` if it does not respond."""
         try:
             connection = self.connect()
         except psycopg2.Error:
@@ -131,7 +131,7 @@ class Member(Program):
         return self.log.count("no action. I am")
 
     def kill(self) -> None:
-        """End Patroni and PostgreSQL at once."""
+        """Kill Patroni and PostgreSQL."""
         super().kill()
         with suppress(OSError, IndexError):
             pid = int(
@@ -142,7 +142,7 @@ class Member(Program):
 
 
 class Watch:
-    """Looks all the time whether two are primaries."""
+    """Checks continuously that there are never two primaries."""
 
     def __init__(self, members: Sequence[Member]) -> None:
         self._members = members
@@ -163,7 +163,8 @@ class Watch:
         one, other = self._members
         while not self._is_over.wait(0.02):
             self.looks += 1
-            # Whoever is one before and after another is, is one at the same time.
+            # If a server is the primary both before and after the other is, the two
+            # overlapped.
             if all(member.role() == "primary" for member in (one, other, one)):
                 self.problems.append(time.time())
 
@@ -206,7 +207,7 @@ def nodes(
 def members(
     nodes: list[Node], secure_directory: Path, password: str
 ) -> Iterator[list[Member]]:
-    """Return Patroni's members, which are still to be started."""
+    """Return the Patroni members, which have not been started yet."""
     try:
         subprocess.run([command("patroni"), "--version"], cwd="/", check=True, **_OWNER)
     except PermissionError:
@@ -234,8 +235,10 @@ def members(
                 print(f"--- {member.name}\n{member.log[-20_000:]}")
 
 
-def test_primaries(nodes: list[Node], members: list[Member]) -> None:
-    """A new primary comes when the old one dies, and never before that has ended."""
+def test_failover_never_produces_two_primaries(
+    nodes: list[Node], members: list[Member]
+) -> None:
+    """A new primary takes over when the old one dies, and never earlier."""
     first, second = members
     times = {}
 
@@ -249,7 +252,7 @@ def test_primaries(nodes: list[Node], members: list[Member]) -> None:
         measured("bootstrap", lambda: first.role() == "primary")
         second.launch()
         measured("replica", second.streams)
-        # What the page for teachers says to watch.
+        # This is the command that ``docs/teaching.rst`` says to watch.
         [line] = re.findall(r'watch "(.*)"', text_of("docs/teaching.rst"))
         for port, member in zip(("8000", "8001"), members, strict=True):
             line = line.replace(f":{port}/", f":{member.api_port}/")
@@ -259,7 +262,7 @@ def test_primaries(nodes: list[Node], members: list[Member]) -> None:
         switch_over(first, second)
         measured("switchover", lambda: second.role() == "primary" and first.streams())
 
-        # The primary dies together with the leader of the nodes.
+        # The primary dies together with hraftd's leader.
         leader = leader_among(nodes)
         leader.kill()
         second.kill()
@@ -282,12 +285,12 @@ def test_primaries(nodes: list[Node], members: list[Member]) -> None:
 
 
 @pytest.mark.parametrize("released", ["0.3.0"], indirect=True)
-def test_upgrade_restore_and_recovery(
+def test_primary_survives_upgrade_and_restore_and_returns_after_recovery(
     released: Path, nodes: list[Node], members: list[Member], tmp_path: Path
 ) -> None:
     """
-    The primary stays through a rolling upgrade, and through the restore of a backup in
-    which the other member has the lock. After a recovery there is a primary again.
+    The upgrade is a rolling one. In the restored backup, the other member holds the
+    lock.
     """
     former, primary = members
     inserted = 0
@@ -298,7 +301,7 @@ def test_upgrade_restore_and_recovery(
         return found
 
     def insert_for(cycles: int, cursor: Any) -> None:
-        """Insert rows until both members have completed so many more cycles."""
+        """Insert rows until both members have completed this many more cycles."""
         goals = {member: member.quiet_cycles() + cycles for member in members}
 
         def insert() -> bool:

@@ -1,4 +1,4 @@
-"""What ``docs/security.rst`` has for proxies and for Prometheus, in these programs."""
+"""The proxy and Prometheus settings in ``docs/security.rst``, run for real."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ PAGE = Path(__file__).parents[2] / "docs/security.rst"
 #: An authority that the cluster does not know.
 PUBLIC = Authority("public")
 
-#: Where clients come from; proxies come from another address.
+#: The source address of clients. Proxies connect from a different one.
 CLIENT = ("127.0.0.2", 0)
 
 pytestmark = pytest.mark.usefixtures("speaking_tls")
@@ -53,12 +53,12 @@ def needs(program: str, package: str) -> pytest.MarkDecorator:
 
 
 def program_at(name: str) -> str | None:
-    """Return the path of a program, which may be one for administrators."""
+    """Return the path of a program, also searching the ``sbin`` directories."""
     return shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
 
 
 def recipe(language: str, nodes: list[Node], directory: Path) -> str:
-    """Return the block of the page in that language, for these nodes."""
+    """Return the page's code block in a language, adapted to these nodes."""
     text = PAGE.read_text("utf-8")
     [block] = re.findall(
         rf"^\.\. code-block:: {language}\n\n((?:    .*\n|\n)+)", text, re.M
@@ -81,7 +81,7 @@ def passwords(secure_directory: Path) -> dict[str, str]:
 def nodes(
     processes: Processes, secure_directory: Path, passwords: dict[str, str]
 ) -> list[Node]:
-    """Return the nodes of a cluster that knows these users, and shows others PUBLIC."""
+    """Return a cluster that has these users and serves a certificate from PUBLIC."""
     (secure_directory / "http.pem").touch(0o600)
     (secure_directory / "http.pem").write_bytes(PUBLIC.issue(["localhost"]))
     options = ("--secure", str(secure_directory), "--on-follower", "forward")
@@ -92,7 +92,7 @@ def nodes(
 
 
 def addresses(nodes: list[Node]) -> set[str]:
-    """Return the addresses of clients that the nodes have in their audit logs."""
+    """Return the client addresses in the nodes' audit logs."""
     text = "".join((node.directory / "audit").read_text() for node in nodes)
     lines = map(json.loads, text.splitlines())
     return {line["address"] for line in lines if line["keys"] == ["app/x"]}
@@ -142,13 +142,12 @@ def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> Non
 
 
 @needs("nginx", "nginx-light")
-def test_nginx(
+def test_nginx_verifies_nodes_and_passes_on_logins_and_watches(
     nodes: list[Node],
     secure_directory: Path,
     passwords: dict[str, str],
     tmp_path: Path,
 ) -> None:
-    """It checks the certificate of a node, and passes on users and watches."""
     port = free_port()
     folders = "".join(
         f"{name}_temp_path {tmp_path / name};\n"
@@ -167,13 +166,12 @@ def test_nginx(
 
 
 @needs("haproxy", "haproxy")
-def test_haproxy(
+def test_haproxy_finds_nodes_ready_and_proxies_in_tcp_and_http_mode(
     nodes: list[Node],
     secure_directory: Path,
     passwords: dict[str, str],
     tmp_path: Path,
 ) -> None:
-    """It finds all nodes ready, and passes on TLS, or what is in it."""
     port, http_port = free_port(), free_port()
     text = recipe("text", nodes, secure_directory).replace("bind :", "bind 127.0.0.1:")
     http = text.replace("listen hraftd", "listen http").replace("mode tcp", HTTP_MODE)
@@ -207,16 +205,13 @@ def test_haproxy(
 
 
 @needs("prometheus", "prometheus")
-def test_prometheus(
+def test_prometheus_scrapes_all_nodes_and_alerts_when_they_are_down(
     nodes: list[Node],
     secure_directory: Path,
     passwords: dict[str, str],
     tmp_path: Path,
 ) -> None:
-    """
-    It reads the figures of all nodes, as a user without rights, and sounds the alarm
-    when all of them are down.
-    """
+    """It logs in as a user without any rights."""
     port = free_port()
     password = tmp_path / "password"
     password.write_text(passwords["prometheus"] + "\n")

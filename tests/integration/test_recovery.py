@@ -1,4 +1,4 @@
-"""Recovery: a majority that is lost for good, and addresses that all change."""
+"""Recovery after the majority is lost, or after all addresses have changed."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def members_file(directory: Path, nodes: Sequence[Node]) -> Path:
-    """Write down that these nodes are the members, where they are now."""
+    """Write a members file that lists these nodes at their current addresses."""
     file = directory / "members.json"
     file.write_text(
         json.dumps(
@@ -35,20 +35,22 @@ def members_file(directory: Path, nodes: Sequence[Node]) -> Path:
 def recover(
     node: Node, members: Path, *options: str, typed: str = ""
 ) -> subprocess.CompletedProcess[str]:
-    """Run ``hraftd recover`` on a node, and type something."""
+    """Run ``hraftd recover`` on a node, with ``typed`` as its input."""
     return real.run("recover", *options, str(node.data_dir), str(members), given=typed)
 
 
 def recovered(node: Node, members: Path) -> None:
-    """Recover a node as an operator does who is sure."""
+    """Recover a node, confirming the prompt."""
     done = recover(node, members, typed="yes\n")
     assert (done.returncode, done.stderr) == (0, "Type yes to continue: ")
 
 
-def test_majority_lost(processes: Processes, tmp_path: Path) -> None:
+def test_last_survivor_recovers_with_all_acknowledged_writes(
+    processes: Processes, tmp_path: Path
+) -> None:
     """
-    Two nodes of three are lost with their disks. The third, recovered, goes on alone
-    with all that was answered, and others may join it.
+    Two of three nodes are lost with their disks. After recovery the third runs alone,
+    and other nodes can join it.
     """
     nodes = processes.cluster(3)
     for number in range(20):
@@ -113,8 +115,10 @@ def test_tokens_and_terms_rise_each_time_a_copy_is_started(
         assert list(values) == sorted(set(values))
 
 
-def test_majority_not_lost(processes: Processes, tmp_path: Path) -> None:
-    """A node is not made a second cluster while the others have a leader."""
+def test_recovery_is_refused_while_the_others_have_a_leader(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """Otherwise the node would become a second cluster."""
     nodes = processes.cluster(3)
     stopped, *others = nodes
     stopped.stop()
@@ -126,10 +130,12 @@ def test_majority_not_lost(processes: Processes, tmp_path: Path) -> None:
     assert recover(stopped, members, "--yes", "--despite-leader").returncode == 0
 
 
-def test_all_addresses_changed(processes: Processes, tmp_path: Path) -> None:
+def test_cluster_recovers_after_all_addresses_change(
+    processes: Processes, tmp_path: Path
+) -> None:
     """
-    All nodes stop and come back elsewhere. Recovered from one file, they are a cluster
-    again, whatever each of them had, and go on with all that was answered.
+    All nodes are recovered from one members file. They form a cluster again, whatever
+    each of them had stored, and keep all acknowledged writes.
     """
     nodes = processes.cluster(3)
     write(nodes, early="1")
@@ -145,7 +151,7 @@ def test_all_addresses_changed(processes: Processes, tmp_path: Path) -> None:
         node.ended()
     for node in nodes:
         node.http_port, node.raft_port = free_port(), free_port()
-        # What they joined through is not there any more, either.
+        # The address that they joined through no longer exists either.
         node.join = ()
     members = members_file(tmp_path, nodes)
     for node in nodes:

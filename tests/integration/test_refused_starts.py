@@ -1,4 +1,4 @@
-"""A node that cannot run says why in one line, and ends with status 1."""
+"""A node that cannot start says why in one line, and exits with status 1."""
 
 from __future__ import annotations
 
@@ -20,8 +20,10 @@ if TYPE_CHECKING:
     from tests.nodes import Node, Processes
 
 
-def test_directory_in_use(processes: Processes, trio: list[Node]) -> None:
-    """The data directory of a node that runs is refused, and the node not disturbed."""
+def test_data_directory_in_use_is_refused(
+    processes: Processes, trio: list[Node]
+) -> None:
+    """The node that is using it is not disturbed."""
     node = processes.prepare(trio[0].id)
     node.line = [*node.arguments()[:-1], str(trio[0].data_dir)]
     node.launch()
@@ -32,10 +34,9 @@ def test_directory_in_use(processes: Processes, trio: list[Node]) -> None:
     trio[0].learns("still", "there")
 
 
-def test_directory_that_is_not_its_own(processes: Processes) -> None:
+def test_foreign_newer_or_damaged_directory_is_refused(processes: Processes) -> None:
     """
-    A directory of another id, of a later format, or with damage in it is refused, and
-    left as it is.
+    The directory is left unchanged.
 
     Damage is never read as the end of the log (unistore 567).
     """
@@ -69,15 +70,14 @@ def test_directory_that_is_not_its_own(processes: Processes) -> None:
 
     file.write_bytes(intact)
     node.start()
-    # What is in its log counts once it leads, and has committed an entry of its own.
+    # Its log takes effect once it is the leader and has committed an entry in its term.
     node.learns("foo", "bar" * 100)
 
 
-def test_port_in_use(processes: Processes, trio: list[Node]) -> None:
-    """
-    A port that is taken is named; with another one the node starts as if nothing had
-    happened, and may still join.
-    """
+def test_port_in_use_is_reported_and_the_node_can_still_join_later(
+    processes: Processes, trio: list[Node]
+) -> None:
+    """On another port, the node starts as if nothing had happened."""
     node = processes.prepare("late")
     free, node.http_port = node.http_port, trio[0].http_port
     node.launch()
@@ -90,8 +90,10 @@ def test_port_in_use(processes: Processes, trio: list[Node]) -> None:
     assert node.status()["cluster"] is None, "it has not begun one of its own"
 
 
-def test_directory_that_cannot_be_made(processes: Processes, tmp_path: Path) -> None:
-    """A file stands where the way to the directory should be."""
+def test_data_directory_that_cannot_be_created_is_reported(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """One of its parent directories is a file."""
     node = processes.prepare("node0")
     (tmp_path / "file").write_text("x")
     node.line = [*node.arguments()[:-1], str(tmp_path / "file" / "below")]
@@ -106,11 +108,13 @@ def test_directory_that_cannot_be_made(processes: Processes, tmp_path: Path) -> 
         (["twistd", "-n", "hraftd", "--bogus"], "option --bogus not recognized"),
     ],
 )
-def test_wrong_options(arguments: list[str], said: str, tmp_path: Path) -> None:
+def test_invalid_options_are_reported_before_anything_is_created(
+    arguments: list[str], said: str, tmp_path: Path
+) -> None:
     """
-    Wrong options are a line on the standard error, before anything is touched.
+    The error is one line on standard error.
 
-    The table of all of them is in :mod:`tests.cli.test_tap`.
+    :mod:`tests.cli.test_tap` has the full table of invalid options.
     """
     run = subprocess.run(
         [command(arguments[0]), *arguments[1:]],
@@ -129,7 +133,6 @@ def test_wrong_options(arguments: list[str], said: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no mode bits")
-def test_private(trio: list[Node]) -> None:
-    """The data directory is its owner's alone."""
+def test_data_directory_is_accessible_only_to_its_owner(trio: list[Node]) -> None:
     assert trio[0].data_dir.stat().st_mode & 0o777 == 0o700
     assert (trio[0].data_dir / "hraftd.sqlite3").stat().st_mode & 0o777 == 0o600

@@ -1,4 +1,4 @@
-"""A secure cluster as people run it: hardened, observed, with its own authority."""
+"""A secure cluster in production: hardened, monitored, with its own authority."""
 
 from __future__ import annotations
 
@@ -45,12 +45,13 @@ pytestmark = pytest.mark.usefixtures("speaking_tls")
 
 ISSUING = Authority("issuing", by=Authority())
 
-#: Of Linux 6.3: no memory may be writable and executable, as the unit in conf/ asks.
+#: From Linux 6.3: forbids memory that is both writable and executable, as the systemd
+#: unit in conf/ does.
 _PR_SET_MDWE, _REFUSE_EXEC_GAIN = 65, 1
 
 
 def refuse_executable_memory() -> None:
-    """Let this process, and the program that it becomes, have no such memory."""
+    """Forbid such memory for this process and any program that it executes."""
     if ctypes.CDLL(None).prctl(_PR_SET_MDWE, _REFUSE_EXEC_GAIN, 0, 0, 0):
         raise OSError("the kernel knows nothing of that")
 
@@ -65,11 +66,13 @@ def can_refuse() -> bool:
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="needs Linux")
 @pytest.mark.parametrize("is_own", [False, True])
-def test_hardened(processes: Processes, secure_directory: Path, is_own: bool) -> None:
+def test_secure_nodes_run_without_writable_executable_memory(
+    processes: Processes, secure_directory: Path, is_own: bool
+) -> None:
     """
-    Whoever made the certificates, nodes need no writable and executable memory.
+    It does not matter whether hraftd or the operator issued the certificates.
 
-    ``ca.pem`` may be an authority that another one has signed.
+    ``ca.pem`` may be an intermediate authority.
     """
     popen = {"preexec_fn": refuse_executable_memory} if can_refuse() else {}
     nodes: list[Node] = []
@@ -109,8 +112,10 @@ def test_hardened(processes: Processes, secure_directory: Path, is_own: bool) ->
         assert "Traceback" not in node.log
 
 
-def test_refused_start(processes: Processes, secure_directory: Path) -> None:
-    """A directory that cannot be used is one line and status 1."""
+def test_unusable_secure_directory_prevents_the_start(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """The node prints one line and exits with status 1."""
     (secure_directory / "ca.key").chmod(0o644)
     node = processes.prepare("node0", options=("--secure", str(secure_directory)))
     node.launch()
@@ -120,8 +125,10 @@ def test_refused_start(processes: Processes, secure_directory: Path) -> None:
     )
 
 
-def test_secure_for_good(processes: Processes, secure_directory: Path) -> None:
-    """Whoever forgets the option gets a line, not a node that is open to everybody."""
+def test_secure_node_refuses_to_restart_without_the_secure_option(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """Forgetting the option gives an error, not a node that is open to everyone."""
     node = processes.prepare("node0")
     node.environment = {"HRAFTD_SECURE": str(secure_directory)}
     node.start().stop()
@@ -148,7 +155,7 @@ def raw(node: Node, request: bytes, context: ssl.SSLContext | None) -> bytes:
 
 
 def requests(passwords: Sequence[str]) -> Iterator[bytes]:
-    """Go through requests of many kinds, with each way to write each password."""
+    """Yield many kinds of requests, with each encoding of each password."""
     lines = (
         *("GET /status", "GET /key/app/x", "GET /key/other", "GET /key?prefix=app/"),
         *(
@@ -184,13 +191,15 @@ def requests(passwords: Sequence[str]) -> Iterator[bytes]:
                 )
                 yield f"{head}\r\n".encode("latin-1")
                 if number % 7 == 0:
-                    # Bodies of no use, and a header that is too long.
+                    # Useless bodies, and a header that is too long.
                     yield f'{head}Content-Length: 9\r\n\r\n{{"a": "b"'.encode("latin-1")
                     yield f"{head}X-Long: {password * 2000}\r\n\r\n".encode("latin-1")
 
 
-def test_passwords_only_on_demand(processes: Processes, secure_directory: Path) -> None:
-    """Programs that wait for an offer of the node before they send one get in."""
+def test_clients_that_wait_for_a_challenge_can_log_in(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """They send their password only after the node has asked for it."""
     ca = secure_directory / "ca.pem"
     password = add_user(secure_directory, "app", ["read"])
     assert password is not None
@@ -212,10 +221,12 @@ def test_passwords_only_on_demand(processes: Processes, secure_directory: Path) 
             assert (done.stdout, done.stderr) == (body, "")
 
 
-def test_a_removed_user_is_gone(processes: Processes, secure_directory: Path) -> None:
+def test_removed_user_is_locked_out_despite_certificate_errors(
+    processes: Processes, secure_directory: Path
+) -> None:
     """
-    Nodes take a new file ``users`` whatever is wrong with certificates, but no part of
-    one. Everybody sees which of them are behind.
+    Nodes load a new ``users`` file whatever is wrong with the certificates, but never a
+    partial one. The status shows which nodes are out of date.
     """
     password = add_user(secure_directory, "app", ["read:shops/berlin/"])
     other = secure_directory.with_name("other")
@@ -253,8 +264,10 @@ def test_a_removed_user_is_gone(processes: Processes, secure_directory: Path) ->
 @pytest.mark.skipif(
     shutil.which("setpriv") is None or os.geteuid() != 0, reason="needs root on Linux"
 )
-def test_a_file_of_somebody_else(processes: Processes, secure_directory: Path) -> None:
-    """A node that may not read a new file ``users`` says so, as after ``rsync -a``."""
+def test_unreadable_users_file_is_reported(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """``rsync -a`` can cause this, as it preserves the file's owner."""
     obeying = ("setpriv", "--bounding-set=-dac_override,-dac_read_search")
     options = ("--secure", str(secure_directory))
     node = processes.start("node0", options=options, prefix=(*obeying, *ATTENTIVE))
@@ -265,8 +278,9 @@ def test_a_file_of_somebody_else(processes: Processes, secure_directory: Path) -
     assert b"\nhraftd_security_outdated 1" in node.ask("GET", "/metrics").body
 
 
-def test_two_teams(processes: Processes, secure_directory: Path) -> None:
-    """Each has its own idempotency keys, and the audit log says who did what."""
+def test_users_have_separate_idempotency_keys_and_are_audited(
+    processes: Processes, secure_directory: Path
+) -> None:
     options = ("--secure", str(secure_directory), "--audit-log", "audit")
     passwords = {
         name: add_user(secure_directory, name, [f"write:{name}/"])
@@ -290,7 +304,7 @@ def test_two_teams(processes: Processes, secure_directory: Path) -> None:
         ("PUT /key/blue/x", "blue", 200, "blue/x"),
         ("PUT /key/red/x", "blue", 403, "red/x"),
         ("DELETE /key/blue/x", "blue", 422, "blue/x"),
-        # Unlike the log, it has all of them.
+        # Unlike the ordinary log, the audit log records every one of them.
         *[("DELETE /nodes/node0", "red", 403, None)] * 50,
         *[("GET /key", None, 401, None)] * FIRST,
         *[("GET /key", None, 429, None)] * 5,
@@ -319,8 +333,10 @@ def test_a_joining_node_says_why_it_is_refused(
         assert "is not from hraftd" not in node.log
 
 
-def test_what_weakens_a_node(processes: Processes, secure_directory: Path) -> None:
-    """Its status says it, and the log does each day. A new cluster refuses some."""
+def test_weaknesses_appear_in_the_status_and_the_log(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """The log repeats them daily. A new cluster refuses to start with some."""
     guessable = "admin.password holds a password that can be guessed"
     secure = ("--secure", str(secure_directory))
     node = processes.prepare("node0", options=secure, prefix=ATTENTIVE)
@@ -349,8 +365,10 @@ def test_what_weakens_a_node(processes: Processes, secure_directory: Path) -> No
         until(lambda reason=reason: node.log.count(reason) > 2, "it repeats that")
 
 
-def test_nothing_leaks(processes: Processes, secure_directory: Path) -> None:
-    """Passwords and keys stay in the directory, whatever happens to a node."""
+def test_passwords_and_private_keys_never_leak(
+    processes: Processes, secure_directory: Path
+) -> None:
+    """They stay in the secure directory, whatever happens to a node."""
     password = add_user(secure_directory, "app", ["write:app/", "read:config/"])
     assert password is not None
     options = ("--secure", str(secure_directory), "--log-level", "debug")
@@ -414,10 +432,10 @@ def test_nothing_leaks(processes: Processes, secure_directory: Path) -> None:
         assert at < 0, said[max(0, at - 200) : at + 100]
 
 
-def test_the_first_request_does_not_wait(
+def test_first_tls_request_is_not_held_up_by_a_delayed_ack(
     processes: Processes, secure_directory: Path
 ) -> None:
-    """A client with Nagle's algorithm does not wait for a late acknowledgement."""
+    """That would affect a client that uses Nagle's algorithm."""
     node = processes.start("node0", options=("--secure", str(secure_directory)))
     context = for_clients((secure_directory / "ca.pem").read_bytes())
     request = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -429,14 +447,13 @@ def test_the_first_request_does_not_wait(
             stream.sendall(request)
             assert stream.recv(1)
             times.append(time.perf_counter() - began)
-    # Most would take 40 ms.
+    # With a delayed ACK, most would take 40 ms.
     assert median(times) < 0.035
 
 
-def test_a_client_that_does_not_read(
+def test_client_that_never_reads_does_not_fill_the_nodes_memory(
     processes: Processes, secure_directory: Path
 ) -> None:
-    """Answers that nobody takes wait at the client, not in the memory of the node."""
     node = processes.start("node0", options=("--secure", str(secure_directory)))
     until(node.leads, "it leads")
     assert node.set(large="x" * 1_000_000).status == 200

@@ -31,8 +31,8 @@ pytestmark = pytest.mark.skipif(
 )
 
 
-def test_those_that_stop_nothing(processes: Processes) -> None:
-    """The node goes on in the same term: it has not even restarted."""
+def test_non_terminating_signals_leave_the_node_running(processes: Processes) -> None:
+    """The term is unchanged, so the node has not even restarted."""
     node = processes.start("node0")
     until(node.leads, "it leads")
     term = node.status()["term"]
@@ -42,9 +42,8 @@ def test_those_that_stop_nothing(processes: Processes) -> None:
     assert node.status()["term"] == term
 
 
-def test_ctrl_z(processes: Processes) -> None:
-    """A node can be suspended, and goes on afterwards."""
-    # The signal has no effect in the group of a session's first process.
+def test_node_resumes_after_ctrl_z(processes: Processes) -> None:
+    # The signal has no effect in the process group of a session leader.
     node = processes.start("node0", popen={"process_group": 0})
     until(node.leads, "it leads")
     node.send(signal.SIGTSTP)
@@ -56,8 +55,10 @@ def test_ctrl_z(processes: Processes) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in STOPPING if hasattr(signal, name)])
-def test_those_that_stop_in_order(processes: Processes, name: str) -> None:
-    """All of them merge the write-ahead log, which only an orderly stop does."""
+def test_terminating_signals_cause_a_clean_shutdown(
+    processes: Processes, name: str
+) -> None:
+    """The write-ahead log is merged, which happens only in a clean shutdown."""
     node = processes.start("node0")
     until(node.leads, "it leads")
     assert node.set(foo="bar").status == 200
@@ -69,12 +70,12 @@ def test_those_that_stop_in_order(processes: Processes, name: str) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("is_in_container", [False, True])
-def test_stopped_while_it_starts(
+def test_signal_during_startup_exits_without_a_traceback(
     processes: Processes, number: signal.Signals, is_in_container: bool
 ) -> None:
     """
-    A node that still reads its data ends at once, without a traceback; also if it is
-    process 1, which ignores signals by default.
+    A node that is still reading its data exits at once, even as process 1, which
+    ignores signals by default.
     """
     node = processes.prepare("node0")
     start_with(
@@ -98,22 +99,24 @@ def test_stopped_while_it_starts(
     assert "Traceback" not in node.log
 
 
-def test_process_1(processes: Processes) -> None:
-    """``docker stop`` works: the first process of a container stops in order too."""
+def test_node_shuts_down_cleanly_as_process_1(processes: Processes) -> None:
+    """``docker stop`` depends on this."""
     node = processes.prepare("node0")
     node.line = [*own_processes(), *node.arguments()]
     node.start()
     until(node.leads, "it leads")
     [child] = children_of(node.pid)
     os.kill(child, signal.SIGTERM)
-    # Nothing but SIGKILL from outside can end it by a signal.
+    # Only SIGKILL from outside can make process 1 die from a signal.
     assert node.ended(STOP_SECONDS) == 0
     assert [file.name for file in node.data_dir.iterdir()] == ["hraftd.sqlite3"]
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
-def test_closed_terminal_of_a_cluster(tmp_path: Path, is_paused: bool) -> None:
-    """With the terminal of ``hraftd dev``, all its nodes end, also if it was paused."""
+def test_closing_the_terminal_stops_a_dev_cluster(
+    tmp_path: Path, is_paused: bool
+) -> None:
+    """All nodes of ``hraftd dev`` exit, even if it was paused."""
     import fcntl
     import termios
 

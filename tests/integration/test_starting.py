@@ -1,4 +1,4 @@
-"""What a node answers while it starts: nothing that was true long ago."""
+"""A node that is starting never serves long-outdated data."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 def first_answers(node: Node) -> dict[str, set[int]]:
     """
-    Ask a node that is being started for a key, until it has it at every level; return
-    the statuses for each level, without 503.
+    Poll a starting node for a key until it has it at every read level. Return the
+    statuses seen for each level, except 503.
     """
     statuses: dict[str, set[int]] = {}
     levels = ("", "?level=local", "?level=weak", "?level=auto", "?freshness=1m")
@@ -39,7 +39,7 @@ def first_answers(node: Node) -> dict[str, set[int]]:
 
 
 def kill_and_start(nodes: Sequence[Node]) -> None:
-    """Kill all nodes, start them together, and see that none of them misses a key."""
+    """Kill all nodes, start them together, and check that none lacks a key."""
     for node in nodes:
         node.kill()
     found: dict[str, dict[str, set[int]]] = {}
@@ -58,15 +58,19 @@ def kill_and_start(nodes: Sequence[Node]) -> None:
         assert all(statuses == {200} for statuses in answers.values()), found
 
 
-def test_a_key_that_exists_is_never_missing(processes: Processes) -> None:
+def test_existing_key_is_never_reported_missing_during_startup(
+    processes: Processes,
+) -> None:
     nodes = processes.cluster(3)
     write(nodes, old="here")
     for _ in range(3):
         kill_and_start(nodes)
 
 
-def test_a_node_that_stays_alone(processes: Processes) -> None:
-    """It says that it cannot know, and gives what is on its disk to who insists."""
+def test_node_restarted_alone_serves_reads_only_at_level_none(
+    processes: Processes,
+) -> None:
+    """At other levels it says that it has not caught up yet."""
     nodes = processes.cluster(3)
     write(nodes, old="here")
     alone = nodes[0]
@@ -89,7 +93,7 @@ def test_a_node_that_stays_alone(processes: Processes) -> None:
     insisted = subprocess.run([*get, "--level", "none"], check=False, **options)
     assert insisted.stdout == "here\n"
 
-    # Those that had caught up go on to answer without a majority.
+    # Nodes that had caught up keep serving reads without a majority.
     nodes[1].start()
     leader_among(nodes[:2])
     alone.learns("old", "here")

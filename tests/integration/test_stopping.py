@@ -1,4 +1,4 @@
-"""SIGTERM: the end in order, in two seconds, with everything that was answered."""
+"""SIGTERM: a clean shutdown in two seconds that keeps all acknowledged writes."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ posix = pytest.mark.skipif(
 STOP_SECONDS = 2.0
 
 
-def test_alone_and_told_twice(processes: Processes) -> None:
+def test_single_node_keeps_its_data_when_signalled_twice(processes: Processes) -> None:
     """
-    A cluster of one has nobody else to remember: all is on its own disk when it stops.
+    A cluster of one has no other copy, so everything must be on its disk.
 
-    An impatient operator, who says it again meanwhile, does no harm. The write-ahead
-    log is part of the database then.
+    A second signal from an impatient operator does no harm. Afterwards, the write-ahead
+    log has been merged into the database.
     """
     node = processes.start("node0")
     until(node.leads, "it leads")
@@ -50,17 +50,16 @@ def test_alone_and_told_twice(processes: Processes) -> None:
     node.start()
     node.learns("foo", "bar")
 
-    # Ctrl-C is the same, but for the signal.
+    # Ctrl-C has the same effect, apart from the signal.
     ctrl_c(node.pid)
     assert node.ended() == (0 if sys.platform == "win32" else -signal.SIGINT)
 
 
 @posix
-def test_started_in_the_background(processes: Processes) -> None:
-    """
-    A shell lets what it starts in the background ignore Ctrl-C; then it is ignored, and
-    SIGTERM still ends the node.
-    """
+def test_background_node_ignores_ctrl_c_but_stops_on_sigterm(
+    processes: Processes,
+) -> None:
+    """A shell starts background jobs with Ctrl-C ignored; the node respects that."""
     node = processes.prepare(
         "node0",
         popen={"preexec_fn": lambda: signal.signal(signal.SIGINT, signal.SIG_IGN)},
@@ -73,10 +72,10 @@ def test_started_in_the_background(processes: Processes) -> None:
     assert node.ended() == TERMINATED
 
 
-def test_without_a_quorum(processes: Processes) -> None:
+def test_write_without_a_quorum_does_not_delay_shutdown(processes: Processes) -> None:
     """
-    What cannot be committed holds up the end by no more than it may, and whoever
-    waits for it hears that its outcome is unknown.
+    The node stops within its limit, and the waiting client is told that the outcome is
+    unknown.
     """
     nodes = processes.cluster(2)
     leader = leader_among(nodes)
@@ -105,8 +104,9 @@ def test_without_a_quorum(processes: Processes) -> None:
     assert answer.status == 503 or answer.content["outcome"] == "unknown"
 
 
-def test_clients_that_do_not_care(processes: Processes) -> None:
-    """Idle connections, and those that never read, do not hold up the end."""
+def test_idle_and_non_reading_clients_do_not_delay_shutdown(
+    processes: Processes,
+) -> None:
     node = processes.start("node0")
     until(node.leads, "it leads")
     value = "x" * 1_000_000
@@ -124,15 +124,15 @@ def test_clients_that_do_not_care(processes: Processes) -> None:
 
 
 def stops_in_time(node: Node) -> None:
-    """Check that a node that is told to stop does so as soon as it promises."""
+    """Check that a node stops within the promised time."""
     began = time.monotonic()
     node.terminate()
     assert node.ended() == TERMINATED
     assert time.monotonic() - began < STOP_SECONDS
 
 
-def test_dns_server_that_does_not_answer(processes: Processes) -> None:
-    """A look-up cannot be cancelled, and a stop does not wait for it."""
+def test_hanging_dns_lookup_does_not_delay_shutdown(processes: Processes) -> None:
+    """A lookup cannot be cancelled, so the node must not wait for it."""
     node = processes.prepare("node0", join=["db0.example:1", "db1.example:1"])
     start_with(
         node,
@@ -144,8 +144,8 @@ def test_dns_server_that_does_not_answer(processes: Processes) -> None:
     stops_in_time(node)
 
 
-def test_disk_that_hangs(processes: Processes) -> None:
-    """A save that never ends does not hold up the end. What was answered is there."""
+def test_hung_disk_does_not_delay_shutdown(processes: Processes) -> None:
+    """Acknowledged writes are still there afterwards."""
     node = processes.prepare("node0")
     start_with(
         node,
@@ -162,7 +162,7 @@ def test_disk_that_hangs(processes: Processes) -> None:
     answers: list[int] = []
 
     def wait_for_it() -> None:
-        """Make a write, which nobody can commit."""
+        """Send a write that cannot be committed."""
         with suppress(OSError):
             answers.append(node.set(after="2").status)
 
@@ -182,8 +182,9 @@ def test_disk_that_hangs(processes: Processes) -> None:
 
 
 @posix
-def test_followers_that_hang(processes: Processes) -> None:
-    """A leader that can hand over to nobody gives up in time."""
+def test_leader_stops_in_time_when_no_follower_can_take_over(
+    processes: Processes,
+) -> None:
     nodes = processes.cluster(3)
     leader = leader_among(nodes)
     with ExitStack() as stack:
@@ -194,10 +195,10 @@ def test_followers_that_hang(processes: Processes) -> None:
 
 
 @posix
-def test_pid_file_of_a_killed_node(processes: Processes) -> None:
+def test_stale_pid_file_does_not_prevent_a_restart(processes: Processes) -> None:
     """
-    ``twistd`` starts again although its pid file names a process that runs: here this
-    very test, and in a container the new node itself, which is process 1 as before.
+    ``twistd`` starts even though its pid file names a running process. Here that is the
+    test itself; in a container it is the new node, which is process 1 again.
     """
     node = processes.prepare("node0")
     _, *arguments = node.arguments()
@@ -225,12 +226,8 @@ def test_pid_file_of_a_killed_node(processes: Processes) -> None:
 
 
 @posix
-def test_daemon(processes: Processes) -> None:
-    """
-    ``twistd`` without ``-n`` forks: the database is opened behind that, and works.
-
-    It stops by the process id that it has left.
-    """
+def test_node_runs_as_a_daemon_and_stops_by_its_pid_file(processes: Processes) -> None:
+    """``twistd`` without ``-n`` forks, and the database is opened after the fork."""
     node = processes.prepare("node0")
     pid_file = node.directory / "pid"
     log_file = node.directory / "daemon.log"
@@ -276,8 +273,9 @@ def test_daemon(processes: Processes) -> None:
 
 
 @posix
-def test_daemon_that_cannot_start(processes: Processes, trio: list[Node]) -> None:
-    """Whoever started the daemon hears that it failed, and no pid file is left."""
+def test_failed_daemon_start_is_reported_and_leaves_no_pid_file(
+    processes: Processes, trio: list[Node]
+) -> None:
     node = processes.prepare("node0")
     node.line = [
         command("twistd"),
@@ -288,7 +286,7 @@ def test_daemon_that_cannot_start(processes: Processes, trio: list[Node]) -> Non
     node.launch()
     assert node.ended() == 1
     assert "cannot listen" in node.log
-    # Twisted's daemon tells who started it before it puts its things in order.
+    # Twisted's daemon reports the failure to its parent before it cleans up.
     until(lambda: not (node.directory / "pid").exists(), "no pid file is left")
     log = node.directory / "daemon.log"
     address = f"127.0.0.1:{trio[0].http_port}"

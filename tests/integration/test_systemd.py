@@ -1,8 +1,8 @@
 """
-The unit for systemd, and the commands of ``conf/README.rst`` for several machines.
+The systemd unit, and the multi-machine commands in ``conf/README.rst``.
 
-They are typed into one that has the addresses of three, and the files of this machine
-below a layer of its own, which is in memory and gone with the test.
+The commands run in one container that has the addresses of three machines. Its files
+are those of the host, under an in-memory overlay that disappears with the test.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ UNIT = ROOT / "conf/hraftd@.service"
 
 pytestmark = pytest.mark.skipif(not UNIT.exists(), reason="needs the checkout")
 
-#: Makes the files of the machine, and keeps them until the standard input is closed.
+#: Sets up the container's files, and keeps them until standard input is closed.
 _FILES = """
 mount --make-rprivate / && mount -t tmpfs tmpfs "$1" && cd "$1" && mkdir upper work root
 mount -t overlay -o "lowerdir=/,upperdir=$1/upper,workdir=$1/work" overlay root
@@ -46,7 +46,8 @@ _ADD_NODE2 = """
     systemctl enable --now hraftd@node2
     curl --fail --retry 60 --retry-delay 1 --retry-all-errors 10.0.0.12:11000/readyz"""
 
-#: What the page tells in words, by the beginning of the command that comes next.
+#: Steps that the README describes only in prose, keyed by the start of the next
+#: command.
 _MEANWHILE = {
     "systemctl daemon-reload": """
         ip address add 10.0.0.10 dev lo
@@ -54,7 +55,7 @@ _MEANWHILE = {
             ip address add 10.0.0.1$i dev lo
             sed "s/0.10:/0.1$i:/" /etc/hraftd/node0.env >/etc/hraftd/node$i.env
         done""",
-    # The node has begun a cluster of its own by mistake.
+    # The node has created its own cluster by mistake.
     "systemctl stop hraftd@node1": """
         systemctl enable --now hraftd@node1
         until hraftd nodes --endpoint 10.0.0.11:11000; do sleep 0.1; done
@@ -106,7 +107,7 @@ class Machine:
         self.type("systemctl is-active multi-user.target")
 
     def type(self, line: str, shown: str = "") -> None:
-        """Run a command in the checkout until it succeeds, and prints this."""
+        """Run a command in the checkout until it succeeds and prints ``shown``."""
         words = [*self._inside, "sh", "-ec", f"cd /checkout\n{line}"]
         if "pip " in line or "venv" in line:
             words = [*self._outside, "unshare", "--mount", "sh", "-ec", _INSTALL]
@@ -139,7 +140,7 @@ class Machine:
     shutil.which("systemd-nspawn") is None or os.geteuid() != 0,
     reason="needs root, and in Debian: apt install systemd-container",
 )
-def test_commands(tmp_path: Path) -> None:
+def test_documented_systemd_commands_work(tmp_path: Path) -> None:
     text, _ = text_of("conf/README.rst").split("\nContainers\n---")
     machine = Machine(tmp_path)
     try:
@@ -153,8 +154,8 @@ def test_commands(tmp_path: Path) -> None:
         machine.end()
 
 
-def test_starts_again() -> None:
-    """It restarts after signals that systemd takes for a clean end, however often."""
+def test_unit_always_restarts_the_node() -> None:
+    """Even after signals that systemd counts as a clean exit, and without a limit."""
     unit = ConfigParser(interpolation=None)
     unit.read(UNIT)
     assert unit["Unit"]["StartLimitIntervalSec"] == "0"
@@ -166,8 +167,8 @@ def test_starts_again() -> None:
     shutil.which("systemd-analyze") is None,
     reason="needs systemd-analyze; in Debian: apt install systemd",
 )
-def test_exposure(tmp_path: Path) -> None:
-    """Systemd rates what the node could do to the machine as "OK": below 2.5."""
+def test_systemd_rates_the_units_security_exposure_as_ok(tmp_path: Path) -> None:
+    """That means a score below 2.5."""
     instance = tmp_path / "hraftd@node0.service"
     shutil.copy(UNIT, instance)
     command = ["systemd-analyze", "security", "--offline=true", "--no-pager"]

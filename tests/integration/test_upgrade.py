@@ -1,4 +1,4 @@
-"""A cluster of a released version becomes one of this one, while clients go on."""
+"""Rolling upgrades from released versions while clients keep working."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node, Processes
 
-#: So many keys in one write are applied in steps by this version, and at once by 0.1.0.
+#: This version applies a write of this many keys in steps; 0.1.0 applies it at once.
 MANY = 5000
 
-#: An option that 0.1.0 has not.
+#: An option that 0.1.0 does not have.
 VOTES_MOVE = ("--dead-after", "2s")
 
 
 class Writes:
-    """Writes that ordinary clients seldom make, and what they have to leave."""
+    """Unusual kinds of writes, and the state that they must leave behind."""
 
     def __init__(self, nodes: Sequence[Node]) -> None:
         self._nodes = nodes
@@ -80,7 +80,7 @@ class Writes:
             self._client.delete_prefix("stage/", timeout=1)
 
     def check(self) -> None:
-        """See that each node has what it has to have, and no write is done twice."""
+        """Check that each node has its keys, and no write was applied twice."""
         for key, index in self._indexes.items():
             assert self._put_once(key) == index, f"{key} was written again"
         for node in self._nodes:
@@ -125,7 +125,7 @@ class Writes:
 
 
 def replace(gone: Node, nodes: Sequence[Node], processes: Processes) -> Node:
-    """End a node, and let a new one take over its vote; return that."""
+    """Kill a node, and return a new node that takes over its vote."""
     gone.kill()
     others = [node.http for node in nodes if node is not gone]
     newcomer = processes.start("node3", join=others, options=VOTES_MOVE)
@@ -137,10 +137,12 @@ def replace(gone: Node, nodes: Sequence[Node], processes: Processes) -> Node:
     return newcomer
 
 
-def test_under_load(processes: Processes, released: Path) -> None:
+def test_rolling_upgrade_under_load_loses_no_writes(
+    processes: Processes, released: Path
+) -> None:
     """
-    Nodes of both versions lead in turn. Nothing is lost or done twice, and nobody waits
-    longer than for a new leader. Then the cluster can do what is new.
+    Nodes of both versions lead in turn. No write is applied twice, and no client waits
+    longer than for an election. Afterwards the new features work.
     """
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     last = leader_among(nodes)
@@ -180,7 +182,7 @@ def test_under_load(processes: Processes, released: Path) -> None:
 def test_old_nodes_are_refused_once_writes_were_batched(
     processes: Processes, released: Path
 ) -> None:
-    """That is so for one that joins and for one that returns, also after a restart."""
+    """Both joining and returning nodes are refused, even after a restart."""
     old_version = [sys.executable, str(released)]
     nodes = processes.cluster(3)
     returning = next(node for node in nodes if node is not leader_among(nodes))
@@ -205,8 +207,9 @@ def test_old_nodes_are_refused_once_writes_were_batched(
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
 
-def test_a_start_among_old_nodes(processes: Processes, released: Path) -> None:
-    """A new node learns from an old leader, too, when it has all that was committed."""
+def test_upgraded_node_learns_from_an_old_leader_that_it_has_caught_up(
+    processes: Processes, released: Path
+) -> None:
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     write(nodes, old="here")
     new = nodes[2]
@@ -222,10 +225,10 @@ def test_a_start_among_old_nodes(processes: Processes, released: Path) -> None:
 
 
 @pytest.mark.parametrize("released", ["0.2.0"], indirect=True)
-def test_other_certificates_for_clients(
+def test_old_and_new_nodes_with_an_http_certificate_join_each_other(
     processes: Processes, released: Path, secure_directory: Path
 ) -> None:
-    """Nodes that show ``http.pem`` to everybody and newer ones join each other."""
+    """The old nodes present ``http.pem`` to every client, including other nodes."""
     own = Authority()
     (secure_directory / "ca.pem").write_bytes(own.pem)
     (secure_directory / "ca.key").unlink()
@@ -252,7 +255,8 @@ def test_other_certificates_for_clients(
         until(lambda: len(client.status()["members"]) == 3, "all are members")
 
 
-#: Takes a lock so often, or until somebody says stop, and fails if it is not alone.
+#: Takes a lock a given number of times, or until the key "stop" is set. Fails if
+#: another program holds the lock at the same time.
 TAKES_LOCKS = """
 import sys
 from twisted.internet import defer, task
@@ -275,7 +279,7 @@ def test_programs_of_both_versions_share_a_lock(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
     """
-    An old one that waits has its turns beside new ones, and is alone then.
+    A waiting old client gets its turns among new ones, and holds the lock alone.
 
     Other writes are batched with theirs meanwhile.
     """

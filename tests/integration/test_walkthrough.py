@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def with_nodes(test: Callable[[object, Processes], None]) -> Callable[[object], None]:
-    """Give a test its nodes, end them after it, and show their logs if it fails."""
+    """Give a test its nodes, stop them afterwards, and show their logs on failure."""
 
     @wraps(test)
     def run(case: object) -> None:
@@ -41,15 +41,17 @@ def with_nodes(test: Callable[[object, Processes], None]) -> Callable[[object], 
 
 
 class Walkthrough(SynchronousTestCase):
-    """Real nodes in processes of their own."""
+    """Real nodes, each in its own process."""
 
     @with_nodes
-    def test_walkthrough(self, processes: Processes) -> None:
+    def test_three_nodes_replicate_and_survive_losing_the_leader(
+        self, processes: Processes
+    ) -> None:
         """
-        Three nodes elect, replicate, and outlive their leader, which then catches up.
+        The former leader catches up after its restart.
 
-        The third joins through the second, which is a follower: the original's joiner
-        ignores what that answers, and reports a success that there was not.
+        The third node joins through the second, which is a follower. The original's
+        joiner ignores a follower's response, and wrongly reports success.
         """
         node0 = processes.start("node0")
         until(node0.leads, "one node alone leads itself")
@@ -101,8 +103,9 @@ class Walkthrough(SynchronousTestCase):
             assert "Traceback" not in node.log
 
     @with_nodes
-    def test_single_dashes(self, processes: Processes) -> None:
-        """The same commands in the original's spelling do the same."""
+    def test_single_dash_options_of_the_original_work(
+        self, processes: Processes
+    ) -> None:
         node0 = processes.prepare("node0")
         node0.line = [
             command("hraftd"),
@@ -113,7 +116,7 @@ class Walkthrough(SynchronousTestCase):
         node1 = processes.prepare("node1")
         node1.line = [
             command("hraftd"),
-            # As Go takes it too.
+            # Go accepts this form too.
             *(f"-haddr={node1.http}", f"-raddr={node1.raft}", "-id", "node1"),
             *("-join", f":{node0.http_port}", "-inmem"),
         ]
@@ -130,8 +133,8 @@ class Walkthrough(SynchronousTestCase):
         assert "data in memory" in node1.log
 
     @with_nodes
-    def test_twistd(self, processes: Processes) -> None:
-        """``twistd -n hraftd`` runs the plugin; the data's place defaults to the id."""
+    def test_twistd_runs_the_plugin(self, processes: Processes) -> None:
+        """The data directory defaults to the node's id."""
         node = processes.prepare("node0")
         node.line = [
             command("twistd"),

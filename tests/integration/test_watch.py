@@ -18,13 +18,14 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
-def test_a_crowd(processes: Processes) -> None:
-    """Hundreds who watch one key are all told, and nothing of them is left later."""
+def test_hundreds_of_watchers_are_notified_and_leave_nothing_open(
+    processes: Processes,
+) -> None:
     node = processes.start("node0")
     until(lambda: node.ask("GET", "/readyz").status == 200, "it is ready")
     before = open_files(node)
     with closing(Crowd(node.http_port, "a", 300)) as crowd:
-        # The connection that has asked who leads may have been one of those before.
+        # The earlier count may have included the connection that asked for the leader.
         assert open_files(node) >= before - 1 + 300
         for number in range(3):
             assert node.set(a=str(number)).status == 200

@@ -1,12 +1,13 @@
 """
 A wall clock for nodes that a test can set: libfaketime, where it is installed.
 
-Timers of Twisted wait for the wall clock: set back two hours, it stops heartbeats and
-elections for two hours. A node's run on a monotonic one, which is left alone here.
+Twisted's timers follow the wall clock, so setting it back two hours would stop
+heartbeats and elections for two hours. A node's timers use a monotonic clock, which is
+left alone here.
 
-Under libfaketime a thread that waits for another to give up the interpreter lock does
-not sleep meanwhile, so a node that has much to do answers a tenth of the requests that
-it could, and may be late for an election. It is the clock's weight, not its jumps.
+Under libfaketime, a thread that waits for the interpreter lock spins instead of
+sleeping. A busy node therefore serves only a tenth of its usual requests, and may be
+late for an election. That is caused by libfaketime's overhead, not by the jumps.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _LIBRARY: Final = next(
     None,
 )
 
-#: What is missing for one, as one line; ``None`` if nothing is.
+#: A one-line reason why the clock cannot be faked here, or ``None`` if it can.
 WHY_NO_WALL_CLOCK: Final = (
     "needs libfaketime; in Debian: apt install libfaketime"
     if _LIBRARY is None
@@ -40,29 +41,29 @@ class WallClock:
 
     def __init__(self, directory: Path, name: str = "faketime") -> None:
         """
-        Begin with the real time.
+        Start at the real time.
 
-        :param directory: where the file is kept that tells processes the time.
+        :param directory: where to keep the file from which processes read the time.
         """
         self._file = directory / name
         self._file.write_text("+0")
         self.environment = {
             "LD_PRELOAD": str(_LIBRARY),
             "FAKETIME_TIMESTAMP_FILE": str(self._file),
-            # Seconds. To read the file each time takes most of the time that there is.
+            # In seconds. Reading the file on every call would dominate the run time.
             "FAKETIME_CACHE_DURATION": "1",
-            # Only what Python calls time.time().
+            # Fake only the clock behind Python's time.time().
             "DONT_FAKE_MONOTONIC": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
         }
 
     def jump(self, hours: int) -> None:
         """
-        Set the clock so many hours ahead of the real time, or behind it.
+        Set the clock this many hours ahead of the real time, or behind it.
 
         Processes notice within two seconds.
         """
         following = self._file.with_suffix(".next")
-        # Replaced, so that it is never read half written.
+        # Replace the file, so that it is never read half written.
         following.write_text(f"{hours:+}h")
         os.replace(following, self._file)

@@ -1,10 +1,10 @@
 """
-Thousands of clients that watch, to see what they cost.
+Measures the cost of thousands of watchers.
 
-``python -m tests.integration.watching 10000`` starts a node, lets so many watch, and
-prints what the documentation states: the memory of each, what a write costs while they
-watch something else, how long it takes to tell them all, and what to keep them costs.
-It needs as many open files, twice: see ``ulimit -n``.
+``python -m tests.integration.watching 10000`` starts a node with that many watchers and
+prints the figures in the documentation: the memory per watcher, the cost of a write to
+keys that they do not watch, the time to notify all of them, and the cost of keeping
+them connected. It needs two open files per watcher; see ``ulimit -n``.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from tests.nodes import Node
 
 
-#: Connections that are opened at once; a listener keeps 50 waiting, and more would have
-#: to try again.
+#: Connections that are opened at a time. The listener's backlog is 50, and any more
+#: would have to retry.
 _AT_ONCE = 40
 
 
 class Crowd:
-    """Many who watch, of whom only is known that something has come."""
+    """Many watchers, which only check that something has arrived."""
 
     def __init__(self, port: int, prefix: str, count: int) -> None:
         self._selector = selectors.DefaultSelector()
@@ -52,7 +52,7 @@ class Crowd:
                 self._await(self._sockets[-(number % _AT_ONCE) - 1 :], b"id: ")
 
     def await_all(self, what: bytes) -> None:
-        """Wait until each has got this, and forget what it got."""
+        """Wait until each watcher has received ``what``, and discard the data."""
         self._await(self._sockets, what)
 
     def _await(self, sockets: Sequence[socket.socket], what: bytes) -> None:
@@ -84,14 +84,14 @@ def _memory(node: Node) -> int:
 
 
 def _cpu(node: Node) -> float:
-    """Return the seconds of CPU that it has used."""
+    """Return the seconds of CPU time that a node has used."""
     text = Path(f"/proc/{node.pid}/stat").read_text("ascii")
     user, system = text.rpartition(")")[2].split()[11:13]
     return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
 
 def _writes(node: Node, count: int) -> tuple[float, float]:
-    """Write one after the other; return seconds and processor seconds for each."""
+    """Make sequential writes; return the wall and CPU seconds per write."""
     with contextlib.closing(Connection(node.http_port)) as connection:
         cpu, began = _cpu(node), time.monotonic()
         for number in range(count):
@@ -100,8 +100,8 @@ def _writes(node: Node, count: int) -> tuple[float, float]:
 
 
 def measure(count: int) -> None:
-    """Let so many watch a node, and print what it costs."""
-    # Not on Windows, where the rest of this module works.
+    """Connect this many watchers to a node, and print their cost."""
+    # Not available on Windows, where the rest of this module works.
     import resource
 
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
