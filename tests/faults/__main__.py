@@ -1,4 +1,4 @@
-"""Runs, one after the other, each with other faults; see :mod:`tests.faults`."""
+"""Repeats runs with different faults; see :mod:`tests.faults`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .run import Plan, carry_out
 
 
 def _plan(seed: int, given: argparse.Namespace, kinds: list[str]) -> Plan:
-    """Return a run of its own for each seed: not each has all kinds of faults."""
+    """Return the plan for a seed, with a random subset of the fault kinds."""
     rng = Random(seed)
     chosen = [kind for kind in kinds if rng.random() < 0.5] or [rng.choice(kinds)]
     nodes = rng.choice([3, 3, 5])
@@ -30,7 +30,7 @@ def _plan(seed: int, given: argparse.Namespace, kinds: list[str]) -> Plan:
 
 
 def main() -> int:
-    """Do as the command line says; return 1 after the first run that fails."""
+    """Run the command; return 1 as soon as a run fails."""
     parser = argparse.ArgumentParser("python -m tests.faults", description=__doc__)
     parser.add_argument("--seconds", type=float, help="go on for that long")
     parser.add_argument("--runs", type=int, help="do that many")
@@ -64,7 +64,7 @@ def main() -> int:
             print_exc()
             print(f"what the nodes logged is in {directory}; to try again:\n{plan}")
             return 1
-        # Only what a run has left that went wrong is worth a look.
+        # Only the files of a failed run are worth keeping.
         shutil.rmtree(directory)
     return 0
 

@@ -1,18 +1,16 @@
 """
-Clients that remember all that they asked for and all that they were told.
+Clients that record all their requests and the responses.
 
-Each is a thread that asks one node after another: it writes values that nobody else
-ever writes, deletes, and reads at the levels that promise the newest value. What it
-was told goes into a history that :mod:`tests.linearizability` can check:
+Each client is a thread that sends requests to one node after another. It writes unique
+values, deletes keys, and reads at the levels that promise the latest value. The
+responses form a history that :mod:`tests.linearizability` can check:
 
-* 200 says what happened. 404 to a read says that there is no value.
-* 504 leaves it open, and so does a connection that breaks off, or an answer that the
-  client did not wait for.
-* Every other answer that the API has, and a connection that was refused, says that
-  nothing has happened and never will.
+* 200 reports what happened. A 404 for a read means that there is no value.
+* 504 leaves the outcome unknown, and so does a broken connection or a client timeout.
+* Any other documented status, or a refused connection, means that nothing happened and
+  nothing will.
 
-Some keys are written once and never deleted: what became of these can be told without
-a search.
+Some keys are written once and never deleted, so they can be checked without a search.
 """
 
 from __future__ import annotations
@@ -36,31 +34,31 @@ if TYPE_CHECKING:
     from tests.linearizability import Action, Outcome
     from tests.nodes import Answer, Node
 
-#: Seconds that clients wait for an answer. A node takes ten before it gives up on a
-#: write: some clients hear that, some have gone long before.
+#: Client timeouts in seconds. A node gives up on a write after ten, so some clients see
+#: that response and others have left long before.
 _PATIENCE = (1.0, 3.0, 12.0)
 
-#: Answers that say that a write has not happened, and will not.
+#: Statuses that mean that a write has not happened and never will.
 _DECLINED = (421, 503)
 
 #: Reads that promise the newest value.
 LEVELS = ("lease", "linearizable", "strong")
 
-#: Keys that clients share. With fewer of them more happens at the same time on each,
-#: which finds more and takes longer to check.
+#: The number of shared keys. Fewer keys mean more concurrency on each, which finds more
+#: bugs but takes longer to check.
 _KEYS = 16
 
 
-#: Seconds that clients may have to wait for a write: for the others to find out that a
-#: leader is gone, and to elect another one, on a machine that is busy.
+#: Seconds that a write may take while the nodes notice that the leader is gone and
+#: elect another, on a busy machine.
 ONE_ELECTION = 4.0
 
 
 class Clients:
     """
-    Several clients, each in a thread of its own.
+    Several clients, each in its own thread.
 
-    Use it as a context manager; when it is left, all have stopped.
+    Use it as a context manager, which stops all clients on exit.
     """
 
     def __init__(
@@ -71,10 +69,10 @@ class Clients:
         levels: Sequence[str] = LEVELS,
     ) -> None:
         """
-        Prepare to ask these nodes.
+        Prepare clients for these nodes.
 
-        :param seed: decides what is asked, not when.
-        :param levels: of reads.
+        :param seed: determines the requests, but not their timing.
+        :param levels: the read levels to use.
         """
         self.levels = levels
         self._stopping = Event()
@@ -87,13 +85,13 @@ class Clients:
             for each in range(number)
         ]
         self.keys = [f"shared{number}" for number in range(_KEYS)]
-        #: On the shared keys, everything in the order in which it ended.
+        #: All operations on the shared keys, in the order in which they ended.
         self.history: list[Operation] = []
-        #: Each key that was written once: its value, and what came of that.
+        #: For each key that was written once, its value and the outcome.
         self.once: dict[str, tuple[str, Outcome]] = {}
-        #: The status of each answer; 0 where there was none.
+        #: The status of each response; 0 if there was none.
         self.statuses: list[int] = []
-        #: Answers that nobody may get, and whatever else went wrong in a client.
+        #: Responses that no client may get, and any other errors in a client.
         self.impossible: list[str] = []
 
     def __enter__(self) -> Self:
@@ -116,11 +114,11 @@ class Clients:
         return max(after - before for before, after in pairwise(moments))
 
     def go_on(self, seconds: float) -> None:
-        """Let so much time pass; less if something is wrong already."""
+        """Wait this long, or until something goes wrong."""
         self._wrong.wait(seconds)
 
     def until_more(self, answers: int, seconds: float = DEADLINE) -> None:
-        """Wait until so many more requests than now have been answered with 200."""
+        """Wait until this many more requests have been answered with 200."""
         enough = self.statuses.count(200) + answers
         until(
             lambda: self.statuses.count(200) >= enough,
@@ -130,7 +128,7 @@ class Clients:
 
     def read_all(self, node: Node) -> dict[str, str]:
         """
-        Read the newest value of each key at a node, once all is well again.
+        Read the latest value of each key from a node, after all faults end.
 
         Reads of the shared keys become part of the history.
         """
@@ -147,17 +145,17 @@ class Clients:
         end.close()
         return found
 
-    # In the threads.
+    # Called in the client threads.
 
     def blame(self, what: str) -> None:
-        """Take note of what nobody may be told."""
+        """Record a response that no client may get."""
         self.impossible.append(what)
         self._wrong.set()
 
     def _live(self, name: str, rng: Random) -> None:
         client = _Client(self, name, self._nodes, rng)
-        # Not a flood: what counts is what is asked while something breaks, and what
-        # is asked has to be checked.
+        # Pause between requests. Only those sent during a fault matter, and every
+        # request has to be checked.
         try:
             while not self._stopping.wait(_pause(rng)):
                 client.act()
@@ -174,7 +172,7 @@ class Clients:
         began: float,
         index: int | None = None,
     ) -> None:
-        """Take note of what became of an operation on a shared key."""
+        """Record the outcome of an operation on a shared key."""
         ended = float("inf") if isinstance(outcome, Unknown) else time.monotonic()
         self.history.append(
             Operation(client, key, action, outcome, began, ended, index=index)
@@ -182,7 +180,7 @@ class Clients:
 
 
 def _pause(rng: Random) -> float:
-    """Return seconds to wait; often until others act too, so that writes meet."""
+    """Return a pause in seconds, often aligned with others so that writes collide."""
     if rng.random() < 0.5:
         return rng.expovariate(1 / PAUSE)
     return 2 * PAUSE - time.monotonic() % (2 * PAUSE)
@@ -206,7 +204,7 @@ class _Client:
             node.id: Connection(node.http_port, patience or rng.choice(_PATIENCE))
             for node in nodes
         }
-        #: Whom it believes to lead.
+        #: The node that this client believes to be the leader.
         self._leader = rng.choice(nodes)
 
     def close(self) -> None:
@@ -216,7 +214,7 @@ class _Client:
     def ask(
         self, node: Node, method: str, path: str, content: object
     ) -> Answer | OSError:
-        """Make a request; return why there is no answer if there is none."""
+        """Send a request; return the response, or the error if there is none."""
         try:
             answer = self._connections[node.id].ask(method, path, content)
         except OSError as error:
@@ -227,8 +225,8 @@ class _Client:
 
     def read_well(self, key: str) -> tuple[float, Ok] | None:
         """
-        Read the newest value of a key; return since when, and it, if there was a leader
-        to ask for it.
+        Read the latest value of a key. Return the start time and the result, or
+        ``None`` if there was no leader.
         """
         began = time.monotonic()
         answer = self.ask(self._leader, "GET", f"/key/{key}?level=linearizable", None)
@@ -236,7 +234,7 @@ class _Client:
         return (began, outcome) if isinstance(outcome, Ok) else None
 
     def act(self) -> None:
-        """Do one thing of those that clients do."""
+        """Send one random request."""
         kind = self._rng.random()
         key = self._rng.choice(self._clients.keys)
         began = time.monotonic()
@@ -265,7 +263,7 @@ class _Client:
                 self._clients.record(self._name, key, write, outcome, began, index)
 
     def _change(self, method: str, path: str, content: object) -> Answer | OSError:
-        """Ask whoever seems to lead, or anybody to forward it."""
+        """Send a write to the presumed leader, or to any node for forwarding."""
         if self._rng.random() < 0.4:
             node = self._rng.choice(self._nodes)
             return self.ask(node, method, f"{path}?forward", content)
@@ -281,7 +279,7 @@ class _Client:
     def _changed(
         self, answer: Answer | OSError, action: Action
     ) -> tuple[Outcome, int | None]:
-        """Return what an answer says of a write or a deletion, and at which index."""
+        """Return the outcome and index of a write or delete, given its response."""
         match answer:
             case ConnectionRefusedError():
                 return Failed(), None
@@ -305,7 +303,7 @@ class _Client:
 
 
 def _read(key: str, answer: Answer | OSError) -> Outcome:
-    """Return what an answer says of a read; unknown if it says nothing that it may."""
+    """Return the outcome of a read; unknown if the response is not allowed."""
     if isinstance(answer, OSError):
         return Failed()
     with suppress(json.JSONDecodeError):

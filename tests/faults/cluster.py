@@ -1,4 +1,4 @@
-"""A cluster whose wires, disks and clocks belong to the test."""
+"""A cluster whose links, disks and clocks are controlled by the test."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
     from .wires import Direction
 
-#: Small enough for several snapshots in a run, and for nodes that need one.
+#: Low enough that a run takes several snapshots, and lagging nodes need one.
 _SNAPSHOTS = ("--snapshot-threshold", "400", "--snapshot-trailing", "100")
 _NO_SNAPSHOTS = ("--snapshot-threshold", "1000000")
 
-#: A node that has ended since its disk was full says so.
+#: What a node logs when it exits because its disk is full.
 _DISK_WAS_FULL = "could not be written"
 
 
@@ -38,10 +38,10 @@ def _merged(first: Mapping[str, str], second: Mapping[str, str]) -> dict[str, st
 
 class Cluster(Processes):
     """
-    Nodes, each behind a gate, with a disk and a clock of its own where there are such.
+    Nodes behind gates, each with its own disk and clock where possible.
 
-    A node that something is being done to is taken by that, so that two faults do not
-    undo each other.
+    A fault reserves the nodes that it affects, so that two faults do not undo each
+    other.
     """
 
     def __init__(
@@ -55,11 +55,11 @@ class Cluster(Processes):
         snapshots: bool = True,
     ) -> None:
         """
-        Begin without nodes.
+        Start without nodes.
 
-        :param disks: give each node a small disk, if there can be one here.
-        :param clocks: give every second node a wall clock, if there can be one here;
-            it makes a node slow.
+        :param disks: give each node a small disk, if this machine can.
+        :param clocks: give every second node a fake wall clock, if this machine can.
+            This slows the node down.
         :param sync_delays: allow delaying each node's syncs, if this machine can.
         :param snapshots: take several in a run, rather than none.
         """
@@ -90,20 +90,20 @@ class Cluster(Processes):
         return node
 
     def end(self) -> None:
-        """End all processes, and what they ran on."""
+        """Stop all processes, and release their links and disks."""
         super().end()
         self.wires.close()
         for disk in self.disks.values():
             disk.close()
 
-    # Who there is.
+    # Finding nodes.
 
     @property
     def names(self) -> list[str]:
         return [node.id for node in self.nodes]
 
     def leader(self) -> Node | None:
-        """Return who believes to lead just now, of those that can be asked."""
+        """Return an available node that believes it is the leader."""
         leading = [node for node in self._free() if node.leads()]
         return leading[-1] if leading else None
 
@@ -112,7 +112,7 @@ class Cluster(Processes):
         self, rng: Random, most: int = 1, *, only: Node | None = None
     ) -> Iterator[list[Node]]:
         """
-        Take some nodes that nothing is being done to; none, if there is none.
+        Reserve some nodes that no other fault is using, if there are any.
 
         :param only: the node to take, rather than any.
         """
@@ -139,10 +139,10 @@ class Cluster(Processes):
         """Return every direction between two nodes."""
         return [(one, other) for one in self.names for other in self.names]
 
-    # What can be done to a node.
+    # Actions on a node.
 
     def wipe(self, node: Node) -> None:
-        """Let a node that is not running have nothing."""
+        """Delete all data of a stopped node."""
         data = self.disks[node.id].path if node.id in self.disks else node.data_dir
         for path in data.iterdir():
             if path.is_dir():
@@ -156,7 +156,7 @@ class Cluster(Processes):
         assert node.is_running, f"{node.id} has ended: {node.log[-2000:]}"
 
     def add(self, node: Node) -> Answer | None:
-        """Ask the leader to make a node a member, under the addresses that it has."""
+        """Ask the leader to add a node with its current addresses."""
         leader = self.leader()
         if leader is None:
             return None
@@ -165,7 +165,7 @@ class Cluster(Processes):
         return leader.ask("POST", "/join", body)
 
     def has_removed(self, node: Node) -> bool:
-        """Make sure that a node is no member; return whether the leader says so."""
+        """Remove a node; return whether the leader confirms that it is gone."""
         if (leader := self.leader()) is None:
             return False
         with suppress(OSError):
@@ -175,9 +175,9 @@ class Cluster(Processes):
 
     def heal(self) -> None:
         """
-        Let all nodes run and reach each other, and wait until all of them can vote.
+        Restart and reconnect all nodes, and wait until they are all voters.
 
-        A node that has ended by itself fails the test, except if its disk was full.
+        A node that exited on its own fails the test, unless its disk was full.
         """
         self.wires.set(self.pairs(), Clear())
         for disk in self.disks.values():

@@ -29,8 +29,7 @@ class Counters:
     def __init__(self, nodes: Sequence[Node], number: int = 6) -> None:
         self._addresses = [node.http for node in nodes]
         self._stopping = Event()
-        #: By key: the index of each write, in the order of the values 1, 2, 3 and so
-        #: on.
+        #: For each key, the indexes at which the values 1, 2, 3 and so on were written.
         self._indexes: dict[str, list[int]] = {f"count/{n}": [] for n in range(number)}
         self._errors: list[str] = []
         self._threads = [Thread(target=self._run, args=(key,)) for key in self._indexes]

@@ -22,16 +22,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-#: Mounts what ``$1`` says, of the size in ``$2``, and waits for the end of its input.
+#: Mounts a tmpfs of size ``$2`` on ``$1``, and waits for the end of its input.
 _KEEPER = 'mount -t tmpfs -o "size=$2,mode=700" tmpfs "$1" && echo ready && exec cat'
 
-#: With a user namespace whoever may do so; without, root.
+#: With a user namespace if that is allowed; otherwise this needs root.
 _WAYS: tuple[tuple[str, ...], ...] = (
     ("--user", "--map-root-user", "--mount"),
     ("--mount",),
 )
 
-#: Of the size of a page of memory, which is what a tmpfs counts in.
+#: One memory page, the unit in which a tmpfs allocates.
 _BLOCK = bytes(4096)
 
 _COMPILER = shutil.which("cc") or shutil.which("gcc")
@@ -75,7 +75,7 @@ def _way() -> tuple[str, ...] | None:
     if sys.platform != "linux" or not all(map(shutil.which, ("unshare", "nsenter"))):
         return None
     for way in _WAYS:
-        # Over some directory: only there, and only as long as that process runs.
+        # Any directory will do, as the mount is private and ends with that process.
         keeper = _keeper(way, Path("/mnt"), "1m")
         ready = _is_ready(keeper)
         _end(keeper)
@@ -98,9 +98,9 @@ def why_no_small_disk() -> str | None:
 
 class SmallDisk:
     """
-    A file system for one directory, seen by those who are let in, and by no other.
+    A file system on one directory, visible only inside its namespace.
 
-    :ivar prefix: what to put before the command line of a process to let it in.
+    :ivar prefix: a command prefix that runs a process inside the namespace.
     """
 
     def __init__(self, directory: Path, size: str = "8m") -> None:
@@ -131,7 +131,7 @@ class SmallDisk:
         (self.path / "filler").unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Let the disk vanish once nobody is on it."""
+        """Release the disk, which disappears once no process uses it."""
         _end(self._keeper)
 
 

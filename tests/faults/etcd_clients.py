@@ -75,7 +75,7 @@ class EtcdClients:
         self._failed.wait(seconds)
 
     def until_more(self, responses: int) -> None:
-        """Wait for so many more responses with a revision."""
+        """Wait for this many more responses with a revision."""
 
         def answered() -> int:
             return sum(call.revision is not None for call in self.history)

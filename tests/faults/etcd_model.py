@@ -49,7 +49,7 @@ class ViolationError(AssertionError):
 
 @frozen(eq=False)
 class Call:
-    """A request, and what became of it. Times are seconds of one clock."""
+    """A request and its outcome. All times are in seconds on one clock."""
 
     method: str
     request: Message

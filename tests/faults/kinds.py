@@ -1,9 +1,8 @@
 """
-What can go wrong, each kind as a context manager: it begins, and it is over.
+The kinds of faults. Each is a context manager that starts and ends the fault.
 
-What is chosen within a kind, such as which node it meets, comes from the generator of
-random numbers that it is given. Half of the time a fault looks for the leader, since
-that is where it does most.
+Choices within a fault, such as which node it hits, come from the random generator that
+it is given. Half of the time a fault targets the leader, where it has the most effect.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ def killed(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def frozen(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Let nodes do nothing for a while, and know nothing of that (SIGSTOP)."""
+    """Suspend nodes for a while, without their knowledge (SIGSTOP)."""
     with ExitStack() as still:
         nodes = still.enter_context(cluster.taking(rng, 2))
         for node in nodes:
@@ -62,12 +61,12 @@ def frozen(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def parted(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Part the nodes into two sides that hear nothing of each other."""
+    """Partition the nodes into two sides that cannot reach each other."""
     names = cluster.names
     rng.shuffle(names)
     leader = cluster.leader()
     if leader is not None and rng.random() < 0.5:
-        # Alone, it must find out that it does not lead any more.
+        # On its own, the leader must find out that it no longer leads.
         names.sort(key=lambda name: name != leader.id)
         side = set(names[:1])
     else:
@@ -79,11 +78,11 @@ def parted(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def one_way(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Let links carry nothing in one direction, and everything in the other."""
+    """Block links in one direction only."""
     ways = cluster.pairs()
     leader = cluster.leader()
     if leader is not None and rng.random() < 0.7:
-        # It is heard and does not hear, or the other way round.
+        # The leader can send but not receive, or the other way round.
         heard = rng.choice([0, 1])
         ways = [way for way in ways if way[heard] == leader.id]
     else:
@@ -95,8 +94,8 @@ def one_way(cluster: Cluster, rng: Random) -> Iterator[None]:
 @contextmanager
 def bridged(cluster: Cluster, rng: Random) -> Iterator[None]:
     """
-    Let each node hear only its neighbours in a ring; of three, one is the bridge
-    between the others, which is a majority with each (openraft 2080).
+    Connect each node only to its neighbours. With three nodes, one is a bridge that
+    forms a majority with either of the others (openraft 2080).
     """
     names = cluster.names
     rng.shuffle(names)
@@ -115,7 +114,7 @@ def bridged(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def slowed(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Let links take long, sometimes longer than a follower waits for its leader."""
+    """Add latency to links, sometimes more than the election timeout."""
     ways = cluster.pairs()
     ways = rng.sample(ways, rng.randint(1, len(ways)))
     with _condition(cluster, ways, Slow(rng.choice([0.02, 0.1, 0.4, 1.0]))):
@@ -134,14 +133,14 @@ def throttled(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def torn(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Break connections off in the middle of a frame, again and again."""
+    """Repeatedly break connections in the middle of a frame."""
     with _condition(cluster, cluster.pairs(), Torn(rng.choice([3, 20, 100]))):
         yield
 
 
 @contextmanager
 def filled(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Fill a node's disk: it ends with one line, and runs again when there is room."""
+    """Fill a node's disk, so that it exits, and restart it once there is space."""
     with cluster.taking(rng) as nodes:
         before = {node.id: len(node.log) for node in nodes}
         for node in nodes:
@@ -201,7 +200,7 @@ def is_stalled(node: Node) -> bool:
 
 @contextmanager
 def jumped(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Let wall clocks jump by hours, there and back, each on its own."""
+    """Make each wall clock jump by hours, and then back."""
     for clock in cluster.clocks.values():
         clock.jump(rng.choice([-48, -2, -1, 1, 2, 48]))
     yield
@@ -212,7 +211,7 @@ def jumped(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def removed(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Remove a node; then it comes again, with all that it had or with nothing."""
+    """Remove a node, and add it again with or without its data."""
     with cluster.taking(rng) as nodes:
         [leaving] = nodes or [None]
         leader = cluster.leader()
@@ -229,7 +228,8 @@ def removed(cluster: Cluster, rng: Random) -> Iterator[None]:
             if not cluster.has_removed(leaving):
                 leaving.start()
                 return
-            # Only now: what it has promised counts until it is surely no member.
+            # Not before now: its promises count until it is certain to have been
+            # removed.
             cluster.wipe(leaving)
             leaving.join = [node.http for node in cluster.nodes if node is not leaving]
             leaving.launch()
@@ -241,7 +241,7 @@ def removed(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def restarted(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Tell one node after the other to stop, and run it again: a rolling restart."""
+    """Restart the nodes one after the other."""
     yield
     for node in rng.sample(cluster.nodes, len(cluster.nodes)):
         with cluster.taking(rng, 1, only=node) as nodes:
@@ -254,7 +254,7 @@ def restarted(cluster: Cluster, rng: Random) -> Iterator[None]:
 
 @contextmanager
 def handed_over(cluster: Cluster, rng: Random) -> Iterator[None]:
-    """Tell the leader to let another one lead."""
+    """Ask the leader to transfer its leadership."""
     leader = cluster.leader()
     if leader is not None:
         with suppress(OSError):
@@ -286,7 +286,7 @@ NEED_SYNC_DELAY = frozenset({"slow_disk", "hung_disk"})
 
 
 def why_not(name: str) -> str | None:
-    """Return what a kind of fault needs that is not here, as one line."""
+    """Return a one-line reason why a fault cannot be injected here, if any."""
     if name == "filled":
         return why_no_small_disk()
     if name == "jumped":

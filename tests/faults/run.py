@@ -1,10 +1,10 @@
 """
 One run: a cluster, clients, faults that a seed chooses, and the verdict.
 
-A run has four parts. *Faults* come and go, one or two at a time. Then all is *healed*:
-within a deadline each node must be a voter again and the clients must be served. The
-clients stop, and the nodes must *converge*: the same keys at the same applied index.
-Last comes the *verdict* on what the clients saw.
+A run has four phases. First, *faults* come and go, one or two at a time. Then
+everything is *healed*: within a deadline, each node must be a voter again and the
+clients must be served. The clients stop, and the nodes must *converge* on the same keys
+at the same applied index. Last comes the *verdict* on what the clients saw.
 """
 
 from __future__ import annotations
@@ -32,19 +32,20 @@ if TYPE_CHECKING:
 
     from .etcd_clients import EtcdClients
 
-#: Steps of the search for an order of what happened on one key: half a minute or so.
+#: The search budget for the history of one key: about half a minute.
 _BUDGET = 2_000_000
 
 
 @frozen
 class Plan:
-    """All that a run is made of, but for the time at which threads get their turn."""
+    """Everything that determines a run, except thread scheduling."""
 
     seed: int
     #: Names of kinds of faults.
     kinds: Sequence[str]
     nodes: int = 3
-    #: For faults; starting, healing and checking take about ten more.
+    #: How long faults are injected. Starting, healing and checking take about ten
+    #: seconds more.
     seconds: float = 10.0
 
     def __str__(self) -> str:
@@ -56,12 +57,12 @@ class Plan:
 
 @frozen
 class Report:
-    """What happened in a run that went well."""
+    """What happened in a successful run."""
 
     operations: int
     unknown: int
     declined: int
-    #: Leaders that the term counted, with those that were never elected.
+    #: The number of terms, including those in which no leader was elected.
     terms: int
     keys: int
     #: The faults, in the order in which they began.
@@ -77,9 +78,9 @@ class Report:
 
 def carry_out(plan: Plan, directory: Path) -> Report:
     """
-    Do what a plan says, and return what happened.
+    Run a plan, and return what happened.
 
-    :raises AssertionError: if anything is not as it should be.
+    :raises AssertionError: if any check fails.
     """
     cluster = Cluster(
         directory,
@@ -116,7 +117,7 @@ def carry_out(plan: Plan, directory: Path) -> Report:
 def inject_faults(
     plan: Plan, cluster: Cluster, clients: Clients | EtcdClients
 ) -> list[str]:
-    """Let faults come and go until the time is over; return which."""
+    """Inject faults until the time is up, and return their names."""
     rng = Random(plan.seed)
     faults: list[str] = []
     end = time.monotonic() + plan.seconds
@@ -133,8 +134,8 @@ def inject_faults(
 
 def judge(clients: Clients, nodes: Sequence[Node]) -> dict[str, str]:
     """
-    See that all nodes have the same in the end, and that the clients were told the
-    truth; return all keys and values.
+    Check that the nodes converge and that all responses were truthful. Return all keys
+    and values.
     """
     index = until_level(nodes)
     found = clients.read_all(nodes[0])
@@ -151,9 +152,9 @@ def judge(clients: Clients, nodes: Sequence[Node]) -> dict[str, str]:
 
 def verdict(clients: Clients, found: dict[str, str]) -> None:
     """
-    See that what the clients were told is true.
+    Check that the responses to the clients were truthful.
 
-    :param found: all keys and values in the end.
+    :param found: the final keys and values.
     """
     assert not clients.impossible, clients.impossible[:3]
     for key, (value, outcome) in clients.once.items():
@@ -169,7 +170,7 @@ def verdict(clients: Clients, found: dict[str, str]) -> None:
 
 
 def check_log(node: Node) -> None:
-    """See that a node has met nothing that it did not expect."""
+    """Check that a node has logged no unexpected error."""
     log = node.log
     at = log.find("Traceback")
     assert at < 0, f"{node.id} logged: {log[max(0, at - 500) : at + 2000]}"

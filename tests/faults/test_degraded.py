@@ -1,4 +1,4 @@
-"""A cluster stays available when disks are slow, hung or rolled back, or links thin."""
+"""A cluster stays available with slow, hung or rolled-back disks, or slow links."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ def test_rolled_back_follower_catches_up(cluster: Cluster, tmp_path: Path) -> No
     until(lambda: f"{follower.id} has lost" in leader.log[offset:], "it is logged")
 
 
-def test_slow_disks_elect_a_leader(cluster: Cluster) -> None:
+def test_leader_is_elected_despite_slow_disks(cluster: Cluster) -> None:
     leader, *followers = by_role(cluster)
     for delay in cluster.sync_delays.values():
         delay.set(0.6)

@@ -1,4 +1,4 @@
-"""Histories through etcd's API are linearizable, and the checker sees if one is not."""
+"""Histories through etcd's API are linearizable, and the checker finds anomalies."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def until_answered(node: Node, method: str, request: Message, to: list[Call]) ->
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
-def test_kills_and_pauses(tmp_path: Path) -> None:
+def test_history_is_linearizable_despite_kills_and_pauses(tmp_path: Path) -> None:
     """Clients use ranges, transactions and leases at all three nodes."""
     print(f"the logs of the nodes are in {tmp_path}")
     plan = Plan(SEED, ["killed", "frozen"], seconds=5 * SECONDS)
@@ -79,7 +79,7 @@ def test_kills_and_pauses(tmp_path: Path) -> None:
     assert summary.expired
 
 
-# The checker, on a history that is written by hand.
+# The checker, on a handwritten history.
 
 
 def stored(key: str, revision: int, **more: int) -> Message:
@@ -135,7 +135,8 @@ EVENTS = {
     7: [deleted(ANCHOR["key"], 7), deleted(LOCK["key"], 7)],
 }
 
-#: By name: the changes to some calls, those to the events, and what the checker says.
+#: For each anomaly: the changes to the calls, the changes to the events, and the
+#: expected error.
 ANOMALIES = {
     "torn read": ({"read": {"response": ran(found(A), {})}}, {}, "wrong response"),
     "stale read": (
@@ -166,7 +167,7 @@ def test_checker_accepts_a_correct_history() -> None:
 
 
 @pytest.mark.parametrize("anomaly", ANOMALIES)
-def test_checker_finds(anomaly: str) -> None:
+def test_checker_detects_each_anomaly(anomaly: str) -> None:
     changes, events, complaint = ANOMALIES[anomaly]
     calls = [evolve(call, **changes.get(name, {})) for name, call in CALLS.items()]
     with pytest.raises(ViolationError, match=f"^{complaint}"):

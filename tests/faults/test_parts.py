@@ -1,6 +1,6 @@
 """
-What the runs rely on: that wires do what they are told, that disks are small, and that
-a wrong history is noticed.
+Tests of the fault injection itself: links behave as configured, disks fill up, and an
+incorrect history is detected.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ THERE, BACK = ("a", "b"), ("b", "a")
 
 
 class Echo:
-    """A server in place of node b, which answers with what it was sent."""
+    """An echo server that stands in for node b."""
 
     def __init__(self) -> None:
         self._socket = socket.create_server(("127.0.0.1", 0))
@@ -80,7 +80,7 @@ def wires() -> Iterator[Wires]:
 
 @pytest.fixture
 def caller(wires: Wires, echo: Echo) -> Iterator[socket.socket]:
-    """Return node a's connection to b, on which Hello was said and answered."""
+    """Return node a's connection to b, after the Hello exchange."""
     gate = wires.gate("b", echo.port)
     with closing(socket.create_connection(("127.0.0.1", gate), 10)) as connection:
         connection.sendall(HELLO)
@@ -89,7 +89,7 @@ def caller(wires: Wires, echo: Echo) -> Iterator[socket.socket]:
 
 
 def is_silent(connection: socket.socket, seconds: float = 0.2) -> bool:
-    """Return whether nothing comes on a connection for a while, not even its end."""
+    """Return whether a connection stays silent and open for a while."""
     connection.settimeout(seconds)
     try:
         connection.recv(1)
@@ -101,7 +101,7 @@ def is_silent(connection: socket.socket, seconds: float = 0.2) -> bool:
 
 
 def is_over(connection: socket.socket) -> bool:
-    """Wait for the end of a connection; whatever comes before it is read."""
+    """Wait for a connection to close, discarding any data."""
     try:
         while connection.recv(4096):
             pass
@@ -110,8 +110,7 @@ def is_over(connection: socket.socket) -> bool:
     return True
 
 
-def test_clear(caller: socket.socket) -> None:
-    """What one side sends the other gets, and the end too."""
+def test_clear_link_delivers_data_and_the_close(caller: socket.socket) -> None:
     caller.sendall(b"x" * 200_000)
     got = 0
     while got < 200_000:
@@ -121,8 +120,9 @@ def test_clear(caller: socket.socket) -> None:
 
 
 @pytest.mark.parametrize("way", [THERE, BACK])
-def test_stalled(wires: Wires, caller: socket.socket, echo: Echo, way: object) -> None:
-    """Bytes of one direction wait and arrive later; the others do not wait."""
+def test_stalled_link_delays_one_direction_only(
+    wires: Wires, caller: socket.socket, echo: Echo, way: object
+) -> None:
     wires.set([way], Stalled())
     caller.sendall(b"later")
     assert is_silent(caller)
@@ -132,8 +132,9 @@ def test_stalled(wires: Wires, caller: socket.socket, echo: Echo, way: object) -
     assert wires.met["Stalled"] > 0
 
 
-def test_stalled_end(wires: Wires, caller: socket.socket, echo: Echo) -> None:
-    """The end of a connection waits like its bytes."""
+def test_stalled_link_delays_the_close_too(
+    wires: Wires, caller: socket.socket, echo: Echo
+) -> None:
     wires.set([THERE], Stalled())
     caller.shutdown(socket.SHUT_WR)
     assert is_silent(caller)
@@ -141,8 +142,9 @@ def test_stalled_end(wires: Wires, caller: socket.socket, echo: Echo) -> None:
     assert caller.recv(1) == b""
 
 
-def test_lost(wires: Wires, caller: socket.socket, echo: Echo) -> None:
-    """Bytes vanish, and with them, when all is well again, the connection."""
+def test_lossy_link_drops_data_and_resets_when_healed(
+    wires: Wires, caller: socket.socket, echo: Echo
+) -> None:
     wires.set([THERE], Lost())
     caller.sendall(b"never")
     assert is_silent(caller)
@@ -151,8 +153,7 @@ def test_lost(wires: Wires, caller: socket.socket, echo: Echo) -> None:
     assert b"never" not in echo.heard
 
 
-def test_slow(wires: Wires, caller: socket.socket) -> None:
-    """Bytes take their time."""
+def test_slow_link_adds_latency(wires: Wires, caller: socket.socket) -> None:
     wires.set([THERE], Slow(0.3))
     began = time.monotonic()
     caller.sendall(b"slow")
@@ -178,8 +179,9 @@ def test_throttled_connections_share_the_bandwidth(
     assert time.monotonic() - began >= 0.35
 
 
-def test_torn(wires: Wires, caller: socket.socket, echo: Echo) -> None:
-    """A part of what was sent arrives, and no more."""
+def test_torn_connection_delivers_only_part_of_the_data(
+    wires: Wires, caller: socket.socket, echo: Echo
+) -> None:
     wires.set([THERE], Torn(1))
     caller.sendall(b"0123456789" * 100)
     assert is_over(caller)
@@ -188,8 +190,9 @@ def test_torn(wires: Wires, caller: socket.socket, echo: Echo) -> None:
     assert len(heard) < 1000
 
 
-def test_refused(wires: Wires, caller: socket.socket) -> None:
-    """Connections break off, old ones and new ones."""
+def test_refusing_link_breaks_existing_and_new_connections(
+    wires: Wires, caller: socket.socket
+) -> None:
     gate = caller.getpeername()
     wires.set([BACK], Refused())
     assert is_over(caller)
@@ -199,8 +202,7 @@ def test_refused(wires: Wires, caller: socket.socket) -> None:
 
 
 @pytest.mark.skipif(why_no_small_disk() is not None, reason=str(why_no_small_disk()))
-def test_small_disk(tmp_path: Path) -> None:
-    """The disk is full when filled, has room when freed, and no other is affected."""
+def test_small_disk_can_be_filled_and_freed_in_isolation(tmp_path: Path) -> None:
     with closing(SmallDisk(tmp_path / "data", "1m")) as disk:
         disk.fill()
         with pytest.raises(OSError, match="No space left"):
@@ -230,11 +232,11 @@ def written(value: str, outcome: object, began: float) -> Operation:
 
 
 class TestVerdict:
-    """What clients were told, and what is there in the end."""
+    """The check of the responses against the final state."""
 
     @pytest.fixture
     def clients(self) -> Clients:
-        """Return clients that were told what is true."""
+        """Return clients with a correct history."""
         clients = Clients([], 1, number=0)
         clients.once = {
             "yes": ("1", Ok()),
@@ -249,11 +251,10 @@ class TestVerdict:
         return clients
 
     @pytest.mark.parametrize("maybe", [{}, {"maybe": "3"}])
-    def test_truth(self, clients: Clients, maybe: dict[str, str]) -> None:
-        """
-        A true history is accepted, whether writes with an unknown outcome happened or
-        not.
-        """
+    def test_correct_history_is_accepted(
+        self, clients: Clients, maybe: dict[str, str]
+    ) -> None:
+        """Writes with an unknown outcome may or may not have happened."""
         verdict(clients, {"yes": "1", "shared0": "b", **maybe})
 
     @pytest.mark.parametrize(
@@ -265,19 +266,18 @@ class TestVerdict:
             ({"yes": "1", "maybe": "4"}, "maybe is 4"),
         ],
     )
-    def test_lies(self, clients: Clients, found: dict[str, str], said: str) -> None:
-        """An answer that was not true is noticed."""
+    def test_response_that_contradicts_the_final_state_is_detected(
+        self, clients: Clients, found: dict[str, str], said: str
+    ) -> None:
         with pytest.raises(AssertionError, match=said):
             verdict(clients, found)
 
-    def test_declined_and_read(self, clients: Clients) -> None:
-        """A value that was declined must not be read."""
+    def test_reading_a_declined_write_is_detected(self, clients: Clients) -> None:
         clients.history[1] = evolve(clients.history[1], outcome=Failed(), responded=3.0)
         with pytest.raises(AssertionError, match="no order explains"):
             verdict(clients, {"yes": "1"})
 
-    def test_impossible(self, clients: Clients) -> None:
-        """An answer that no correct node gives is noticed as well."""
+    def test_impossible_response_is_detected(self, clients: Clients) -> None:
         clients.impossible.append("500")
         with pytest.raises(AssertionError, match="500"):
             verdict(clients, {"yes": "1"})

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 SECONDS = float(os.environ.get("HRAFTD_FAULTS_SECONDS") or 4)
 
-#: Kinds of faults that one run has, and how many nodes.
+#: The fault kinds and the number of nodes for each run.
 RUNS = {
     "kill": (["killed"], 3),
     "pause": (["frozen", "handed_over"], 3),
@@ -39,10 +39,12 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_run(name: str, tmp_path: Path) -> None:
+def test_history_is_linearizable_and_nodes_converge_after_faults(
+    name: str, tmp_path: Path
+) -> None:
     """
-    Whatever happens, what clients saw is linearizable, what was answered 200 is there
-    and what was declined is not; healed, all nodes become alike (redisraft 14, 28, 44).
+    Every write that got a 200 is present, and no declined write is (redisraft 14, 28,
+    44).
     """
     kinds, nodes = RUNS[name]
     missing = {kind: why for kind in kinds if (why := why_not(kind)) is not None}
@@ -55,5 +57,5 @@ def test_run(name: str, tmp_path: Path) -> None:
     report = carry_out(plan, tmp_path)
     print(report)
     assert report.faults
-    # Or else nobody looked while there were faults.
+    # Otherwise too little happened during the faults to prove anything.
     assert report.operations > 50

@@ -1,25 +1,25 @@
 """
-Wires between nodes, through the test: it can cut, clog, lose and slow down.
+A proxy between nodes that can cut, stall, drop and slow down traffic.
 
-Each node tells the others, as its ``--radv``, a port of the test's, a *gate*, which
-passes on to its ``--raddr``. Who calls is said by the first thing on a connection, its
-Hello; so it is known of every byte from which node to which other it goes, also of the
-answers, which come back on the connection of the question. For each such direction
-there is a condition, and all bytes that go that way obey it:
+Each node advertises, as its ``--radv``, a port that belongs to the test. This *gate*
+forwards to the node's ``--raddr``. The Hello at the start of a connection identifies
+the caller, so the source and destination of every byte are known, including responses,
+which return on the connection of their request. Each direction has a condition, which
+applies to all bytes that travel that way:
 
 * :class:`Clear`: they arrive.
 * :class:`Slow`: they arrive later.
 * :class:`Throttled`: they share a limited bandwidth, and connections take turns.
-* :class:`Stalled`: they wait until the condition changes; so does the end of the
-  connection. No byte is lost: a network that was down for less than TCP's patience.
-* :class:`Lost`: they vanish, and the connections that they were on are reset when the
-  condition changes, since nothing in order can come behind them.
-* :class:`Torn`: the connection breaks off within one of the next pieces, mostly in the
+* :class:`Stalled`: they wait until the condition changes, and so does a close. No byte
+  is lost, as in an outage shorter than TCP's timeout.
+* :class:`Lost`: they vanish. Their connections are reset when the condition changes,
+  since later bytes could not be delivered in order.
+* :class:`Torn`: the connection breaks within one of the next chunks, usually in the
   middle of a frame.
-* :class:`Refused`: connections break off at once, and so does each new one.
+* :class:`Refused`: existing and new connections are broken at once.
 
-A gate accepts a connection before it knows who calls, so a node never waits for the
-connection itself, only for the answer to its Hello.
+A gate accepts a connection before it knows the caller, so a node never waits for the
+connection itself, only for the response to its Hello.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ _PIECE = 64 << 10
 #: On a throttled link, a connection sends for this many seconds before the next may.
 _TURN_SECONDS = 0.02
 
-#: Behind the last pair of a box; no name or number in a Hello contains it.
+#: Follows the last pair of a box. No name or number in a Hello contains it.
 _END_OF_BOX = b"\0\0"
 
-#: Seconds for the thread to do what it is told.
+#: Seconds to wait for the thread to carry out a command.
 _SOON = 10.0
 
 
@@ -60,7 +60,7 @@ class Clear:
 
 @frozen
 class Slow:
-    """Each piece arrives so many seconds later."""
+    """Each chunk is delayed by this many seconds."""
 
     seconds: float
 
@@ -84,7 +84,7 @@ class Lost:
 
 @frozen
 class Torn:
-    """One piece in so many is cut short, and its connection with it."""
+    """One chunk in ``one_in`` is truncated, and its connection is closed."""
 
     one_in: int
 
@@ -95,28 +95,28 @@ class Refused:
 
 
 Condition: TypeAlias = Clear | Slow | Throttled | Stalled | Lost | Torn | Refused
-#: From which node to which other.
+#: A source node and a destination node.
 Direction: TypeAlias = tuple[str, str]
 
 
 @define(eq=False)
 class _Connection:
-    """One connection, in two halves: from the caller to the gate, and on from there."""
+    """One connection, in two halves: caller to gate, and gate to node."""
 
     caller: str
     called: str
     writers: tuple[StreamWriter, StreamWriter]
-    #: The directions in which bytes of it have vanished.
+    #: The directions in which some of its bytes were dropped.
     holes: set[Direction]
 
     def reset(self) -> None:
-        """Break off, and lose what is under way."""
+        """Reset the connection, dropping any data in flight."""
         for writer in self.writers:
             _reset(writer)
 
 
 def _reset(writer: StreamWriter) -> None:
-    """Close a connection as a machine does that knows nothing of it."""
+    """Close a connection with a TCP reset."""
     end: socket.socket | None = writer.get_extra_info("socket")
     if end is not None:
         with suppress(OSError):
@@ -128,12 +128,12 @@ class Wires:
     """
     All gates, and the conditions between their nodes.
 
-    They work in a thread of their own; the methods are for any other.
+    The gates run in their own thread. Call these methods from any other thread.
     """
 
     def __init__(self, seed: int = 0) -> None:
         """
-        Begin without gates; all is clear.
+        Start without gates, and with all directions clear.
 
         :param seed: decides where connections are torn.
         """
@@ -142,10 +142,11 @@ class Wires:
         self._connections: set[_Connection] = set()
         #: When each throttled direction will be free again, by the loop's clock.
         self._busy_until: dict[Direction, float] = {}
-        #: What runs for each connection, so that none is left behind.
+        #: The task for each connection, kept so that all can be stopped.
         self._tasks: set[asyncio.Task[None]] = set()
         self._servers: list[asyncio.Server] = []
-        #: Pieces that met each kind of condition, to see that a test was one.
+        #: How many chunks met each kind of condition, to verify that a fault had an
+        #: effect.
         self.met: dict[str, int] = {}
         self._loop = asyncio.new_event_loop()
         self._changed = asyncio.Event()
@@ -153,7 +154,7 @@ class Wires:
         self._thread.start()
 
     def gate(self, name: str, port: int) -> int:
-        """Open a gate to a node that listens on that port; return the gate's own."""
+        """Open a gate to the node on ``port``, and return the gate's port."""
         own = free_port()
 
         async def opened(reader: StreamReader, writer: StreamWriter) -> None:
@@ -172,7 +173,7 @@ class Wires:
         return own
 
     def set(self, directions: Iterable[Direction], condition: Condition) -> None:
-        """Let bytes that go these ways meet this condition from now on."""
+        """Apply a condition to these directions from now on."""
         wanted = list(directions)
 
         async def change() -> None:
@@ -208,7 +209,7 @@ class Wires:
         return self._conditions.get(direction, Clear())
 
     def _settle(self, connection: _Connection) -> None:
-        """Reset a connection that cannot go on under the conditions of now."""
+        """Reset a connection that cannot continue under the current conditions."""
         there = (connection.caller, connection.called)
         now = {way: self._condition(way) for way in (there, there[::-1])}
         if Refused() in now.values() or any(
@@ -233,7 +234,7 @@ class Wires:
                 self._carry(connection, (called, caller), back, writer, b""),
             )
         except (OSError, asyncio.IncompleteReadError):
-            # Either side is gone, as processes are that are killed.
+            # One side has gone, for example because its process was killed.
             _reset(writer)
         finally:
             if connection is not None:
@@ -250,7 +251,7 @@ class Wires:
         writer: StreamWriter,
         data: bytes,
     ) -> None:
-        """Pass bytes on in one direction, to the end of the connection."""
+        """Forward bytes in one direction until the connection ends."""
         while True:
             data = data or await reader.read(_PIECE)
             condition = self._condition(direction)
@@ -278,7 +279,7 @@ class Wires:
                 case Torn(one_in):
                     if self._rng.randrange(one_in) == 0:
                         writer.write(data[: self._rng.randrange(len(data))])
-                        # In order, so that the half of it arrives.
+                        # Close cleanly, so that the first part arrives.
                         writer.close()
                         raise ConnectionResetError("torn")
                 case Refused():
