@@ -1,1 +1,1 @@
-"""Whatever a power cut, a bad sector or a failing disk can do to a data directory."""
+"""What a power cut, a bad sector or a failing disk can do to a data directory."""

@@ -1,4 +1,4 @@
-"""How much is tried, and where."""
+"""Fixtures that decide how many cases are tried, and in which directory."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def all_of_it() -> bool:
-    """Return whether everything is tried, which takes hours, and not a share of it."""
+    """Return whether to try every case, which takes hours, instead of a sample."""
     return os.environ.get("HRAFTD_CRASHES") == "all"
 
 

@@ -1,9 +1,10 @@
 """
-Each moment of a recorded life: what there may be on the disk, and what there must be.
+What may be on the disk, and what must be, at each moment of a recording.
 
-A :class:`Moment` is one of the many directories that a kill or a power cut can leave
-after one call; an :class:`Opener` opens them with the production storage; :func:`check`
-compares. That is what the tests of power cuts and of failing disks share.
+A :class:`Moment` is one of the many directory states that a kill or a power cut can
+leave after a call. An :class:`Opener` opens it with the production storage, and
+:func:`check` verifies the result. The tests of power cuts and of failing disks share
+this code.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ if TYPE_CHECKING:
 
 @frozen
 class Moment:
-    """What there may be after one call."""
+    """One possible state of the directory after a call."""
 
-    #: Which call.
+    #: The position of the call in the recording.
     number: int
     call: Call
-    #: How many steps had been acknowledged, and how many asked for.
+    #: How many steps had been acknowledged, and how many had been requested.
     done: int
     asked: int
     image: Image
@@ -51,7 +52,7 @@ def moments(
     looked_at: Container[int] | None = None,
 ) -> Iterator[Moment]:
     """
-    Yield all that may be there after each call: a kill, and power cuts.
+    Yield the states that a kill or a power cut can leave after each call.
 
     :param looked_at: the numbers of the calls that matter; ``None`` for all.
     """
@@ -72,12 +73,12 @@ def moments(
 @define
 class Opener:
     directory: Path
-    #: How many contents there were.
+    #: How many distinct images have been opened.
     opened: int = 0
     _known: dict[int, PersistentState | str] = field(factory=dict)
 
     def open(self, image: Image) -> PersistentState | str:
-        """Return what a storage finds there, or why it refuses."""
+        """Return what a storage loads from an image, or why it refuses to."""
         key = hash(tuple(image.items()))
         if key not in self._known:
             self.opened += 1
@@ -102,7 +103,7 @@ class Opener:
 def check(
     moment: Moment, found: PersistentState | str, states: Sequence[PersistentState]
 ) -> None:
-    """See that this may be found there."""
+    """Check that the loaded state is allowed at this moment."""
     legal = states[moment.done : moment.asked + 1]
     assert found in legal, (
         f"after call {moment.number}, {moment.call.operation} of {moment.call.path} at "
@@ -127,7 +128,7 @@ def record(
 
 
 def by_directory(calls: Sequence[Call]) -> dict[str, list[Call]]:
-    """Return the calls in each directory below the root, with paths below that."""
+    """Group the calls by directory, with paths relative to that directory."""
     found: dict[str, list[Call]] = {}
     name = ""
     for call in calls:

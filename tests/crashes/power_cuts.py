@@ -1,22 +1,22 @@
 """
 What a disk may hold after a power cut: a model of a file system that syncs late.
 
-:class:`Disk` follows the calls of a recording. Of each file and each directory it
-knows what was synced, and what was done since then. After a power cut, that is there
-or not, each part of it for itself and in no order (etcd 6378):
+:class:`Disk` follows the calls in a recording. For each file and directory, it knows
+what was synced and what has changed since. After a power cut, each unsynced change may
+or may not be present, independently and in any order (etcd 6378):
 
 - any subset of the writes and truncations since the file's last sync;
-- of a write, any subset of its sectors. Where it made the file longer, the file may
-  end anywhere within it; a sector that was there before is old or new as a whole;
-- any subset of the names made, changed and removed since the directory's last sync.
-  A file's own sync does not keep its name: etcd 6368.
+- any subset of the sectors of a write. If the write extended the file, the file may end
+  anywhere within it; an existing sector is either entirely old or entirely new;
+- any subset of the names created, changed and removed since the directory's last sync.
+  Syncing a file does not persist its name (etcd 6368).
 
-After a sync that failed, what it should have synced is as likely to be there as before,
-or will never be, though the process may read it back and the next sync succeeds
-("fsyncgate"): a disk can be told to be of that kind.
+After a failed sync, the affected data either stays pending as before, or is lost for
+good even though the process can read it back and the next sync succeeds ("fsyncgate").
+A disk can be configured to behave in the second way.
 
-What was written and is missing in front of something that is there is zeros: etcd
-5230. After a kill without a power cut, everything is there.
+A lost write that lies before a surviving one reads as zeros (etcd 5230). After a kill
+without a power cut, every write survives.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ Image: TypeAlias = "dict[str, bytes | None]"
 
 SECTOR = 512
 
-#: Up to so many calls without a sync, each subset of them is tried.
+#: With at most this many unsynced calls, every subset of them is tried.
 EXHAUSTIVE = 6
 
 
 @define(eq=False)
 class _File:
     is_directory: bool = False
-    #: What is certain to be there.
+    #: The content that is certain to be on disk.
     synced: bytes = b""
 
 
@@ -54,9 +54,9 @@ class _Change:
     """One call that has not been synced."""
 
     call: Call
-    #: Which file was changed, or which is called so now.
+    #: The file that was changed, or that now has this name.
     file: _File
-    #: The directory, if it was names that were changed.
+    #: The directory, if the call changed names.
     directory: str | None = None
 
 
@@ -76,7 +76,7 @@ class Disk:
 
     @classmethod
     def holding(cls, image: Image) -> Disk:
-        """Return one that holds this, all of it synced."""
+        """Return a disk that holds an image, fully synced."""
         disk = cls()
         for path, content in image.items():
             file = _File(is_directory=content is None, synced=content or b"")
@@ -125,7 +125,7 @@ class Disk:
             self._forget(self._names[call.path], call.path)
 
     def _forget(self, file: _File, path: str) -> list[_Change]:
-        """Return what a sync of this is about, which is not pending any more."""
+        """Remove and return the pending changes that a sync of this file covers."""
         done = [
             change
             for change in self._pending
@@ -139,14 +139,14 @@ class Disk:
         return done
 
     def killed(self) -> Image:
-        """Return what is there if nothing but the process has ended."""
+        """Return the disk's content if only the process was killed."""
         return self._image(self._pending)
 
     def cut_off(self, random: Random, samples: int) -> Iterator[Image]:
         """
-        Yield what may be there after a power cut at this moment.
+        Yield the possible contents after a power cut at this moment.
 
-        :param samples: how many are chosen of each kind that has too many to try all.
+        :param samples: how many to pick wherever there are too many to try them all.
         """
         pending = self._pending
         yield self._image([])
@@ -169,7 +169,7 @@ class Disk:
             yield self._image(_some(sectors, chosen))
 
     def _torn(self, random: Random, samples: int) -> Iterator[Image]:
-        """Yield what is there if the last write did not come to its end."""
+        """Yield the possible contents if the last write was torn."""
         if not self._pending or self._pending[-1].call.operation != "write":
             return
         *before, last = self._pending
@@ -177,7 +177,7 @@ class Disk:
         size = len(self._content(last.file, before))
         cuts = {SECTOR * n - start % SECTOR for n in range(1, len(data) // SECTOR + 1)}
         if start + len(data) > size:
-            # What is behind the old end has no sectors yet.
+            # No sectors exist yet beyond the old end of the file.
             old = max(size - start, 0)
             cuts |= {old + 1, old + 8, old + 23, (old + len(data)) // 2, len(data) - 1}
         cuts = {cut for cut in cuts if 0 < cut < len(data)}
@@ -190,7 +190,7 @@ class Disk:
             yield self._image([*before, *_some(sectors, chosen)])
 
     def _sectors(self, change: _Change, pending: Sequence[_Change]) -> list[_Change]:
-        """Return a write sector by sector; any other change as it is."""
+        """Split a write into sectors; return any other change as it is."""
         if change.call.operation != "write":
             return [change]
         call = change.call
@@ -212,7 +212,7 @@ class Disk:
         return content
 
     def _image(self, changes: Sequence[_Change]) -> Image:
-        """Return what there is if just these changes are there."""
+        """Return the content if exactly these changes reached the disk."""
         names = dict(self._synced_names)
         for change in changes:
             if change.directory is not None:

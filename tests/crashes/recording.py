@@ -1,9 +1,9 @@
 """
-The calls with which a process changes a directory: written down, and made to fail.
+Records the calls with which a process changes a directory, and makes them fail.
 
-``disk_shim.c`` stands between a process and the C library. :func:`environment` is what
-makes a process use it; the process itself gives the orders (:class:`Shim`), and what
-was written down is read with :func:`read_recording`.
+``disk_shim.c`` sits between a process and the C library. :func:`environment` makes a
+process load it, the process controls it through :class:`Shim`, and
+:func:`read_recording` reads the result.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ _HEADER = Struct("=B3xIQQ")
 
 @frozen
 class Call:
-    """One call that succeeded or was made to fail, or a note of the process itself."""
+    """A call that succeeded or was made to fail, or a note from the process."""
 
     #: ``create``, ``write``, ``truncate``, ``sync``, ``rename``, ``unlink`` or
-    #: ``mkdir``; ``failure`` of any of them; or ``record``.
+    #: ``mkdir``; ``failure`` of any of them; or ``note``.
     operation: str
-    #: Below the root; of a note, its text.
+    #: The path relative to the root, or the text of a note.
     path: str
-    #: Where it was written, or what it was cut to.
+    #: The offset of a write, or the length after a truncation.
     offset: int = 0
     #: What was written, or the new name.
     data: bytes = b""
@@ -58,9 +58,9 @@ _OPERATIONS = {
 
 def read_recording(file: Path) -> Iterator[Call]:
     """
-    Yield what was written down, in order.
+    Yield the recorded calls in order.
 
-    :raises AssertionError: if something happened that cannot be followed.
+    :raises AssertionError: if the process did something that cannot be modelled.
     """
     data = file.read_bytes()
     place = 0
@@ -102,9 +102,9 @@ def environment(
     shim: Path, root: Path, recording: Path | None = None
 ) -> Mapping[str, str]:
     """
-    Return this process's environment and what makes another one use the shim.
+    Return this process's environment, extended to load the shim.
 
-    :param root: the directory that matters.
+    :param root: the directory whose calls are recorded.
     :param recording: the file that is appended to.
     """
     ours = plain_environment() | {"LD_PRELOAD": str(shim), "CRASHES_ROOT": str(root)}
@@ -124,12 +124,12 @@ class Shim:
         self, operation: str, path: str, after: int, times: int, error: int
     ) -> None:
         """
-        Let calls fail from now on.
+        Make calls fail from now on.
 
         :param operation: as in :class:`Call`.
-        :param path: how the path must end.
-        :param after: so many of them succeed before,
-        :param times: then so many fail, or all if that is negative.
+        :param path: the suffix that the path must have.
+        :param after: how many matching calls succeed first.
+        :param times: how many then fail; negative for all of them.
         :param error: the error number.
         """
         letter = next(key for key, name in _OPERATIONS.items() if name == operation)

@@ -1,15 +1,15 @@
 """
-Damage to any byte of a small data directory: nothing is less without a word.
+Damage to any byte of a small data directory never causes silent data loss.
 
-Each byte of each file is changed, and each file cut off at each length, or removed, in
-two directories: of a node that was stopped, and of one that was killed, whose
-write-ahead log holds what it had acknowledged last. The node must find all that was
-acknowledged, because what was damaged is not needed, or refuse the directory by name.
-That is more than a torn tail allows: this one *was* acknowledged, and it is the mark
-beside it that says so (:mod:`hraftd.storage.wal_mark`).
+Each byte of each file is changed, and each file is truncated to each length or removed.
+This is done to the directory of a stopped node, and to that of a killed node, whose
+write-ahead log holds its last acknowledged writes. The node must either find everything
+it acknowledged, because the damaged part is not needed, or refuse the directory and
+name it. That is stricter than tolerating a torn tail: this tail *was* acknowledged, as
+the mark file next to it records (:mod:`hraftd.storage.wal_mark`).
 
-The ordinary run changes a share of the bytes, one bit of each; :mod:`tests.seeds`
-chooses others. ``HRAFTD_CRASHES=all`` takes all bits of all bytes and all lengths.
+An ordinary run flips one bit in each of a sample of the bytes; :mod:`tests.seeds` picks
+other samples. ``HRAFTD_CRASHES=all`` tries every bit and every length.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from tests.seeds import SEED
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: How many bytes of each file the ordinary run changes, of those that say something.
+#: How many of the meaningful bytes of each file an ordinary run changes.
 SHARE = 800
 
 PIECES = pieces_of(b"a snapshot", b"\xa5" * 5000, b"of three pieces")
@@ -52,16 +52,16 @@ PIECES = pieces_of(b"a snapshot", b"\xa5" * 5000, b"of three pieces")
 
 @frozen
 class Victim:
-    """A directory as it was left."""
+    """A data directory as a process left it."""
 
     directory: Path
     stored: PersistentState
 
     def changed(self, name: str, content: bytes | None) -> PersistentState | None:
         """
-        Return what is found with this file changed, ``None`` if it is refused by name.
+        Return the state with one file changed, or ``None`` if it is refused.
 
-        :param content: ``None`` if it is missing.
+        :param content: ``None`` to remove the file.
         """
         copy = self.directory.with_name("copy")
         shutil.rmtree(copy, ignore_errors=True)
@@ -84,7 +84,7 @@ class Victim:
 def victim(
     request: pytest.FixtureRequest, memory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Victim:
-    """Return what a process left that had done a bit of everything."""
+    """Return the directory of a process that has done a bit of everything."""
     monkeypatch.setattr(database_file, "_WAL_GROWTH", WAL_GROWTH)
     database = Database(memory / NODE, NODE)
     database.open()
@@ -109,7 +109,7 @@ def victim(
 
 
 def places(data: bytes, random: Random, all_of_it: bool) -> list[int]:
-    """Return which bytes to change: mostly such that say something."""
+    """Return which bytes to change, preferring meaningful ones."""
     if all_of_it:
         return [*range(len(data))]
     idle = [place for place, byte in enumerate(data) if byte in (0, 0xA5)]
@@ -121,7 +121,7 @@ def places(data: bytes, random: Random, all_of_it: bool) -> list[int]:
 
 
 def test_every_byte(victim: Victim, all_of_it: bool) -> None:
-    """Changed in any bit, all is there, or it is refused: unistore 567, redisraft."""
+    """A flipped bit loses nothing, or is refused (unistore 567, redisraft)."""
     random = Random(SEED)
     refused = tried = 0
     for path in sorted(victim.directory.iterdir()):
@@ -138,8 +138,9 @@ def test_every_byte(victim: Victim, all_of_it: bool) -> None:
     print(f"{tried} changes of one bit, {refused} refused")
 
 
-def test_every_length(victim: Victim, all_of_it: bool) -> None:
-    """Cut off anywhere, or gone, all of it is there, or it is refused."""
+def test_truncated_file_loses_nothing_or_is_refused(
+    victim: Victim, all_of_it: bool
+) -> None:
     random = Random(SEED)
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
@@ -149,21 +150,17 @@ def test_every_length(victim: Victim, all_of_it: bool) -> None:
         for length in sorted(lengths):
             found = victim.changed(path.name, data[:length])
             if path.name == MARK:
-                # It says nothing then, and there is nothing else to fear.
+                # A truncated mark records nothing, and there is no other risk.
                 assert found == victim.stored, length
             elif path.name == WAL and not data[length:].strip(b"\0"):
-                # Behind its last frame there are zeros, which say nothing.
+                # The zeros after the last frame carry no data.
                 assert found in (None, victim.stored), length
             else:
                 assert found is None, (path.name, length)
 
 
-def test_missing(victim: Victim) -> None:
-    """
-    A file that is gone is missed, but for the mark.
-
-    Without any, the node would be a new one; that is for the cluster to see.
-    """
+def test_missing_file_is_detected_unless_it_is_the_mark(victim: Victim) -> None:
+    """With no files at all the node looks new, which only the cluster can detect."""
     for path in sorted(victim.directory.iterdir()):
         found = victim.changed(path.name, None)
         if path.name == MARK:
@@ -176,7 +173,7 @@ def test_missing(victim: Victim) -> None:
 
 def test_longer(victim: Victim) -> None:
     """
-    Bytes behind the end change nothing: some file systems give space in advance.
+    Bytes after the end are harmless, as some file systems preallocate space.
 
     etcd 5230.
     """
@@ -186,8 +183,7 @@ def test_longer(victim: Victim) -> None:
             assert found == victim.stored, (path.name, len(more))
 
 
-def test_zeroed_sectors(victim: Victim) -> None:
-    """A sector that reads as zeros is like any other change."""
+def test_zeroed_sector_loses_nothing_or_is_refused(victim: Victim) -> None:
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
         for start in range(0, len(data), 512):

@@ -1,13 +1,13 @@
 """
-A disk that fails: nothing is acknowledged any more, and nothing is lost that was.
+After a disk fails, nothing more is acknowledged and nothing acknowledged is lost.
 
-Each test lives through all of :mod:`tests.crashes.workload` in a real process whose
-calls to the file system are made to fail, one after the other: the first one in the
-first run, the second one in the second. The ordinary run takes some of them,
-:mod:`tests.seeds` chooses others, and ``HRAFTD_CRASHES=all`` takes all.
+Each test runs all of :mod:`tests.crashes.workload` in a real process, and makes one
+file system call fail: the first call in the first run, the second in the second, and so
+on. An ordinary run tries a sample, :mod:`tests.seeds` picks other samples, and
+``HRAFTD_CRASHES=all`` tries them all.
 
-Directories that cannot be written are mounted so, in a namespace that each of these
-tests makes for itself, since root may write to anything else.
+Read-only directories are mounted read-only in a private namespace, because root can
+write to anything else.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def run_with(
     faults: Sequence[Fault], shim: Path, memory: Path
 ) -> dict[str, tuple[Fault, list[Call]]]:
     """
-    Live all of it with each of these, and return what was done, by directory.
+    Run the workload once per fault, and return the calls by directory.
 
-    Those that never came to bear are left out.
+    Faults that were never triggered are left out.
     """
     calls = record(shim, memory, "badly", *map(str, faults))
     lives = by_directory(calls)
@@ -70,7 +70,7 @@ def texts(calls: Sequence[Call], beginning: str) -> list[str]:
 def check_all(
     lives: dict[str, tuple[Fault, list[Call]]], memory: Path, random: Random
 ) -> None:
-    """See that each process stopped in time, and left what it had acknowledged."""
+    """Check that each process stopped in time and kept what it acknowledged."""
     opener = Opener(memory / "copy")
     for name, (fault, calls) in lives.items():
         data_dir = memory / "root" / name / NODE
@@ -84,11 +84,11 @@ def check_all(
             assert not texts(calls[failed:], "done"), fault
             assert set(latched) <= set(errors), fault
         else:
-            # Some tidying up was not done, which SQLite and hraftd do without.
+            # Only a cleanup step failed, which SQLite and hraftd can do without.
             assert asked == done == len(STATES) - 1, fault
         assert reload(data_dir) in STATES[done : asked + 1], fault
-        # A directory that cannot be synced may bring back an old mark, when the log
-        # that it speaks of is gone. That is refused; it is never less without a word.
+        # If a directory cannot be synced, an old mark may reappear after its log is
+        # gone. The node refuses that, and never loses data silently.
         may_be_refused = calls[failed].path.endswith(NODE)
         later = range(failed, len(calls))
         looked_at = {*later[:5], *random.sample(later, min(len(later), 20))}
@@ -121,11 +121,11 @@ def counted(shim: Path, memory: Path, operation: str, path: str) -> int:
 @pytest.mark.parametrize("times", [1, -1], ids=["once", "for ever"])
 def test_failing_sync(shim: Path, memory: Path, all_of_it: bool, times: int) -> None:
     """
-    The first sync that fails is the end, of a vote's too: rostam 94, RaftKeeper 287.
+    The first failed sync is fatal, even for a vote (rostam 94, RaftKeeper 287).
 
-    Nothing is acknowledged after it, though the next sync succeeds. Whether the kernel
-    has dropped what it could not write or not ("fsyncgate"), a new process finds all
-    that had been acknowledged.
+    Nothing is acknowledged after it, even though the next sync succeeds. Whether or not
+    the kernel has dropped the unwritten data ("fsyncgate"), a new process finds
+    everything that was acknowledged.
     """
     random = Random(SEED)
     count = counted(shim, memory, "sync", "")
@@ -138,12 +138,14 @@ def test_failing_sync(shim: Path, memory: Path, all_of_it: bool, times: int) -> 
     check_all(lives, memory, random)
 
 
-def test_failing_sync_of_a_new_database(shim: Path, memory: Path) -> None:
+def test_new_database_is_not_renamed_into_place_if_its_sync_fails(
+    shim: Path, memory: Path
+) -> None:
     """
-    A database whose first content could not be synced never gets its name.
+    A database gets its final name only once its content is synced.
 
-    SQLite copies the write-ahead log back when it closes a file, and does not say if
-    that fails; the file that was renamed then had no tables, and was damaged for good.
+    SQLite checkpoints the write-ahead log when it closes a file, and does not report a
+    failure. The renamed file used to have no tables then, and was permanently damaged.
     """
     random = Random(0)
     faults = [
@@ -170,7 +172,7 @@ def test_failing_sync_of_a_new_database(shim: Path, memory: Path) -> None:
         ("write", "", errno.EROFS),
     ],
 )
-def test_other_failures(
+def test_full_disk_and_other_io_errors_lose_no_acknowledged_data(
     shim: Path,
     memory: Path,
     all_of_it: bool,
@@ -179,9 +181,9 @@ def test_other_failures(
     error: int,
 ) -> None:
     """
-    A full disk, which takes half of what does not fit, and other calls that fail.
+    A full disk accepts half of a write that does not fit.
 
-    RaftKeeper 287, and arcadedb 5345: with room again, a new process goes on.
+    Once there is space again, a new process continues (RaftKeeper 287, arcadedb 5345).
     """
     random = Random(SEED)
     faults = [
@@ -234,8 +236,9 @@ mount -o remount,bind,ro "$2"
 
 
 @pytest.mark.parametrize("read_only", [".", FILE], ids=["directory", "file"])
-def test_read_only(tmp_path: Path, read_only: str) -> None:
-    """Data that cannot be written is refused by name, and not harmed."""
+def test_read_only_data_is_refused_and_left_intact(
+    tmp_path: Path, read_only: str
+) -> None:
     data_dir = filled(tmp_path / NODE)
     intact, before = reload(data_dir), (data_dir / FILE).read_bytes()
     said = mounted(MOUNT_AND_LOAD, data_dir, data_dir / read_only)
@@ -245,16 +248,17 @@ def test_read_only(tmp_path: Path, read_only: str) -> None:
     assert reload(data_dir) == intact
 
 
-def test_read_only_place_for_a_new_directory(tmp_path: Path) -> None:
-    """Where nothing can be made, that is said, and the same for the file in it."""
+def test_new_directory_on_a_read_only_file_system_is_refused(tmp_path: Path) -> None:
+    """So is a new database file in an existing directory."""
     for new in (tmp_path, tmp_path / "new", tmp_path / "new" / "below"):
         said = mounted(MOUNT_AND_LOAD, new, tmp_path)
         assert said.startswith(f"refused: {new / FILE} cannot be opened")
     assert [*tmp_path.iterdir()] == []
 
 
-def test_read_only_after_a_kill(tmp_path: Path) -> None:
-    """What a kill left is refused, too, if either of its files is read-only."""
+def test_killed_nodes_directory_is_refused_if_a_file_is_read_only(
+    tmp_path: Path,
+) -> None:
     data_dir = filled(tmp_path / NODE)
     with closing(Database(data_dir, NODE)) as database:
         database.open()

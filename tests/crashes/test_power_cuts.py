@@ -1,19 +1,19 @@
 """
-A power cut at every moment: what was acknowledged is there, and nothing else.
+After a power cut at any moment, acknowledged data is there, and nothing invalid.
 
-A process lives through all that a storage does (:mod:`tests.crashes.workload`), and
-each of its calls to the file system is written down. From that, the data directory is
-made anew as it may be after each single call: as a kill leaves it, and as power cuts
-leave it, with any part of what was not synced (:mod:`tests.crashes.power_cuts`). Each
-of these directories is opened with the production storage, which must find what was
-stored after the last step that had been acknowledged, or after one that had been
-begun: a state between two steps, a gap in the log, a term that goes backwards and half
-a snapshot are none of these. None of them may be taken for damage.
+A process exercises everything a storage does (:mod:`tests.crashes.workload`), and its
+file system calls are recorded. From the recording, the data directory is rebuilt as it
+could be after each call: as a kill leaves it, and as power cuts leave it, with any part
+of the unsynced data (:mod:`tests.crashes.power_cuts`). The production storage opens
+each of these directories, and must find the state after the last acknowledged step, or
+after a step that had been started. That rules out a state between two steps, a gap in
+the log, a term that goes backwards and half a snapshot. No directory may be reported as
+damaged.
 
-The ordinary run takes each moment with some of its power cuts, in well under a minute;
-:mod:`tests.seeds` chooses others. ``HRAFTD_CRASHES=all`` takes many more, and
-second power cuts after each of many first ones; how many states that are is printed
-(``pytest -s``).
+An ordinary run tries a sample of the power cuts at each moment, in well under a minute;
+:mod:`tests.seeds` picks other samples. ``HRAFTD_CRASHES=all`` tries many more, and
+second power cuts after many of the first ones. ``pytest -s`` shows the number of
+states.
 """
 
 from __future__ import annotations
@@ -30,8 +30,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_the_model_is_that_of_the_file_system(shim: Path, memory: Path) -> None:
-    """With all calls followed, there is what really is there."""
+def test_disk_model_matches_the_real_file_system(shim: Path, memory: Path) -> None:
     disk = Disk()
     for call in record(shim, memory):
         disk.follow(call)
@@ -48,8 +47,9 @@ def test_the_model_is_that_of_the_file_system(shim: Path, memory: Path) -> None:
 
 def test_every_moment(shim: Path, memory: Path, all_of_it: bool) -> None:
     """
-    After every call, whatever was not synced: etcd 14370, 6368, 6378 and 5230, amelie
-    17, NATS 2.12.1, PySyncObj 84.
+    No power cut loses acknowledged data, whatever was left unsynced.
+
+    See etcd 14370, 6368, 6378 and 5230, amelie 17, NATS 2.12.1 and PySyncObj 84.
     """
     calls = record(shim, memory)
     states = workload.states()
@@ -66,12 +66,13 @@ def test_every_moment(shim: Path, memory: Path, all_of_it: bool) -> None:
     print(f"{len(calls)} calls, {count} power cuts, {opener.opened} directories opened")
 
 
-def test_second_power_cuts(shim: Path, memory: Path, all_of_it: bool) -> None:
+def test_second_power_cut_during_recovery_loses_nothing(
+    shim: Path, memory: Path, all_of_it: bool
+) -> None:
     """
-    What a start after a power cut does, and what is saved then, can be cut off too.
+    The power may also fail during the next start, or the saves after it.
 
-    Nothing is ever taken for a later transaction that a torn tail had left there:
-    amelie 17.
+    The remains of a torn tail are never mistaken for a later transaction (amelie 17).
     """
     random = Random(SEED)
     (memory / "first").mkdir()

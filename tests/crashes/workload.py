@@ -1,12 +1,12 @@
 """
-A life of a storage that has a bit of everything, with kills and closings between.
+A storage workload with a bit of everything, including kills and clean closes.
 
-``python -m tests.crashes.workload all ROOT`` lives it in ``ROOT/node0``, on the shim of
-:mod:`tests.crashes.recording`; in between, the recording has a note of each step that
-is asked for, and that is acknowledged. :func:`states` says what is stored after each
-step. With ``again`` for ``all``, each directory in ``ROOT`` holds a ``node0`` in which
-a little more is done (:func:`life_again`). With ``badly``, all of it is done once for
-each of the :class:`Fault` s that follow.
+``python -m tests.crashes.workload all ROOT`` runs it in ``ROOT/node0``, on the shim
+from :mod:`tests.crashes.recording`. The recording gets a note whenever a step is
+requested or acknowledged. :func:`states` returns what is stored after each step. With
+``again`` instead of ``all``, each directory in ``ROOT`` holds a ``node0`` in which a
+few more steps are run (:func:`life_again`). With ``badly``, the whole workload is run
+once for each :class:`Fault` on the command line.
 """
 
 from __future__ import annotations
@@ -48,40 +48,40 @@ if TYPE_CHECKING:
     from hraftd.interfaces import PersistentState
     from hraftd.raft.messages import Piece
 
-#: Something that is asked of a storage.
+#: One operation on a storage.
 Step: TypeAlias = "Callable[[Any], Deferred[Any]]"
 
-#: Bytes by which the write-ahead log is made longer here.
+#: Bytes by which the write-ahead log grows at a time in these tests.
 WAL_GROWTH = 20_000
 
 
 @frozen
 class Life:
-    """What one process does between loading its storage and its end."""
+    """What one process does between loading its storage and exiting."""
 
     steps: tuple[Step, ...]
-    #: Whether the storage is closed then; else the process is killed.
+    #: Whether the storage is closed at the end; otherwise the process is killed.
     is_closed: bool
     #: Pages after which SQLite copies its write-ahead log into the database.
     autocheckpoint: int = 1000
-    #: Bytes beyond which hraftd has it emptied.
+    #: The size in bytes above which hraftd empties the write-ahead log.
     wal_limit: int = 1 << 26
-    #: Pages of memory. With few of them, pages reach the write-ahead log before their
-    #: transaction is done.
+    #: SQLite's cache size. With a small cache, pages reach the write-ahead log before
+    #: their transaction commits.
     cached_pages: int = 2000
 
 
 @frozen
 class Fault:
-    """What fails: calls of one kind, from one on."""
+    """Which calls fail: those of one kind, from a given call onwards."""
 
-    #: As :meth:`tests.crashes.recording.Shim.fail` takes them.
+    #: The arguments of :meth:`tests.crashes.recording.Shim.fail`.
     operation: str
     path: str
     after: int
     times: int
     error: int
-    #: Whether the storage is closed afterwards; else the process is killed.
+    #: Whether the storage is closed afterwards; otherwise the process is killed.
     is_closed: bool
 
     @classmethod
@@ -102,7 +102,7 @@ def save(
 
 
 def take(piece: Piece) -> Step:
-    """Return a step that writes a piece of a snapshot of one's own."""
+    """Return a step that writes a piece of the server's own snapshot."""
     return lambda storage: storage.write_piece(piece)
 
 
@@ -117,9 +117,9 @@ FIRST = pieces_of(b"the first", b"\xa5" * 5000, b"snapshot")
 SECOND = pieces_of(b"the second", b"\x5a" * 9000, b"one, from the leader")
 THIRD = pieces_of(b"the third", b"one")
 
-#: An empty directory at first; then all that a member does, in small; and twice in
-#: between the write-ahead log is used again from its start, behind which old frames
-#: lie, or is emptied.
+#: Starts with an empty directory, and does everything a member does on a small scale.
+#: Along the way, the write-ahead log is reused from its start, with old frames still
+#: after the new ones, and is also emptied.
 LIVES = (
     Life(
         (
@@ -220,8 +220,8 @@ class Meeting:
     """
     The part of a reactor that a storage needs, for two threads that take turns.
 
-    The disk's thread goes on only when its answer has been heard. So whatever it
-    should have done before it answered, it has done too late.
+    The disk thread continues only once its result has been delivered. Anything that it
+    does after reporting success is therefore recorded as too late.
     """
 
     def __init__(self) -> None:
@@ -230,7 +230,7 @@ class Meeting:
         self.is_on = True
 
     def callFromThread(self, function: Callable[..., object], *args: object) -> None:
-        """Have this called in the main thread, and wait for its end."""
+        """Call a function in the main thread, and wait until it returns."""
         assert current_thread() is not main_thread()
         heard = Event()
         if not self.is_on:
@@ -242,8 +242,8 @@ class Meeting:
         """
         Return what a Deferred fires with, or raise what it fails with.
 
-        :param then: is called as soon as it has fired well, while the other thread
-            still waits.
+        :param then: called as soon as it has succeeded, while the other thread is still
+            waiting.
         """
         results: list[object] = []
         deferred.addBoth(results.append)
@@ -259,7 +259,7 @@ class Meeting:
 
 
 def life_again(stored: PersistentState) -> Life:
-    """Return what is done after a crash that left this."""
+    """Return the steps to run after a crash that left this state."""
     return Life(
         tuple(save(state, entries) for state, entries in _saved_again(stored)),
         is_closed=False,
@@ -280,7 +280,7 @@ def _saved_again(
 
 
 def states_again(stored: PersistentState) -> tuple[PersistentState, ...]:
-    """Return what is stored before that, and after each step of it."""
+    """Return the state before :func:`life_again`, and after each of its steps."""
     (hard_state, first), (_, second) = _saved_again(stored)
     entries = (*stored.entries, *first)
     after = evolve(stored, hard_state=hard_state, entries=entries)
@@ -288,7 +288,7 @@ def states_again(stored: PersistentState) -> tuple[PersistentState, ...]:
 
 
 def configure(storage: SqliteStorage, life: Life) -> None:
-    """Give a storage that is loaded the limits of a life."""
+    """Apply the limits of a :class:`Life` to a loaded storage."""
     database_file._WAL_LIMIT, database_file._WAL_GROWTH = life.wal_limit, WAL_GROWTH
     connection = storage._database._file.connection
     assert connection is not None
@@ -302,10 +302,10 @@ def live(
     note: Callable[[str], object],
 ) -> None:
     """
-    Do something with a real storage in that directory.
+    Run steps on a real storage in a directory.
 
-    :param choose: says what, and is given what was loaded.
-    :param note: is told what is asked for and what has been acknowledged.
+    :param choose: given the loaded state, returns the steps to run.
+    :param note: called when a step is requested, and when it is acknowledged.
     """
     meeting = Meeting()
     storage = SqliteStorage(data_dir, NODE, meeting)
@@ -331,10 +331,9 @@ WHOLE = Life(
 
 def live_badly(fault: Fault, data_dir: Path, shim: Shim) -> None:
     """
-    Do all of this in one process, on a disk that fails once.
+    Run the whole workload in one process, on a disk with one fault.
 
-    What the storage says of that is noted, and so is what it says to all that is asked
-    of it afterwards.
+    The storage's error is recorded, and so are its responses to all later requests.
     """
     meeting = Meeting()
     storage = SqliteStorage(data_dir, NODE, meeting)
@@ -365,7 +364,7 @@ def _ask_again(
 
 
 def fork(function: Callable[[], object]) -> None:
-    """Do this in a process of its own, which is killed then."""
+    """Call a function in a child process, which is then killed."""
     sys.stdout.flush()
     pid = os.fork()
     if pid == 0:
@@ -375,14 +374,14 @@ def fork(function: Callable[[], object]) -> None:
         except BaseException:
             sys.excepthook(*sys.exc_info())
             os._exit(1)
-        # Without closing or tidying up anything.
+        # Exit without closing or cleaning up anything.
         os._exit(0)
     _, status = os.waitpid(pid, 0)
     assert status == 0, status
 
 
 def main(task: str, root: str, *faults: str) -> None:
-    """Live all of it, or do more in all directories."""
+    """Run the workload, or continue it in each directory."""
     shim = Shim()
     note = shim.record
     for number, words in enumerate(faults):
