@@ -16,7 +16,7 @@ from .command_lines import parse_at_random
 from .frames import Frames
 from .requests import Requests
 
-#: After so many all is there that is made once: caches, and objects kept for use again.
+#: After this many inputs, all caches and reusable objects have been created.
 _WARM_UP = 5000
 
 _CONNECTIONS = {"frames": Frames, "answers": Answers, "requests": Requests}
@@ -24,7 +24,7 @@ _OTHERS = {"reads": read_at_random, "command_lines": parse_at_random}
 
 
 def _resident() -> float:
-    """Return how many megabytes of memory this process has; 0 where nothing says so."""
+    """Return this process's resident memory in megabytes, or 0 if unknown."""
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])
     except OSError:
@@ -40,7 +40,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="number of an attempt")
     given = parser.parse_args()
     print(f"seed {given.seed}", flush=True)
-    # Until somebody listens, the last 65,536 lines are kept for whoever will.
+    # Until logging starts, Twisted buffers the last 65,536 log events.
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
     for name, connections in _CONNECTIONS.items():
         if not (number := getattr(given, name)):

@@ -1,9 +1,9 @@
 """
-AMP frames as answers, at the side that has asked.
+Fuzzes the AMP responses that the outbound side of a link receives.
 
-The outbound side of a link is the production one. Whatever comes back, everything that
-was asked is answered in the end, with what can be told or with an error that the link
-knows; and what cannot be an answer closes the connection.
+The outbound side is production code. Whatever comes back, every request eventually gets
+a valid response or an error that the link knows about. Anything that cannot be a
+response closes the connection.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 _CALLS = (vote(), append(), append(b"x"), install(), TimeoutNow(3, "n1"))
 _SMALL = [request for request in REQUESTS if len(repr(request)) < 1000]
 
-#: With what may fail what was asked.
+#: The errors with which a request may fail.
 _ERRORS = (*DECLINED, NotConnected, LeaderUnreachable, HelloRefused, CodecError)
 
 _HELLO = Greeting(1, 1, CLUSTER, "n1", "n2")
@@ -46,7 +46,7 @@ _HELLO = Greeting(1, 1, CLUSTER, "n1", "n2")
 class Answers(Attempts):
     def __init__(self, seed: int, first: int = 0) -> None:
         super().__init__(seed, first)
-        #: What was asked: how much of it had an answer, and how much an error.
+        #: How many requests got a response, and how many an error.
         self.answered = 0
         self.failed = 0
 
@@ -71,7 +71,7 @@ class Answers(Attempts):
             assert self._clock.getDelayedCalls() == []
 
     def _take(self, deferred: Deferred[Any]) -> None:
-        """See that something that was asked has come to an end that there may be."""
+        """Check that a request has ended with an allowed outcome."""
         ends: list[Any] = []
         deferred.addBoth(ends.append)
         [end] = ends
@@ -88,7 +88,7 @@ class Answers(Attempts):
         transport: StringTransport,
         asked: list[Deferred[Any]],
     ) -> Iterator[bytes]:
-        """Answer what is asked; ask more when Hello was answered well."""
+        """Respond to requests, and send more if the Hello succeeded."""
         welcome = answer_of(_HELLO, Welcome(1, 1, CLUSTER, "n2"))
         yield self._answer(rng, welcome, 0.1)
         if not peer.version:

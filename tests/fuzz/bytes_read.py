@@ -1,10 +1,10 @@
 """
-Bytes at everything that decodes some: what a peer, a disk or an operator's file holds.
+Fuzzes every decoder of bytes from a peer, a disk or an operator's file.
 
-Whatever the bytes are, a reader refuses them with the error that it documents, or they
-are what its writer would have written for what was read. Where many byte forms mean
-the same, it is enough that what was read can be written. The pieces of a snapshot are
-damaged in :mod:`tests.kv.test_snapshot`.
+A reader must either refuse the bytes with its documented error, or return a value that
+its writer encodes as the same bytes. Where a value has several encodings, it is enough
+that the value can be encoded. Damaged snapshot pieces are tested in
+:mod:`tests.kv.test_snapshot`.
 """
 
 from __future__ import annotations
@@ -48,12 +48,12 @@ if TYPE_CHECKING:
 @frozen
 class Reader:
     name: str
-    #: Bytes that it takes.
+    #: Valid inputs.
     examples: Sequence[bytes]
     read: Callable[[bytes], Any]
-    #: Makes the bytes again of what was read.
+    #: Encodes a decoded value again.
     write: Callable[[Any], bytes] | None = None
-    #: What it raises for any other bytes.
+    #: The exception that it raises for invalid input.
     refusal: type[Exception] = CodecError
 
     def take(self, data: bytes) -> bool:
@@ -64,7 +64,8 @@ class Reader:
         else:
             said = None
         if said is not None:
-            # A sentence, for a person to read; where it quotes, it does not multiply.
+            # The message is for people, so it must stay short even if it quotes the
+            # input.
             assert 0 < len(said) < 400 + 16 * len(data)
             return False
         if self.write is not None:
@@ -84,7 +85,7 @@ _LEADER = Configuration(_MEMBERS.servers[:1])
 
 
 def _declined(data: bytes) -> Exception:
-    # As AMP makes it of the description of an error.
+    # This is how AMP builds an exception from an error description.
     return read_declined(LeaderElsewhere(data.decode("utf-8", "replace")))
 
 
@@ -175,9 +176,9 @@ READERS = [
 
 def read_at_random(seed: int, attempts: int, first: int = 0) -> dict[str, int]:
     """
-    Let every reader read so many times something else.
+    Give every reader this many mutated inputs.
 
-    :return: how often each has taken what it got.
+    :return: how many inputs each reader accepted.
     """
     taken = dict.fromkeys([reader.name for reader in READERS], 0)
     for number in range(first, first + attempts):

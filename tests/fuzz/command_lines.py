@@ -1,8 +1,7 @@
 """
-Words at the parsers of the command line.
+Fuzzes the command-line parsers.
 
-Whatever they are, they mean a node or a command, or show help, or end the process with
-one line.
+Any arguments must run a node or a command, show help, or exit with a one-line error.
 """
 
 from __future__ import annotations
@@ -62,13 +61,13 @@ def _words(rng: Random) -> list[str]:
 
 
 def _changed(rng: Random, word: str) -> str:
-    """Return another word, as the system would hand it over: also of broken text."""
+    """Mutate an argument, and decode it as the system would, even if invalid."""
     data = mutated(rng, word.encode("utf-8", "surrogatepass"))
     return data.decode("utf-8", "surrogateescape")
 
 
 def parse_at_random(seed: int, attempts: int, first: int = 0) -> int:
-    """Parse so many command lines; return how many of them would run something."""
+    """Parse random command lines; return how many would run something."""
     run = 0
     for number in range(first, first + attempts):
         rng = Random(f"{seed} {number}")
@@ -98,12 +97,12 @@ def _parses(words: list[str], name: str | None) -> bool:
 
 def _parsed(words: list[str], name: str | None) -> tuple[str, object]:
     """
-    Return what was shown and how the process would have ended.
+    Return the output, and how the process would have exited.
 
     :param name: the command; ``None`` for a node.
     """
     output = io.StringIO()
-    # There is a version only of what is installed.
+    # The version is known only if hraftd is installed.
     version = patch("importlib.metadata.version", return_value="0")
     try:
         with redirect_stdout(output), redirect_stderr(output), version:

@@ -1,4 +1,4 @@
-"""A server to which each request turns out in another way."""
+"""A server that gives each request a random outcome."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
 
 _ERRORS = [error for error, _, _ in REFUSED]
-#: Those that a read, or a write of keys, may fail with.
+#: The errors with which a read or write of keys may fail.
 _OF_KEYS = _ERRORS[:7]
 
 
 class FickleServer(ScriptedServer):
-    """Does what it is asked, refuses, or does not answer."""
+    """Randomly succeeds, refuses, or never responds."""
 
     rng: Random
 
@@ -58,10 +58,10 @@ class FickleServer(ScriptedServer):
         return super().take_snapshot()
 
     def forget(self) -> None:
-        """Forget what is written down for tests, since that grows."""
+        """Clear the records kept for tests, which would otherwise grow."""
         for told in (self.asked, self.proposed, self.newcomers, self.expected):
             told.clear()
-        # The same exceptions all the time; each remembers where it has come along.
+        # The exceptions are reused, and each accumulates a traceback.
         for error in (*_ERRORS, *UNANSWERED):
             error.with_traceback(None)
             error.__context__ = error.__cause__ = None

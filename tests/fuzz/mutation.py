@@ -8,7 +8,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from random import Random
 
-#: What breaks parsers: ends and signs of numbers, separators, text that is none.
+#: Bytes that tend to break parsers: extreme and signed numbers, separators, invalid
+#: text.
 _INTERESTING = (
     *(b"\0", b"\0\0", b"\xff", b"\xff\xff", b"\x7f\xff\xff\xff", b"\x80\0\0\0"),
     *(b"\xff" * 8, b"\0" * 8, b"-1", b"0", b"9" * 20, b"1e999", b"NaN", b"\r\n"),
@@ -50,7 +51,7 @@ def mutated(rng: Random, data: bytes) -> bytes:
 def pieces(rng: Random, data: bytes) -> Iterator[bytes]:
     """Cut bytes into pieces of random size: whole, two, many, or one by one."""
     size = rng.choice((len(data) or 1, 1 + len(data) // 2, 200, 20, 1))
-    # Not thousands of single bytes: that finds no more than hundreds.
+    # Thousands of single bytes would find no more bugs than hundreds.
     size = max(size, len(data) // 500)
     start = 0
     while start < len(data):

@@ -1,4 +1,4 @@
-"""Random HTTP requests: mostly right ones, with something wrong here and there."""
+"""Random HTTP requests: mostly valid, with occasional errors."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ METHODS = [
     *(b"OPTIONS", b"TRACE", b"CONNECT", b"PRI", b"get", b"#", b"\xff"),
 ]
 
-#: Targets that are no routes, or not quite.
+#: Targets that match no route, or almost match one.
 ODD_TARGETS = [b"/", b"*", b"http://x", b"/key/", b"/nodes/"]
 
-#: What stands in a route where it has a variable.
+#: Values for the variable parts of a route.
 SEGMENTS = [
     *(b"foo", b"a/b", b"%C3%A9", b"%00", b"%2F", b"..", b"%FF", b"+", b"a;b", b"node1"),
     b"k" * 21,
@@ -33,7 +33,7 @@ PIECES = [
     *(b"?level=weak", b"&level=none", b"?freshness=1s", b"?forward", b"&forward=0"),
 ]
 
-#: Beside those of :mod:`tests.web.test_lanes`.
+#: Extends the headers in :mod:`tests.web.test_lanes`.
 HEADERS = [
     *test_lanes.HEADERS,
     *(b"Content-Type: application/x-www-form-urlencoded", b"Host: \xff\x00"),
@@ -56,7 +56,7 @@ BODIES = [
     b'{"if": [{"key": "a", "index": 3}], "then": [' + b'{"get": "a"},' * 20 + b"{}]}",
 ]
 
-#: Method, target and body of requests that are right.
+#: The method, target and body of some valid requests.
 SENSIBLE = [
     (b"POST", b"/key", BODIES[0]),
     (b"POST", b"/key?redirect", BODIES[1]),
@@ -92,7 +92,7 @@ def random_request(rng: Random, routes: Sequence[bytes]) -> bytes:
     """
     Return a whole request, which may be nonsense.
 
-    :param routes: what a target may be, as in ``/key/<segment>``.
+    :param routes: the possible targets, such as ``/key/<segment>``.
     """
     if rng.random() < 0.05:
         return nonsense(rng)

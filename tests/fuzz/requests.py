@@ -1,9 +1,9 @@
 """
-HTTP requests at the site.
+Fuzzes the HTTP site.
 
-Routes are taken from the site itself, so one that is added is fuzzed too. Two sites
-take turns: of a real node that leads a cluster of one, and of a server to which each
-request turns out in another way.
+The routes come from the site itself, so new routes are fuzzed too. Two sites take
+turns: one for a real node that leads a cluster of one, and one for a server that gives
+each request a random outcome.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ CODES = {200, 304, 307, 400, 403, 404, 405, 409, 412, 413, 415, 421, 422, 503, 5
 
 LIMITS = Limits(max_key_bytes=20, max_value_bytes=40, max_body_bytes=300)
 
-#: What is sent to see whether the site still serves, and what it answers.
+#: A valid request, to check that the site still works.
 _RIGHT = b"GET /nodes HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
@@ -49,7 +49,7 @@ def routes() -> list[bytes]:
 
 class Requests(Attempts):
     silent = ("hraftd.web", "twisted.web")
-    #: Whether only the real node is asked; ``None`` lets the two take turns.
+    #: Whether to use the real node or the scripted server; ``None`` alternates.
     real: bool | None = None
 
     def __init__(self, seed: int, first: int = 0) -> None:
@@ -102,14 +102,14 @@ class Requests(Attempts):
         if rng.random() < 0.3:
             self._clock.pump([10.0, 0.025])
         channel.connectionLost(Failure(ConnectionLost()))
-        # What was asked for and nobody waits for any more.
+        # Let abandoned requests finish.
         self._clock.pump([10.0, 60.0, 0.025])
         yield from _read(transport.value())
 
 
 def _read(data: bytes) -> Iterator[int]:
     """
-    Read answers, one after the other; make sure that all are as documented.
+    Parse consecutive responses, and check that each is as documented.
 
     :return: their statuses.
     """
@@ -129,7 +129,7 @@ def _read(data: bytes) -> Iterator[int]:
         assert (code == 307) == (b"Location" in headers)
         assert code != 304 or b"ETag" in headers
         if data.startswith((b"{", b"[")):
-            # Not so behind HEAD.
+            # A response to HEAD has no body.
             length = int(headers[b"Content-Length"])
             body, data = data[:length], data[length:]
             content = json.loads(body)

@@ -1,4 +1,4 @@
-"""A share of all fuzzing, for every change. A failure names its seed."""
+"""A short run of every fuzzer, for each change. A failure reports its seed."""
 
 from __future__ import annotations
 
@@ -25,20 +25,18 @@ from .requests import Requests, routes
 from .watching import quiet
 
 
-def test_frames() -> None:
-    """Frames of every kind on the peer port do no harm, and leave nothing behind."""
+def test_fuzzed_peer_frames_do_no_harm_and_leak_nothing() -> None:
     frames = Frames(SEED)
     frames.send(2_000)
     frames.growth.begin()
     frames.send(4_000)
-    # Some connections stay as they are, and some do not; or else this proves nothing.
+    # Some connections must survive and some must be dropped, or this proves nothing.
     assert 300 < frames.dropped < 4_000
-    # Less than one for each connection that was closed.
+    # Fewer than one leaked object per closed connection.
     assert frames.growth.objects() < 300
 
 
-def test_answers() -> None:
-    """Answers of every kind end what was asked, in one way or another."""
+def test_fuzzed_peer_responses_leave_no_request_pending() -> None:
     answers = Answers(SEED)
     answers.send(500)
     answers.growth.begin()
@@ -49,45 +47,41 @@ def test_answers() -> None:
 
 
 @pytest.mark.parametrize("real", [True, False], ids=["leader", "scripted"])
-def test_requests(real: bool) -> None:
-    """Requests of every kind at every route are answered as documented, if at all."""
+def test_fuzzed_http_requests_get_only_documented_responses(real: bool) -> None:
     requests = Requests(SEED)
     requests.real = real
     requests.send(500)
     requests.growth.begin()
     requests.send(1_000)
-    # The real node's log grows by what is written.
+    # The real node's log grows with each write.
     assert real or requests.growth.objects() < 500
-    # Or else the requests are not random enough to prove anything.
+    # Otherwise the requests are not random enough to prove anything.
     wanted = {200, 400, 404, 405, 413} | (set() if real else {307, 409, 421, 503, 504})
     while missing := wanted - set(requests.statuses):
         assert requests.sent < 20_000, f"no request was answered with {missing}"
         requests.send(500)
 
 
-def test_bytes() -> None:
-    """Each decoder refuses what its encoder would not write, as documented."""
+def test_decoders_refuse_invalid_bytes_with_their_documented_error() -> None:
     taken = read_at_random(SEED, 300)
     assert min(taken.values()) < 300
 
 
 @pytest.mark.parametrize("reader", READERS, ids=lambda reader: reader.name)
-def test_examples(reader: Reader) -> None:
-    """What is mutated is right to begin with."""
+def test_examples_are_valid_before_mutation(reader: Reader) -> None:
     assert all(reader.take(example) for example in reader.examples)
 
 
-def test_command_lines() -> None:
+def test_fuzzed_command_lines_parse_or_fail_cleanly() -> None:
     assert 10 < parse_at_random(SEED, 500) < 500
 
 
-def test_all_routes_are_known() -> None:
+def test_fuzzer_discovers_the_sites_routes() -> None:
     found = routes()
     assert {b"/key", b"/key/<segment>", b"/status", b"/join", b"/nodes"} <= set(found)
 
 
-def test_pieces() -> None:
-    """What was cut into pieces is the same when they are put together."""
+def test_splitting_into_chunks_preserves_the_data() -> None:
     for number in range(200):
         rng = Random(number)
         data = rng.randbytes(rng.choice((0, 1, 10, 1000)))
@@ -95,10 +89,9 @@ def test_pieces() -> None:
 
 
 class TestPlantedBugs:
-    """Fuzzing notices what it is there to notice."""
+    """The fuzzers detect the bugs that they are meant to find."""
 
-    def test_failure_of_a_reader(self) -> None:
-        """An error that is not documented."""
+    def test_undocumented_decoder_error_is_detected(self) -> None:
 
         def read(data: bytes) -> int:
             return data[3]
@@ -106,15 +99,15 @@ class TestPlantedBugs:
         with pytest.raises(IndexError):
             Reader("broken", [b"abcd"], read).take(b"ab")
 
-    def test_two_forms(self) -> None:
-        """Two byte forms of one thing."""
+    def test_two_encodings_of_one_value_are_detected(self) -> None:
         lenient = Reader("lenient", [b"1"], int, lambda n: b"%d" % n, ValueError)
         assert not lenient.take(b"x")
         with pytest.raises(AssertionError, match="is written as"):
             lenient.take(b" 1")
 
-    def test_failing_request(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """An exception in a request of a peer that nobody foresaw."""
+    def test_unexpected_exception_in_a_peer_request_is_detected(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
 
         def fails(self: object, what: str, details: str = "") -> None:
             raise KeyError(what)
@@ -123,28 +116,31 @@ class TestPlantedBugs:
         with pytest.raises((AssertionError, KeyError)):
             Frames(1).send(3_000)
 
-    def test_connection_kept(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """A connection that is remembered after its end."""
+    def test_leaked_peer_connection_is_detected(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr(PeerFactory, "lost", lambda self, peer: None)
         with pytest.raises(AssertionError):
             Frames(1).send(100)
 
-    def test_channel_kept(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The same of an HTTP connection."""
+    def test_leaked_http_connection_is_detected(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         monkeypatch.setattr("hraftd.web.site.HttpSite.channel_lost", lambda *_: None)
         with pytest.raises(AssertionError):
             Requests(1).send(10)
 
-    def test_no_bound_of_a_body(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """An answer in HTML, and a line in the log, of what is not HTTP."""
+    def test_undocumented_response_to_malformed_http_is_detected(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """Twisted's default is to respond in HTML and log a line."""
         monkeypatch.delattr(Channel, "_respondToBadRequestAndDisconnect")
         with pytest.raises((AssertionError, KeyError)):
             Requests(1).send(500)
 
 
 class TestOnceFound:
-    def test_head_of_a_bad_path(self) -> None:
-        """A HEAD whose path is refused is no line in the log."""
+    def test_head_request_with_an_invalid_path_logs_nothing(self) -> None:
         site = OneNode(Clock()).site
         transport = StringTransport()
         channel = site.buildProtocol(None)
@@ -158,21 +154,22 @@ class TestOnceFound:
         channel.setTimeout(None)
 
     @pytest.mark.parametrize("host", ["a" * 5000, "[fe80::1%" + "z" * 5000 + "]"])
-    def test_endless_address(self, host: str) -> None:
-        """It is refused, and not quoted; also a zone of IPv6 behind a percent sign."""
+    def test_overlong_address_is_refused_without_quoting_it(self, host: str) -> None:
+        """The length includes an IPv6 zone after a percent sign."""
         with pytest.raises(ValueError, match="at most 259 characters, not 50") as error:
             parse_address(f"{host}:1")
         assert len(str(error.value)) < 100
 
     @pytest.mark.parametrize("digits", [b"00", b"01", b"0000000000000000001"])
-    def test_number_with_a_zero_before(self, digits: bytes) -> None:
-        """A number has one byte form, like all else between servers."""
+    def test_number_with_a_leading_zero_is_refused(self, digits: bytes) -> None:
+        """Like everything else between servers, a number has only one encoding."""
         with pytest.raises(ValueError, match="leading zero"):
             Count().fromString(digits)
 
     @pytest.mark.parametrize("word", ["--a\nb", "--a\u2028", "--\udcff", "--a\x1b[1m"])
-    def test_option_that_ends_the_line(self, word: str) -> None:
-        """An unknown option cannot make two lines of one, nor move the cursor."""
+    def test_unknown_option_cannot_inject_newlines_or_escape_codes(
+        self, word: str
+    ) -> None:
         with pytest.raises(SystemExit) as ended:
             Options().parseOptions([word])
         assert str(ended.value.code).isprintable()

@@ -1,4 +1,4 @@
-"""What is true whatever is sent: nothing loud in the log, and no growth."""
+"""Checks for any input: no errors in the log, and no memory growth."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 @contextmanager
 def quiet(*silent: str) -> Iterator[None]:
     """
-    Fail if anything is logged as a failure or an error, or at all from some modules.
+    Fail if an error is logged, or if certain modules log anything at all.
 
-    :param silent: what the names of these begin with.
+    :param silent: the name prefixes of the modules that must not log.
     """
     events: list[str] = []
     levels = (LogLevel.error, LogLevel.critical)
@@ -33,15 +33,15 @@ def quiet(*silent: str) -> Iterator[None]:
         ):
             events.append(eventAsText(event, includeTimestamp=False))
 
-    # What was left by whoever ran before is no fault of this.
+    # Garbage from earlier tests must not be blamed on this one.
     gc.collect()
     globalLogPublisher.addObserver(observe)
     try:
         yield
-        # What is left in a Deferred is logged when that goes.
+        # An unhandled failure is logged when its Deferred is collected.
         gc.collect()
     except BaseException as error:
-        # An answer of 500 comes with what has gone wrong.
+        # For a 500 response, the log shows the cause.
         error.add_note("".join(events[:1]))
         raise
     finally:
@@ -51,7 +51,7 @@ def quiet(*silent: str) -> Iterator[None]:
 
 @contextmanager
 def attempt(seed: int, number: int, sent: object) -> Iterator[None]:
-    """Say of an error which attempt it came from, and what was sent."""
+    """Add the attempt's number and input to any error."""
     try:
         yield
     except BaseException as error:
@@ -62,10 +62,10 @@ def attempt(seed: int, number: int, sent: object) -> Iterator[None]:
 @define
 class Growth:
     """
-    How many more objects there are than at some moment.
+    Counts how many objects have been added since a starting point.
 
-    Objects rather than bytes: they can be counted exactly and without slowing anything
-    down, and nothing in a server grows without them but what has a limit of its own.
+    Unlike bytes, objects can be counted exactly and without slowing anything down.
+    Anything in a server that grows without adding objects has its own limit.
     """
 
     _before: int = 0
@@ -83,9 +83,9 @@ def _objects() -> int:
 
 
 class Attempts:
-    """Connections with something random on them, one after the other."""
+    """A series of connections with random input."""
 
-    #: What the names of modules begin with that log nothing at all.
+    #: The name prefixes of the modules that must not log anything.
     silent: tuple[str, ...] = ()
 
     def __init__(self, seed: int, first: int = 0) -> None:
@@ -107,5 +107,5 @@ class Attempts:
                 self._connect(number, Random(f"{self._seed} {number}"))
 
     def _connect(self, number: int, rng: Random) -> None:
-        """Send something on a connection of its own."""
+        """Send random input on a new connection."""
         raise NotImplementedError
