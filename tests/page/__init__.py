@@ -1,6 +1,6 @@
 """
 Tests of the pages in a real browser.
 
-They need Chromium (``apt-get install chromium``) and the packages of ``hraftd[slow]``,
-and are skipped without them. With ``PICTURES=DIRECTORY`` they leave pictures there.
+They need Chromium (``apt-get install chromium``) and the packages in ``hraftd[slow]``,
+and are skipped without them. With ``PICTURES=DIRECTORY`` they save screenshots there.
 """

@@ -1,4 +1,4 @@
-"""A browser, and pages that may not complain."""
+"""Fixtures for a browser, and for pages that must log no errors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-#: Where the pictures are left, to look at them.
+#: Where to save screenshots for inspection.
 PICTURES = os.environ.get("PICTURES")
 
 #: A projector, a small window, the same at 200 %, and a phone.
@@ -22,7 +22,8 @@ SIZES = ((1920, 1080), (1280, 720), (640, 360), (390, 844))
 DRAWN = """() => new Promise((drawn) =>
     requestAnimationFrame(() => requestAnimationFrame(drawn)))"""
 
-#: Words that cover other words or a node. What has opened may cover what it likes.
+#: Finds text that overlaps other text or a node. Dialogs and popovers may cover
+#: anything.
 _TOUCHING = """() => {
     const seenOf = (one, { left, right, top, bottom }) => {
         for (let host = one; host; host = host.parentElement) {
@@ -52,20 +53,20 @@ _TOUCHING = """() => {
 }"""
 
 
-#: The size of the smallest words of the stage, which is for projectors.
+#: Finds the smallest font size on the stage, which is meant for projectors.
 _SMALLEST = """() => Math.min(...[...document.querySelectorAll(".stage *")]
     .filter((one) => one.checkVisibility() && one.innerText)
     .map((one) => parseFloat(getComputedStyle(one).fontSize)), 99)"""
 
 
 def no_words_touch(page: Any) -> None:
-    """Make sure that all words can be read."""
+    """Check that no text overlaps."""
     page.evaluate(DRAWN)
     assert page.evaluate(_TOUCHING) == []
 
 
 def check_appearance(page: Any, name: str) -> None:
-    """Make sure that the page looks well at all sizes, in the light and in the dark."""
+    """Check that the page looks right at all sizes, in light and dark mode."""
     from axe_playwright_python.sync_playwright import Axe
 
     for scheme in ("light", "dark"):
@@ -80,7 +81,7 @@ def check_appearance(page: Any, name: str) -> None:
             assert page.evaluate("document.body.parentNode.scrollWidth") <= width, where
             assert page.evaluate(_TOUCHING) == [], where
             assert page.evaluate(_SMALLEST) >= 16, where
-            # The widest in the light and the narrowest in the dark have it all.
+            # The widest in light mode and the narrowest in dark mode cover every case.
             if (width, scheme) in ((SIZES[0][0], "light"), (SIZES[-1][0], "dark")):
                 for fault in Axe().run(page).response["violations"]:
                     pytest.fail(f"{where}: {fault['id']} {fault['nodes'][0]['html']}")
@@ -88,7 +89,7 @@ def check_appearance(page: Any, name: str) -> None:
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Any]:
-    """Only for one file: while Playwright's event loop runs, no other one can."""
+    """Start a browser per file, as Playwright's event loop excludes any other."""
     try:
         import axe_playwright_python  # noqa: F401
         from playwright.sync_api import sync_playwright
@@ -105,7 +106,7 @@ def browser() -> Iterator[Any]:
 
 @pytest.fixture
 def new_page(browser: Any) -> Iterator[Callable[..., Any]]:
-    """Open tabs, of which none may write to the console, or ask a stranger."""
+    """Open tabs, which must not write to the console or contact other sites."""
     contexts, complaints = [], []
 
     def open_tab(

@@ -1,4 +1,4 @@
-"""The page of a real node, in use."""
+"""Using the web page of a real node."""
 
 from __future__ import annotations
 
@@ -44,12 +44,13 @@ def node(processes: Processes) -> Node:
 
 
 def say(page: Any, words: str) -> None:
-    """Wait until the page says that first."""
+    """Wait until the page's headline contains these words."""
     page.locator("#verdict", has_text=words).wait_for()
 
 
-def test_text_stays_text(new_page: Callable[..., Any], node: Node) -> None:
-    """Keys and values that look like markup are shown as they are."""
+def test_keys_and_values_that_look_like_markup_are_escaped(
+    new_page: Callable[..., Any], node: Node
+) -> None:
     text = f"</td>{MARKUP}\r\n"
     node.set(**{MARKUP: text})
     page = new_page(f"http://{node.http}/")
@@ -59,7 +60,7 @@ def test_text_stays_text(new_page: Callable[..., Any], node: Node) -> None:
     row.get_by_role("button").click()
     assert page.locator("#editor-title").inner_text() == MARKUP
     assert page.locator("img").count() == 0
-    # It is not changed by being saved.
+    # Saving does not change the value.
     page.get_by_role("button", name="Save …").click()
     page.get_by_role("button", name="Yes, save it").click()
     page.locator("#editor").wait_for(state="hidden")
@@ -67,8 +68,10 @@ def test_text_stays_text(new_page: Callable[..., Any], node: Node) -> None:
     assert pair["value"] == text
 
 
-def test_keys_by_keyboard(new_page: Callable[..., Any], node: Node) -> None:
-    """A change takes two presses, and is not made if somebody was faster."""
+def test_keys_can_be_edited_by_keyboard_and_conflicts_are_detected(
+    new_page: Callable[..., Any], node: Node
+) -> None:
+    """A change needs confirmation, and fails if someone else changed the key."""
     page = new_page(f"http://{node.http}/")
     say(page, "node0 leads term")
     keys = page.keyboard
@@ -86,7 +89,7 @@ def test_keys_by_keyboard(new_page: Callable[..., Any], node: Node) -> None:
     row = page.locator("#keys tbody tr", has_text="colour")
     row.wait_for()
     assert node.get("colour") == "blue"
-    # The table follows what others do, and so does the condition of the next change.
+    # The table follows other clients' changes, and so does the next write's condition.
     node.set(colour="green")
     row.filter(has_text="green").wait_for()
     row.get_by_role("button").focus()
@@ -100,7 +103,7 @@ def test_keys_by_keyboard(new_page: Callable[..., Any], node: Node) -> None:
     outcome = page.locator("#editor .outcome", has_text="Not deleted: someone else")
     outcome.wait_for()
     assert node.get("colour") == "red"
-    # Both values are there, and whoever has seen them can save the one that was typed.
+    # Both values are shown, and the user can then save the one that they typed.
     assert typed.input_value() == "yellow"
     assert page.get_by_label("The value that is stored now").input_value() == "red"
     check_appearance(page, "node-newer-value")
@@ -128,8 +131,10 @@ def test_ttl_is_shown_and_kept(new_page: Callable[..., Any], node: Node) -> None
     row.filter(has_text="bob").wait_for()
 
 
-def test_a_long_value_hides_no_key(new_page: Callable[..., Any], node: Node) -> None:
-    """All keys that begin so are listed, also after a reload and after coming back."""
+def test_long_value_does_not_hide_other_keys_with_the_prefix(
+    new_page: Callable[..., Any], node: Node
+) -> None:
+    """They are also listed after a reload, and after navigating back."""
     node.set(long="x" * 1_000_000, longer="1", other="1")
     page = new_page(f"http://{node.http}/")
     rows = page.locator("#keys tbody tr")
@@ -146,8 +151,9 @@ def test_a_long_value_hides_no_key(new_page: Callable[..., Any], node: Node) -> 
     check_appearance(page, "node-long-value")
 
 
-def test_an_open_node(new_page: Callable[..., Any], processes: Processes) -> None:
-    """Whoever opens the page sees that others may do the same."""
+def test_page_warns_when_the_node_is_open_to_everyone(
+    new_page: Callable[..., Any], processes: Processes
+) -> None:
     node = processes.prepare("open")
     node.options = ("--haddr", f"0.0.0.0:{node.http_port}", "--hadv", node.http)
     node.start()
@@ -155,8 +161,9 @@ def test_an_open_node(new_page: Callable[..., Any], processes: Processes) -> Non
     say(page, "Anyone who can reach the HTTP port over the network has full access")
 
 
-def test_a_second_node(new_page: Callable[..., Any], processes: Processes) -> None:
-    """The page of a lonely node says how to add another one, and that works."""
+def test_instructions_for_adding_a_second_node_work(
+    new_page: Callable[..., Any], processes: Processes
+) -> None:
     first = processes.start("lonely")
     page = new_page(f"http://{first.http}/")
     page.locator("#second").wait_for()
@@ -174,10 +181,9 @@ def test_a_second_node(new_page: Callable[..., Any], processes: Processes) -> No
     ("status", "expected"),
     [(503, "Not saved: no leader."), (504, "Perhaps saved: no leader.")],
 )
-def test_whether_a_change_was_made(
+def test_failed_save_is_distinguished_from_an_unknown_outcome(
     new_page: Callable[..., Any], node: Node, status: int, expected: str
 ) -> None:
-    """The page does not say that it was not made if nobody can know."""
     page = new_page(f"http://{node.http}/")
     say(page, "node0 leads term")
     answer = {"status": status, "json": {"error": "no leader"}}
@@ -190,8 +196,9 @@ def test_whether_a_change_was_made(
     page.complaints.clear()
 
 
-def test_what_becomes_known_later(new_page: Callable[..., Any], node: Node) -> None:
-    """Keys, as soon as the node can list them, and where a member is now."""
+def test_page_updates_when_keys_and_member_addresses_become_known(
+    new_page: Callable[..., Any], node: Node
+) -> None:
     node.set(first="1")
     page = new_page(f"http://{node.http}/")
     page.route(
@@ -233,8 +240,10 @@ def member(name: str, address: str) -> dict[str, object]:
     return {"id": name, "http": address, **up, "silent": 0}
 
 
-def test_the_node_is_killed(new_page: Callable[..., Any], node: Node) -> None:
-    """The page says so, keeps what it knows, and goes on by itself."""
+def test_page_reports_a_killed_node_and_reconnects(
+    new_page: Callable[..., Any], node: Node
+) -> None:
+    """Meanwhile it keeps showing what it last knew."""
     page = new_page(f"http://{node.http}/")
     say(page, "node0 leads term")
     node.kill()
@@ -244,15 +253,14 @@ def test_the_node_is_killed(new_page: Callable[..., Any], node: Node) -> None:
     check_appearance(page, "node-killed")
     node.start()
     say(page, "node0 leads term")
-    # The browser itself says which requests have failed.
+    # The browser logs failed requests by itself.
     assert all("Failed to load resource" in said for said in page.complaints)
     page.complaints.clear()
 
 
-def test_a_secure_cluster(
+def test_secure_page_asks_for_a_login_and_keeps_the_password_private(
     new_page: Callable[..., Any], tmp_path: Path, processes: Processes
 ) -> None:
-    """The page asks for a user, and keeps the password to itself."""
     secure = tmp_path / "secure"
     subprocess.run([command("hraftd"), "secure", str(secure)], check=True)
     (secure / "http.pem").touch(0o600)
@@ -279,6 +287,6 @@ def test_a_secure_cluster(
     assert page.evaluate("[localStorage.length, document.cookie]") == [0, ""]
     page.get_by_role("button", name="Sign out").click()
     say(page, "Sign in to localhost")
-    # The browser itself says which requests were refused.
+    # The browser logs refused requests by itself.
     assert all("401" in said for said in page.complaints)
     page.complaints.clear()

@@ -1,4 +1,4 @@
-"""The stage, with histories of the simulator: a file that can be played."""
+"""The stage, playing a simulator history from a file."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def record(file: Path, servers: int, text: str, **question: Any) -> str:
-    """Write a history in which servers are killed, and return its address."""
+    """Write a history in which servers are killed, and return its URL."""
     recording = Recording(Schedule(4, seconds=5.0, servers=servers, only=("kill",)))
     recording.schedule.run()
     recording.finish()
@@ -26,14 +26,15 @@ def record(file: Path, servers: int, text: str, **question: Any) -> str:
     return file.as_uri()
 
 
-def test_play(new_page: Callable[..., Any], tmp_path: Path) -> None:
-    """It plays, stands still, and goes forward and back, from a file."""
+def test_recording_can_be_played_paused_and_stepped_through(
+    new_page: Callable[..., Any], tmp_path: Path
+) -> None:
     text = "</script><img src=x onerror=alert(1)>"
     page = new_page(record(tmp_path / "history.html", 3, text))
     assert page.locator("#caption").inner_text() == text
     pace, film = page.locator("#pace"), page.locator("canvas")
     begin = pace.inner_text()
-    # It has begun by itself.
+    # Playback starts automatically.
     page.wait_for_function(f"document.querySelector('#pace').innerText !== '{begin}'")
     page.get_by_role("button", name="Stop").press("Enter")
     film.press("Home")
@@ -41,12 +42,12 @@ def test_play(new_page: Callable[..., Any], tmp_path: Path) -> None:
     while "leads term" not in page.locator("#headline").inner_text():
         film.press("PageDown")
     at = pace.inner_text()
-    # Where much happens, a step is less than the millisecond that is shown.
+    # At busy moments, a step is shorter than the millisecond that is displayed.
     while pace.inner_text() == at:
         film.press("ArrowLeft")
     assert float(pace.inner_text().split()[0]) < float(at.split()[0])
     film.press("End")
-    # In the end all is well again, and all logs are the same.
+    # At the end the cluster has recovered, and all logs are the same.
     page.locator("#headline", has_text="can lose 1 more node").wait_for()
     rows = page.locator("#logs tbody tr").all()
     assert len({row.locator("td div").all_inner_texts()[-1] for row in rows}) == 1
@@ -60,20 +61,19 @@ LONG = "the-third-server-in-the-cellar"
 
 @pytest.mark.parametrize("servers", [3, 5, 9])
 @pytest.mark.parametrize("size", [(1280, 720), (390, 844)])
-def test_busy_moments(
+def test_message_labels_never_overlap_anything(
     new_page: Callable[..., Any], tmp_path: Path, servers: int, size: tuple[int, int]
 ) -> None:
-    """In the whole history, no message has words where something else is."""
     file = tmp_path / "history.html"
     record(file, servers, "A history.")
     text = file.read_text("utf-8").replace('"s3"', f'"{LONG}"')
-    # As real nodes do, they say why.
+    # Add reasons, as real nodes do.
     text = text.replace('"words":"no"', '"words":"no","why":"my log is newer"')
     file.write_text(text, "utf-8")
     page = new_page(file.as_uri(), reduced_motion="reduce")
     page.set_viewport_size({"width": size[0], "height": size[1]})
     film, seen = page.locator("canvas"), 0
-    # On a phone one has to scroll.
+    # On a phone, the user has to scroll.
     box = film.bounding_box()
     assert size[0] < 500 or box["y"] + box["height"] <= size[1]
     film.press("Home")
@@ -85,8 +85,9 @@ def test_busy_moments(
 
 
 @pytest.mark.parametrize("servers", [3, 5, 9])
-def test_looks(new_page: Callable[..., Any], tmp_path: Path, servers: int) -> None:
-    """Nothing covers anything else, with few servers and with many."""
+def test_layout_has_no_overlaps_with_few_or_many_servers(
+    new_page: Callable[..., Any], tmp_path: Path, servers: int
+) -> None:
     page = new_page(
         record(tmp_path / "history.html", servers, "A history."),
         reduced_motion="reduce",
@@ -97,8 +98,9 @@ def test_looks(new_page: Callable[..., Any], tmp_path: Path, servers: int) -> No
         check_appearance(page, f"stage-{servers}-{moment}")
 
 
-def test_a_question(new_page: Callable[..., Any], tmp_path: Path) -> None:
-    """A recording can ask what was wrong, and then shows the moment."""
+def test_recording_can_ask_a_question_and_then_show_the_violation(
+    new_page: Callable[..., Any], tmp_path: Path
+) -> None:
     question = {
         "choices": ["this", "that"],
         "answer": "that",

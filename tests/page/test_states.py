@@ -1,4 +1,4 @@
-"""Each state of a node's page, as the node would report it."""
+"""Each state of a node's page, driven by mocked reports."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .conftest import check_appearance
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: Nothing is there; the test answers itself.
+#: No server exists at this origin; the test supplies the responses.
 ORIGIN = "http://made-up.test"
 
 LONG = "the-third-node-of-the-cluster-in-the-cellar"
@@ -58,7 +58,7 @@ def past(name: str) -> list[dict[str, object]]:
     ]
 
 
-#: What is reported, and what the page says first.
+#: Each report, and the headline that the page shows for it.
 STATES = {
     "calm": (status(), "can lose 1 more node."),
     "one": (status(1, tolerates=0), "can lose no more nodes."),
@@ -73,7 +73,7 @@ STATES = {
 
 @pytest.fixture
 def show(new_page: Callable[..., Any]) -> Callable[..., Any]:
-    """Return what opens the page of a node that reports these events."""
+    """Return a function that opens the page of a node that reports given events."""
 
     def open_page(*events: dict[str, object], keys: object = None) -> Any:
         body = "".join(f"data: {json.dumps(one)}\n\n" for one in events)
@@ -99,8 +99,9 @@ def show(new_page: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_states(show: Callable[..., Any], state: str) -> None:
-    """The page says what the node reports, and looks well in all of them."""
+def test_each_reported_state_has_its_headline_and_a_clean_layout(
+    show: Callable[..., Any], state: str
+) -> None:
     report, words = STATES[state]
     long = {"key": LONG * 9, "value": "x" * 900, "index": 9}
     page = show(*past("node0"), report, keys=[long])
@@ -108,18 +109,20 @@ def test_states(show: Callable[..., Any], state: str) -> None:
     check_appearance(page, f"node-{state}")
 
 
-def test_no_answer(show: Callable[..., Any]) -> None:
-    """Before the first report nothing is known."""
+def test_page_says_the_node_does_not_answer_before_any_report(
+    show: Callable[..., Any],
+) -> None:
     page = show()
     page.locator("#verdict", has_text="made-up.test does not answer").wait_for()
     check_appearance(page, "node-lost")
-    # It asks again every second, of which the browser complains.
+    # The page retries every second, and the browser logs each failure.
     page.close()
     page.complaints.clear()
 
 
-def test_it_does_not_know_yet(show: Callable[..., Any]) -> None:
-    """A node that reads its log after a start does not say that there are no keys."""
+def test_node_still_reading_its_log_does_not_claim_to_have_no_keys(
+    show: Callable[..., Any],
+) -> None:
     page = show(status(isFresh=False))
     page.locator("#keys", has_text="does not know yet").wait_for()
     assert "still reading its log" in page.locator("tr[data-node=node0]").inner_text()

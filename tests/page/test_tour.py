@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-#: How often the whole tour is played. Ten times take a quarter of an hour.
+#: How many times the whole tour is played. Ten rounds take a quarter of an hour.
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 
 #: What the page says of each node: role, term and the last committed entry.
@@ -46,7 +46,7 @@ class Nodes:
         self.http = dict(re.findall(r"^    (node\d)  http://(\S+) ", text, re.M))
 
     def status(self, name: str) -> dict[str, Any]:
-        """Return what a node reports; nothing if it does not answer."""
+        """Return a node's status, which is empty if the node does not respond."""
         try:
             with urlopen(f"http://{self.http[name]}/status", timeout=1) as answer:
                 found: dict[str, Any] = json.load(answer)
@@ -55,13 +55,13 @@ class Nodes:
             return {"role": "not running"}
 
     def leader(self) -> dict[str, Any]:
-        """Return the report of the leader, or of a node that knows none."""
+        """Return the leader's status, or a placeholder if there is no leader."""
         every = [self.status(name) | {"name": name} for name in self.http]
         leaders = [one for one in every if one["role"] == "leader"]
         return max(leaders, key=lambda one: one["term"], default={"name": None})
 
     def x(self) -> str:
-        """Return the value that the leader has for x, once it can say."""
+        """Return the leader's value for x, as soon as it can serve reads."""
 
         def read() -> str | None:
             leader = self.leader()["name"]
@@ -97,7 +97,7 @@ class Nodes:
 
 @pytest.fixture
 def start() -> Iterator[Callable[..., tuple[str, Nodes]]]:
-    """Return what starts a cluster, and ends it after the test."""
+    """Return a function that starts a cluster, which is stopped after the test."""
     running = []
 
     def begin(*options: str) -> tuple[str, Nodes]:
@@ -135,12 +135,11 @@ def is_true(number: int, question: str, answer: str, nodes: Nodes) -> bool:
 
 
 @pytest.mark.parametrize("options", [(), ("--slow", "5")])
-def test_the_tour(
+def test_tour_answers_and_headlines_match_the_real_nodes(
     new_page: Callable[..., Any],
     start: Callable[..., tuple[str, Nodes]],
     options: tuple[str, ...],
 ) -> None:
-    """Each answer comes, and is what the nodes say themselves, as is the headline."""
     address, nodes = start(*options)
     page = new_page(address, viewport={"width": 1280, "height": 720})
     text, buttons = page.locator("#caption p"), page.locator("#caption button")
@@ -150,11 +149,11 @@ def test_the_tour(
             page.locator("#caption", has_text=" of 11.").wait_for()
             question = text.inner_text()
             if number == 7 and question.startswith("8 "):
-                # The leader had given up before it was to write: nothing is lost.
+                # The leader stepped down before the write, so nothing is lost.
                 continue
             assert question.startswith(f"{number} of")
             while " of 11. " in (asked := text.inner_text()):
-                # It comes again if the leader has changed meanwhile.
+                # The question is repeated if the leader has changed meanwhile.
                 question = asked
                 buttons.first.click()
                 answered = re.compile(r" of 11\. |^Right: |^You said: ")
@@ -180,14 +179,14 @@ def test_the_tour(
             page.keyboard.press("Escape")
             page.locator("#deeds").wait_for(state="hidden")
         page.get_by_role("button", name="Start again").click()
-    # Before its server is gone, of which the browser would complain.
+    # Leave before the server stops, or the browser would log an error.
     page.close()
 
 
-def test_a_question_comes_again(
+def test_question_is_repeated_if_the_leader_steps_down_first(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
-    """If the leader gives up before it has committed a write, one can ask the next."""
+    """If its write was not committed, the question moves to the next leader."""
     address, _ = start()
     page = new_page(address, viewport={"width": 1280, "height": 720})
     question = page.locator("#caption p", has_text="1 of 11.")
@@ -211,10 +210,10 @@ def test_a_question_comes_again(
     page.complaints.clear()
 
 
-def test_skipped_questions(
+def test_leader_can_be_replaced_after_skipping_questions(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
-    """A leader can be replaced, though the question that mends wires was skipped."""
+    """One of the skipped questions would have repaired the wires."""
     address, _ = start()
     page = new_page(address, viewport={"width": 1280, "height": 720})
     text, buttons = page.locator("#caption p"), page.locator("#caption button")
@@ -241,12 +240,12 @@ def stroke(page: Any, start: float, end: float, height: float) -> None:
     page.mouse.up()
 
 
-def test_what_one_can_do(
+def test_controls_for_wires_processes_speed_and_saving_work(
     new_page: Callable[..., Any],
     start: Callable[..., tuple[str, Nodes]],
     tmp_path: Path,
 ) -> None:
-    """Wires, processes, speed and a file to hand in; without a mouse, too."""
+    """They also work without a mouse."""
     address, nodes = start()
     page = new_page(address, viewport={"width": 1280, "height": 720})
     page.locator("#headline", has_text="leads term").wait_for()
@@ -273,7 +272,7 @@ def test_what_one_can_do(
         page.get_by_role("button", name="Save", exact=True).click()
     file = tmp_path / "raft.html"
     download.value.save_as(file)
-    # Whoever drags the diagram looks back.
+    # Dragging the diagram goes back in time.
     film = page.locator("canvas").bounding_box()
     stroke(page, film["x"] + 150, film["x"] + 300, film["y"] + 20)
     page.locator("#pace", has_text="s ago").wait_for()
