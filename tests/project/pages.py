@@ -1,9 +1,9 @@
 """
-The pages of the documentation, and the commands that they say to type.
+The pages of the documentation, and the commands that they tell readers to type.
 
-A literal block is typed into a shell unless it names another language. With prompts it
-also shows what each command prints; without, each line is a command. A number in a
-comment behind a command is its status, or that of HTTP.
+A literal block is shell input unless it names another language. If it has prompts, it
+also shows the output of each command; otherwise each line is a command. A number in a
+comment after a command is its exit status or HTTP status.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[2]
 
-#: All pages, by their paths from the root on.
+#: All pages, as paths relative to the root.
 PAGES = (
     *("README.rst", "conf/README.rst"),
     *(
@@ -76,7 +76,7 @@ def commands(text: str) -> Iterator[Command]:
 
 
 def _first_line(text: str) -> tuple[str, str]:
-    """Split off what a shell takes for a line: up to the end of its quotations."""
+    """Split off the first shell line, which extends to the end of any open quote."""
     line = ""
     for part in text.splitlines(keepends=True):
         line += part
@@ -90,7 +90,7 @@ def _first_line(text: str) -> tuple[str, str]:
 
 
 def literals(text: str) -> list[str]:
-    """Return what stands between double backquotes, on one line if it was broken."""
+    """Return the text of each inline literal, with line breaks removed."""
     return [" ".join(found.split()) for found in re.findall(r"``(.+?)``", text, re.S)]
 
 

@@ -1,8 +1,8 @@
 """
-The alerts in ``conf/hraftd.rules.yml`` fire when they should, as Prometheus sees it.
+The alerts in ``conf/hraftd.rules.yml`` fire when they should.
 
-``promtool`` evaluates them; Debian has it in the package ``prometheus``. That the
-figures exist is tested in ``tests/web/test_metrics.py``.
+``promtool``, from Debian's ``prometheus`` package, evaluates them.
+``tests/web/test_metrics.py`` checks that the metrics exist.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ pytestmark = [
     ),
 ]
 
-#: What differs from :data:`HEALTHY` for 40 minutes, and which alerts fire at the end.
-#: ``stale`` is what Prometheus writes for all figures of a node that does not answer.
+#: How each case differs from :data:`HEALTHY` over 40 minutes, and which alerts fire at
+#: the end. Prometheus records ``stale`` for all metrics of a node that does not
+#: respond.
 CASES = {
     "nothing is wrong": ({}, []),
     "the leader is down": (
@@ -136,8 +137,8 @@ HEALTHY = {
 }
 
 
-def test_alerts(tmp_path: Path) -> None:
-    """In each case these alerts fire, and no others. Each alert fires in one."""
+def test_each_case_fires_exactly_the_expected_alerts(tmp_path: Path) -> None:
+    """Every alert is covered by at least one case."""
     fired = {alert for _, firing in CASES.values() for alert in firing}
     assert fired == set(re.findall("alert: (.*)", RULES.read_text("utf-8")))
     tests = [
@@ -166,8 +167,8 @@ def test_alerts(tmp_path: Path) -> None:
     promtool("test", "rules", str(file))
 
 
-def test_sample() -> None:
-    """Prometheus can start with ``conf/prometheus.yml``, which names the alerts."""
+def test_sample_prometheus_configuration_is_valid() -> None:
+    """``conf/prometheus.yml`` also loads the alerts."""
     promtool("check", "config", str(RULES.with_name("prometheus.yml")))
 
 

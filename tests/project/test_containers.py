@@ -1,4 +1,4 @@
-"""The samples for containers in ``conf/`` say what hraftd takes."""
+"""The container samples in ``conf/`` use options that hraftd accepts."""
 
 from __future__ import annotations
 
@@ -41,8 +41,7 @@ def manifests() -> dict[str, Any]:
     }
 
 
-def test_compose(compose: Any) -> None:
-    """All nodes have the same line, which becomes the settings of each."""
+def test_compose_nodes_share_one_valid_command_line(compose: Any) -> None:
     [line] = {service["entrypoint"][-1] for service in compose.values()}
     for name, service in compose.items():
         assert service["hostname"] == name
@@ -57,11 +56,10 @@ def test_compose(compose: Any) -> None:
         assert service["volumes"] == [f"{name}:/var/lib/hraftd"]
 
 
-def test_kubernetes(manifests: dict[str, Any]) -> None:
-    """
-    The nodes find each other by the names that the headless service gives them, and
-    have the time to stop in order.
-    """
+def test_kubernetes_nodes_join_through_the_headless_service(
+    manifests: dict[str, Any],
+) -> None:
+    """They are also given enough time to shut down cleanly."""
     nodes = manifests["StatefulSet hraftd"]["spec"]
     pod = nodes["template"]["spec"]
     [node] = pod["containers"]
@@ -80,16 +78,15 @@ def test_kubernetes(manifests: dict[str, Any]) -> None:
         assert selector.get("matchLabels", selector) == labels
 
 
-def test_names_in_certificates(manifests: dict[str, Any]) -> None:
-    """What programs connect to is written into the file ``names``."""
+def test_service_name_is_added_to_the_certificates(manifests: dict[str, Any]) -> None:
+    """The README writes the name that clients use to the ``names`` file."""
     text = text_of("conf/README.rst")
     [name] = re.findall(r"^ +echo (\S+) >> secure/names$", text, flags=re.M)
     assert f"``{name}:11000``" in text
     assert f"Service {name}" in manifests
 
 
-def test_kubernetes_schemas(manifests: dict[str, Any]) -> None:
-    """Kubernetes knows every field."""
+def test_kubernetes_manifests_match_their_schemas(manifests: dict[str, Any]) -> None:
     validator = pytest.importorskip(
         "kubernetes_validate", reason="pip install kubernetes-validate"
     )
@@ -97,8 +94,7 @@ def test_kubernetes_schemas(manifests: dict[str, Any]) -> None:
         validator.validate(manifest, "1.34", strict=True)
 
 
-def test_user() -> None:
-    """The image, the volumes and the pods agree on who runs a node: not root."""
+def test_image_volumes_and_pods_use_the_same_non_root_user() -> None:
     image = (CONF / "Containerfile").read_text()
     [user] = re.findall(r"^USER (\d+):\1$", image, flags=re.M)
     assert int(user) > 0

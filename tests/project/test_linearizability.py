@@ -1,9 +1,9 @@
 """
-The judge of histories is right: it accepts what one copy could have answered, no more.
+The checker accepts exactly the histories that a single copy could produce.
 
-Histories by hand come first, then those that a real register answered, then the same
-with one answer made stale, and at last small ones of every sort, on which it has to
-agree with a judge that tries all orders.
+Handwritten histories come first, then histories from a real register, then the same
+with one stale answer. Last come small arbitrary histories, on which it must agree with
+a brute-force checker.
 """
 
 from __future__ import annotations
@@ -41,10 +41,11 @@ KEY = "k"
 
 def history(*told: str) -> list[Operation]:
     """
-    Return operations on one key, told as `client invoked responded action outcome`.
+    Parse operations on one key: `client invoked responded action outcome`.
 
-    An action is `w1`, `d`, `r` or `c1:2`, with `-` for no value; an outcome is `fail`,
-    `?`, `ok`, `yes`, `no` or what was read; `@5` behind it is an index.
+    An action is `w1`, `d`, `r` or `c1:2`, with `-` for no value. An outcome is `fail`,
+    `?`, `ok`, `yes`, `no` or the value that was read, optionally followed by an index
+    such as `@5`.
     """
     words = {"-": None, "yes": True, "no": False, "ok": None}
     operations = []
@@ -122,7 +123,7 @@ GOOD = {
     "a refusal after what a read saw": "a 0 1 w1 ok @5, a 2 3 c2:3 no @9, b 4 5 r 1 @5",
 }
 
-#: What cannot be, and the lines at which it becomes impossible.
+#: Non-linearizable histories, and the operations at which they become impossible.
 BAD = {
     "stale read": ("a 0 1 w1 ok, a 2 3 w2 ok, b 4 5 r 1", [2]),
     "lost write": ("a 0 1 w1 ok, b 2 3 r -, b 4 5 r 1", [1]),
@@ -172,18 +173,20 @@ BAD = {
 
 
 class TestByHand:
-    """Histories whose verdict is plain to see."""
+    """Histories whose verdict is obvious."""
 
     @pytest.mark.parametrize("told", GOOD.values(), ids=GOOD)
-    def test_one_copy_could_have_answered_this(self, told: str) -> None:
-        """A history is accepted, in whatever order its operations are given."""
+    def test_linearizable_history_is_accepted(self, told: str) -> None:
+        """The order in which its operations are listed does not matter."""
         operations = history(*told.split(", ")) if told else []
         assert check(operations) is None
         assert check(operations[::-1]) is None
 
     @pytest.mark.parametrize(("told", "lines"), BAD.values(), ids=BAD)
-    def test_no_single_copy_could_have(self, told: str, lines: list[int]) -> None:
-        """A history is refused, and the answer named at which it became impossible."""
+    def test_non_linearizable_history_is_rejected(
+        self, told: str, lines: list[int]
+    ) -> None:
+        """The violation names the answer at which it became impossible."""
         operations = history(*told.split(", "))
         for given_order in (operations, operations[::-1]):
             violation = check(given_order)
@@ -192,8 +195,8 @@ class TestByHand:
             marked = {line[2:] for line in told_lines if line.startswith(">")}
             assert marked == {str(operations[line]) for line in lines}
 
-    def test_keys_do_not_mix(self) -> None:
-        """What happens to one key says nothing of another, and the bad one is named."""
+    def test_keys_are_checked_independently(self) -> None:
+        """The violation names the offending key."""
         bad = [evolve(each, key="bad") for each in history("a 0 1 w1 ok", "a 2 3 r 2")]
         good = [
             evolve(each, key="good") for each in history("a 0 1 w2 ok", "a 2 3 r 2")
@@ -206,8 +209,8 @@ class TestByHand:
 
     def test_a_violation_is_readable(self) -> None:
         """
-        Each operation until then has a line; what came later is not shown, and an
-        answer that came later not known.
+        It has one line per operation up to the violation. Later operations are omitted,
+        and later answers are shown as unknown.
         """
         violation = check(
             history(
@@ -241,36 +244,36 @@ class TestByHand:
             "a 0 1 w1 fail @5",
         ],
     )
-    def test_what_no_client_can_have_seen(self, told: str) -> None:
-        """An operation whose parts do not belong together is refused at once."""
+    def test_inconsistent_operation_is_rejected_on_creation(self, told: str) -> None:
         with pytest.raises(ValueError, match="answer"):
             history(told)
 
     @pytest.mark.parametrize("action", [Write(None), CompareAndSet("1", None)])
-    def test_none_is_not_a_value(self, action: Action) -> None:
-        """None stands for a key that is not there and cannot be written."""
+    def test_none_cannot_be_written_as_a_value(self, action: Action) -> None:
+        """None stands for a missing key."""
         with pytest.raises(ValueError, match="no value"):
             Operation("a", KEY, action, Unknown(), 0)
 
 
 @frozen
 class Planned:
-    """What a client is going to do, and how it goes."""
+    """An operation that a client will perform, and how it will turn out."""
 
     client: int
     key: str
     action: Action
-    #: Until the client starts, then until it takes effect, then until the answer.
+    #: The delays before the call, before it takes effect, and before the answer.
     pauses: tuple[int, int, int]
-    #: What the client hears at last, if not an answer.
+    #: The outcome that the client sees instead of an answer, if any.
     loss: Failed | Unknown | None
-    #: When it takes effect after all, counted from the answer, if that got lost.
+    #: If the answer was lost: how long after that the operation takes effect, if it
+    #: ever does.
     late: int | None
     tells_index: bool
 
 
 def run(plans: Sequence[Planned]) -> list[Operation]:
-    """Return the history of clients that do this on a real register."""
+    """Run the plans on a real register, and return the history."""
     clock: dict[int, int] = {}
     runs = []
     for planned in plans:
@@ -336,14 +339,14 @@ PLANS = st.lists(
     max_size=30,
 )
 
-#: A client that can be told a stale value.
+#: Ensures that there is a read that can be made stale.
 OVERWRITES = [
     (0, "k", kind, None, (1, 1, 1), None, None, False) for kind in (Write, Write, Read)
 ]
 
 
 def with_values(plans: Sequence[tuple[Any, ...]], values: int) -> list[Planned]:
-    """Return these plans with so many different values to write."""
+    """Return the plans with this many distinct values to write."""
     planned = []
     for number, (client, key, kind, expected, *rest) in enumerate(plans):
         action = {
@@ -363,8 +366,10 @@ class TestOfRegisters:
 
     @settings(max_examples=200, deadline=None)
     @given(PLANS, st.sampled_from([1, 3, 100]))
-    def test_a_register_is_always_accepted(self, plans: list[Any], values: int) -> None:
-        """Each operation takes effect at one moment, hence there is an order."""
+    def test_history_of_a_real_register_is_always_accepted(
+        self, plans: list[Any], values: int
+    ) -> None:
+        """Each operation takes effect at a single moment, so an order exists."""
         assert check(run(with_values(plans, values))) is None
 
     @settings(max_examples=200, deadline=None)
@@ -381,7 +386,7 @@ class TestOfRegisters:
 
 
 def stale_reads(operations: Sequence[Operation]) -> Iterator[tuple[int, Hashable]]:
-    """Yield where a read is and a value that was overwritten before it began."""
+    """Yield the position of a read, and a value overwritten before it began."""
     done = [
         each
         for each in operations
@@ -409,7 +414,7 @@ def load(
     action: Callable[[random.Random, int], Action],
     indexes: bool = False,
 ) -> list[Operation]:
-    """Return the history of many clients at work, of which 1 % never hear an answer."""
+    """Return a history of many clients, in which 1% of the answers are lost."""
     rng = random.Random(seed)
     return run(
         [
@@ -449,13 +454,13 @@ class TestOfLoads:
     """
     Histories as long as those of a real test, within a budget.
 
-    A step done and never taken back is one configuration explored. The budgets, for
-    each key, are about twice what was measured.
+    A step that is never backtracked counts as one configuration. The budgets are per
+    key, and about twice what was measured.
     """
 
     @pytest.mark.parametrize("action", [unique_values, few_values])
     @pytest.mark.parametrize("indexes", [False, True])
-    def test_10_000_operations_on_20_keys_by_30_clients(
+    def test_10_000_operations_on_20_keys_are_checked_within_budget(
         self, action: Callable[[random.Random, int], Action], indexes: bool
     ) -> None:
         """Two configurations for each of the 500 operations on a key suffice."""
@@ -466,23 +471,25 @@ class TestOfLoads:
         assert check(operations, budget=1_000) is None
 
     @pytest.mark.parametrize("indexes", [False, True])
-    def test_30_clients_at_one_key(self, indexes: bool) -> None:
-        """It takes at most 4 steps for each operation, also if all want one key."""
+    def test_30_clients_on_one_key_are_checked_within_budget(
+        self, indexes: bool
+    ) -> None:
+        """At most 4 steps per operation are needed, even on a single key."""
         operations = load(
             2_000, keys=1, clients=30, seed=1, action=unique_values, indexes=indexes
         )
         assert check(operations, budget=8_000) is None
 
-    def test_30_clients_at_one_key_with_a_few_values(self) -> None:
+    def test_30_clients_reusing_a_few_values_are_checked_within_budget(self) -> None:
         """
-        The hardest sort, since a hundred unknown operations could explain anything,
-        takes some 20 for each operation.
+        The hardest case, since a hundred unknown operations could explain anything. It
+        takes about 20 steps per operation.
         """
         operations = load(2_000, keys=1, clients=30, seed=2, action=few_values)
         assert check(operations, budget=60_000) is None
 
-    def test_a_fault_in_a_long_history(self) -> None:
-        """A stale read near the end is found though everything has to be tried."""
+    def test_stale_read_near_the_end_of_a_long_history_is_found(self) -> None:
+        """The search has to try everything before it can report that."""
         operations = load(10_000, keys=20, clients=30, seed=1, action=unique_values)
         of_key = [each for each in operations if each.key == "k7"]
         read, value = list(stale_reads(of_key))[-1]
@@ -494,28 +501,22 @@ class TestOfLoads:
         assert len(violation.prefix) > 400
 
     def test_unknown_writes_nobody_saw_cost_nothing(self) -> None:
-        """
-        A hundred writes without an answer do not make a search longer, nor a fault
-        harder to find.
-        """
+        """A hundred unanswered writes neither lengthen the search nor hide a fault."""
         told = [f"u{number} 0 - w{number} ?" for number in range(100)]
         told += ["a 0 1 wx ok", *(f"a {at} {at} r x" for at in range(2, 100))]
         assert check(history(*told), budget=99) is None
         told += ["a 100 101 wy ok", "a 102 103 r x"]
         assert check(history(*told), budget=101) is not None
 
-    def test_a_search_that_takes_too_long_says_so(self) -> None:
-        """
-        Where the budget ends, nothing is claimed; a shorter prefix is then only looked
-        for as far as it reaches.
-        """
+    def test_search_over_budget_raises_undecided(self) -> None:
+        """The search for a shorter prefix also stops where the budget ends."""
         told = ["a 0 1 w1 ok", "a 2 3 w2 ok", "a 4 5 r 2"]
         assert check(history(*told), budget=3) is None
         with pytest.raises(Undecided):
             check(history(*told), budget=2)
 
-    def test_a_value_from_nowhere_needs_no_search(self) -> None:
-        """What nobody wrote is refused within any budget, and the answer is named."""
+    def test_value_that_was_never_written_is_rejected_without_a_search(self) -> None:
+        """The violation names the offending answer, whatever the budget."""
         told = history("a 0 1 w1 ok", "a 2 3 r 7", "a 4 5 w3 ok")
         violation = check(told, budget=0)
         assert violation is not None
@@ -535,7 +536,7 @@ def all_orders_fail(operations: Sequence[Operation]) -> bool:
 
 
 def explains(order: Sequence[Operation]) -> bool:
-    """Return whether operations in this order are answered as they were."""
+    """Return whether running the operations in this order gives their answers."""
     value: Hashable = None
     floor = -1
     latest_call = -math.inf
@@ -557,7 +558,7 @@ def explains(order: Sequence[Operation]) -> bool:
 
 
 def tiny_history(rng: random.Random) -> list[Operation]:
-    """Return a few operations with answers that mean little."""
+    """Return a few operations with arbitrary answers."""
     operations = []
     for client in range(rng.randint(1, 5)):
         value = rng.choice([1, 2])
@@ -589,13 +590,13 @@ def tiny_history(rng: random.Random) -> list[Operation]:
 
 
 class TestAgainstAllOrders:
-    """A judge that is too simple to be wrong, and too slow for anything else."""
+    """A checker that is too simple to be wrong, and too slow for real use."""
 
     @pytest.mark.parametrize("seed", range(4))
-    def test_both_judges_agree(self, seed: int) -> None:
+    def test_checker_agrees_with_brute_force(self, seed: int) -> None:
         """
-        They agree on small histories of every sort, on the violations that are
-        returned, and that no earlier answer was impossible already.
+        They agree on the verdict for small histories of every sort, on the reported
+        violation, and that no earlier answer was already impossible.
         """
         rng = random.Random(seed)
         refused = 0

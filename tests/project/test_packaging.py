@@ -1,4 +1,4 @@
-"""What an sdist, a wheel and a systemd unit carry to other machines."""
+"""The contents of the sdist, the wheel and the systemd unit."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
             *("dropin.cache", "node[0-9]"),
         ),
     )
-    # What may lie about in a checkout, and is nobody else's business.
+    # Stray files that a checkout may contain, and that must not be packaged.
     (checkout / "twisted" / "plugins" / "dropin.cache").write_bytes(b"stale")
     (checkout / "node0").mkdir()
     (checkout / "node0" / "hraftd.sqlite3").write_bytes(b"data")
     _build(checkout, "build_sdist", folder)
     [sdist] = folder.glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
-        # Python before 3.11.4, which Debian 12 has, knows no filters.
+        # Python before 3.11.4, as in Debian 12, has no extraction filters.
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder / "unpacked")
     [unpacked] = (folder / "unpacked").iterdir()
@@ -54,7 +54,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def _build(project: Path, hook: str, folder: Path) -> None:
-    """Ask setuptools, as pip does, but without the index: it is here already."""
+    """Call setuptools as pip does, but use the installed copy, not the index."""
     pytest.importorskip("setuptools", reason="needs setuptools to build with")
     subprocess.run(
         [
@@ -78,7 +78,7 @@ def wheel(built: Path) -> set[str]:
 
 @pytest.fixture
 def sdist(built: Path) -> set[str]:
-    """Name the files of the sdist, without the folder that all are in."""
+    """Return the files in the sdist, relative to its top folder."""
     [file] = built.glob("*.tar.gz")
     with tarfile.open(file) as archive:
         return {name.partition("/")[2] for name in archive.getnames()}
@@ -90,10 +90,12 @@ def _sources() -> set[str]:
     }
 
 
-def test_wheel(wheel: set[str]) -> None:
+def test_wheel_contains_only_the_package_and_the_twisted_plugin(
+    wheel: set[str],
+) -> None:
     """
-    The package with its types, and the plugin in Twisted's own folder; nothing of
-    Twisted's is replaced, and nothing that is no part of hraftd comes along.
+    The package includes its types. The plugin goes into Twisted's own folder, without
+    replacing any of Twisted's files.
     """
     files = {name for name in wheel if ".dist-info/" not in name}
     assert files == _sources() | {
@@ -103,8 +105,7 @@ def test_wheel(wheel: set[str]) -> None:
     }
 
 
-def test_entry_point(built: Path) -> None:
-    """There is a command ``hraftd``, and a plugin for pytest."""
+def test_wheel_declares_the_command_and_the_pytest_plugin(built: Path) -> None:
     [file] = built.glob("*.whl")
     with zipfile.ZipFile(file) as archive:
         [name] = [name for name in archive.namelist() if "entry_points" in name]
@@ -113,8 +114,8 @@ def test_entry_point(built: Path) -> None:
     assert "[pytest11]\nhraftd = hraftd.testing.plugin" in entry_points
 
 
-def test_version_and_dependencies(built: Path) -> None:
-    """The wheel has ``hraftd.__version__``, and requires each library that is used."""
+def test_wheel_has_the_right_version_and_dependencies(built: Path) -> None:
+    """It has ``hraftd.__version__``, and requires each library that is used."""
     [file] = built.glob("*.whl")
     [distribution] = metadata.distributions(path=[str(file)])
     assert distribution.version == hraftd.__version__
@@ -130,8 +131,7 @@ def test_version_and_dependencies(built: Path) -> None:
     assert required == {distributions.get(name, name) for name in imported}
 
 
-def test_sdist(sdist: set[str]) -> None:
-    """All that is needed to read, build, test and run it."""
+def test_sdist_has_everything_needed_to_build_test_and_run(sdist: set[str]) -> None:
     needed = {
         *("setup.py", "pyproject.toml", "MANIFEST.in"),
         *("README.rst", "CHANGELOG.rst", "LICENSE"),
@@ -151,7 +151,7 @@ def test_sdist(sdist: set[str]) -> None:
         assert not name.endswith(("dropin.cache", ".sqlite3", ".pyc")), name
 
 
-def test_plugin_is_no_package() -> None:
+def test_twisted_plugin_folder_is_not_a_package() -> None:
     """An ``__init__.py`` there would hide Twisted itself."""
     assert not list((ROOT / "twisted").rglob("__init__.py"))
     assert [file.name for file in (ROOT / "twisted").rglob("*.py")] == [
@@ -170,12 +170,11 @@ def _unit() -> str:
     shutil.which("systemd-analyze") is None,
     reason="needs systemd-analyze; in Debian: apt install systemd",
 )
-def test_unit(tmp_path: Path) -> None:
+def test_systemd_accepts_every_line_of_the_unit(tmp_path: Path) -> None:
     """
-    Every line of the unit is understood by systemd.
+    The test verifies a copy that names an existing program and user.
 
-    In a copy that runs a program which is there, as a user who is there: both are
-    looked up, and hraftd need not be installed in /opt here.
+    systemd looks up both, and hraftd need not be installed in /opt here.
     """
     unit = _unit()
     environment = tmp_path / "node0.env"
@@ -201,13 +200,13 @@ def test_unit(tmp_path: Path) -> None:
         timeout=60,
         check=False,
     )
-    # It also speaks of other units of the machine.
+    # The output also mentions other units on this machine.
     ours = [line for line in verified.stderr.splitlines() if "hraftd" in line]
     assert ours == []
 
 
-def test_unit_names_real_options() -> None:
-    """What the unit and its environment file write is what hraftd takes."""
+def test_unit_uses_only_options_that_hraftd_accepts() -> None:
+    """So does its environment file."""
     from hraftd.cli.tap import Options
 
     environment = dict(
@@ -232,16 +231,14 @@ def test_unit_names_real_options() -> None:
 # What the README promises.
 
 
-def test_readme_test_command_is_run() -> None:
-    """The command that the README gives for testing is the one that CI runs."""
+def test_ci_runs_the_test_command_from_the_readme() -> None:
     command = 'venv/bin/pip install ".[test]" && venv/bin/python -m pytest'
     assert command in blocks(text_of("README.rst"))[1]
     run = (ROOT / ".ci" / "run").read_text()
     assert command in run.replace("pip install --quiet ", "pip install ")
 
 
-def test_readme_start_command() -> None:
-    """The README's first command ends with a running node, from nothing."""
+def test_first_readme_command_installs_and_starts_a_node() -> None:
     first = blocks(text_of("README.rst"))[0]
     assert re.search(r"python3? -m venv venv", first)
     assert "pip install ." in first
