@@ -1,1 +1,1 @@
-"""What released versions have offered and written still works with this one."""
+"""The interfaces and stored data of released versions still work with this one."""

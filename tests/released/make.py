@@ -1,13 +1,13 @@
 """
-Makes the folder of a released version: what it offers, and what it leaves on a disk.
+Creates the folder for a released version: its interfaces and its stored data.
 
-Run once, in a checkout of that version, with the Python in which it is installed. Names
-that the documents mention only in prose are given besides::
+Run it once in a checkout of that version, with the Python in which it is installed.
+Also pass any names that the documents mention only in prose::
 
     PYTHONPATH=. python .../tests/released/make.py .../tests/released/VERSION NAME...
 
-The one node is run as a user would and written to over HTTP. Only the other members
-are written straight into its log, by that version's own code, since they never ran.
+A single node is run as a user would run it, and written to over HTTP. The other members
+never run, so they are written straight into its log by that version's own code.
 
 ``offered.json`` is described in ``offered.py``. ``data.zip`` holds:
 
@@ -52,7 +52,7 @@ except ImportError:
     from hraftd.database import Database
 
 HTTP, RAFT = 11900, 12900
-#: The Raft ports of the others. This script listens there, and answers nothing.
+#: The Raft ports of the other members. This script listens there, but never responds.
 OTHERS = range(12901, 12905)
 SEVERAL_PIECES = 1100
 ODD = {
@@ -70,7 +70,7 @@ ODD = {
 
 
 def ask(method, path, body=None, **headers):
-    """Return the body of an answer, which has to be a good one."""
+    """Send a request, which must succeed, and return the response body."""
     with closing(HTTPConnection("localhost", HTTP, timeout=30)) as connection:
         if isinstance(body, dict):
             body = json.dumps(body)
@@ -95,7 +95,7 @@ def command(*arguments):
 
 
 def start(data_dir):
-    """Return the process of a node that leads."""
+    """Start a node, and return its process once it is the leader."""
     process = subprocess.Popen(
         [
             *(sys.executable, "-m", "hraftd", "--id", "node0"),
@@ -109,7 +109,7 @@ def start(data_dir):
 
 
 def write_others(data_dir):
-    """Let members of every kind come, and two of them go, one with each entry."""
+    """Add members of every kind and remove two, with one entry per change."""
     addresses = [f"localhost:{port}" for port in OTHERS]
     node0 = Server("node0", f"localhost:{RAFT}", f"localhost:{HTTP}")
     node1 = Server("node1", addresses[0], "localhost:11901")
@@ -131,14 +131,14 @@ def write_others(data_dir):
         Entry(number, term, Configuration(servers))
         for number, servers in enumerate(members, index + 1)
     ]
-    # As that of a node that has joined.
+    # Make the log look like that of a node that has joined.
     state = HardState(term, stored.hard_state.voted_for, votes_from=1)
     database.write(state, entries, None)
     database.close()
 
 
 def write_all_kinds(name):
-    """Write an entry of each kind; return the retries and what they were answered."""
+    """Write an entry of each kind; return the retries and their responses."""
     ask("POST", "/key", {f"{name}/{key}": value for key, value in ODD.items()})
     ask("POST", "/key", {f"{name}/a": "1", f"{name}/b": "2", f"{name}/gone": ""})
     ask("PUT", f"/key/{name}/single", "one")
@@ -175,7 +175,7 @@ def write_all_kinds(name):
 
 
 def pieces_of(backup):
-    """Return the beginning of a backup up to its first piece, and each piece."""
+    """Split a backup into its header and its pieces."""
     position = backup.index(b"\n", backup.index(b"\n") + 1) + 1
     parts = [backup[:position]]
     while position < len(backup):
@@ -204,7 +204,7 @@ def offer(names):
         name: offered.describe(offered.look_up(name))
         for name in sorted(offered.documented_names(docs).union(names))
     }
-    # Of the simulator, only what that page shows is for programs.
+    # Only the simulator names that this page shows are public.
     page = (docs / "simulator.rst").read_text("utf-8")
     shown = {"()", "except", *re.findall(r"\w+\.(\w+)", page)}
     for name, members in described.items():
@@ -238,7 +238,7 @@ def make_secure(folder):
 
 
 def main():
-    """Go through the life of one node."""
+    """Run one node through its whole life cycle, and save the results."""
     version, *names = sys.argv[1:]
     with TemporaryDirectory() as scratch, ExitStack() as stack:
         for port in OTHERS:
@@ -259,8 +259,8 @@ def main():
         node = start(data_dir)
         first, piece, next_piece, *others = pieces_of(backup)
         assert others
-        # This restore never comes to its end. One piece of it gets into the snapshot,
-        # and one into the log behind that.
+        # This restore never finishes. One piece of it goes into the snapshot, and one
+        # into the log after it.
         restore = socket.create_connection(("localhost", HTTP))
         restore.sendall(
             b"POST /restore HTTP/1.1\r\nHost: localhost\r\n"

@@ -1,5 +1,5 @@
 """
-What a version offers to programs and people, found by public ways only.
+Collects the public interface of a version, using only public means.
 
 ``make.py`` runs this in a checkout of a released version, and keeps the result in
 ``VERSION/offered.json``. :mod:`tests.released.test_offered` compares that with today's
@@ -31,7 +31,7 @@ _VALUE = re.compile(
     r'(?<=default: )[^\]]+|(?<=\[)\w*\d\w*(?=\])|localhost:\d+|HRAFTD_\w+|"\w+"'
 )
 
-#: Pages for those who write programs. Others also name what is inside.
+#: The pages for application programmers. Other pages also name internals.
 _FOR_PROGRAMS = ("client*.rst", "embedding.rst", "recipes.rst", "simulator.rst")
 
 
@@ -75,7 +75,7 @@ def look_up(name: str) -> Any:
 
 
 def _default(value: object) -> str:
-    """Return how a default is written, or nothing if that says little."""
+    """Return a default as text, or an empty string if that is not informative."""
     if isinstance(value, Enum) and value is not NOTHING:
         value = value.value
     return repr(value) if isinstance(value, str | int | float | tuple | None) else ""
@@ -85,7 +85,7 @@ def _arguments(function: Any) -> list[str]:
     """
     Return how each argument is written: ``name``, or ``name=10.0`` with its default.
 
-    One that can only be given by its name has a ``*`` in front.
+    A keyword-only argument is prefixed with ``*``.
     """
     return [
         ("*" if each.kind is each.KEYWORD_ONLY else "")
@@ -97,9 +97,9 @@ def _arguments(function: Any) -> list[str]:
 
 def describe(thing: Any) -> dict[str, Any]:
     """
-    Return the arguments of a function below ``()``, and of a class's public members.
+    Return the arguments of a function (under ``()``) or of a class's members.
 
-    A member that is not called has none. The names of an exception's bases are below
+    A member that is not callable has none. The names of an exception's bases are under
     ``except``.
     """
     if isinstance(thing, InterfaceClass):
@@ -118,7 +118,8 @@ def describe(thing: Any) -> dict[str, Any]:
     names += [name for each in ours for name in vars(each)]
     if issubclass(thing, Exception):
         members["except"] = [each.__name__ for each in thing.__mro__[:-2]]
-        # Exceptions have their attributes from __init__, and describe them.
+        # Exceptions set their attributes in __init__, and document them in the
+        # docstring.
         names += re.findall(r":ivar (\w+):", "".join(map(inspect.getdoc, ours)))
     for name in names:
         if name.startswith("_"):
@@ -131,12 +132,12 @@ def describe(thing: Any) -> dict[str, Any]:
 
 def options(command: str) -> dict[str, list[str]]:
     """
-    Return what each option of a command takes, and the names of its other arguments.
+    Return the options of a command, and the names of its other arguments.
 
-    With its choices, its default, the environment variables that stand for it, and the
-    members of the JSON that it has written.
+    Each option comes with its choices, its default, its environment variables, and the
+    fields of its JSON output.
 
-    :param command: an empty string for those of a node.
+    :param command: an empty string for the options of a node.
     """
     asked = subprocess.run(
         [sys.executable, "-m", "hraftd", *filter(None, [command]), "--help"],

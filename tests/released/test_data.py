@@ -1,5 +1,5 @@
 """
-What released versions have stored opens for ever: data directories and backups.
+Data directories and backups from released versions must always stay readable.
 
 ``make.py`` says how they were made, and what is in them.
 """
@@ -39,7 +39,7 @@ ARCHIVES = sorted(Path(__file__).parent.glob("*/data.zip"))
 
 @pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a folder with all that a version has left."""
+    """Return a folder with all the data that a version left."""
     shutil.unpack_archive(request.param, tmp_path / "data")
     return tmp_path / "data"
 
@@ -88,8 +88,9 @@ def listing(store: KeyValueStore) -> list[list[object]]:
 
 
 @pytest.mark.parametrize("end", ["killed", "stopped"])
-def test_storage(data: Path, end: str) -> None:
-    """All of it is read, and more can be written behind it."""
+def test_released_data_directory_can_be_read_and_appended_to(
+    data: Path, end: str
+) -> None:
     before = reload(data / end)
     database = Database(data / end, "node0")
     database.open()
@@ -102,8 +103,7 @@ def test_storage(data: Path, end: str) -> None:
     assert (after.snapshot, after.pieces) == (before.snapshot, before.pieces)
 
 
-def test_members(data: Path) -> None:
-    """Members of every kind are read, from the log and from a snapshot."""
+def test_members_of_every_kind_are_read_from_log_and_snapshot(data: Path) -> None:
     stored = reload(data / "killed")
     assert stored.snapshot is not None
     assert evolve(stored.hard_state, votes_from=0) == HardState(3, "node0")
@@ -121,8 +121,8 @@ def test_members(data: Path) -> None:
     assert {server.suffrage for server in in_log[3].servers} == all_kinds
 
 
-def test_state(data: Path) -> None:
-    """Snapshot and log give the state that it had, with a restore that can go on."""
+def test_replaying_snapshot_and_log_gives_the_original_state(data: Path) -> None:
+    """An unfinished restore can be continued."""
     keys, _ = expected(data)
     store, _, _ = replay(data / "stopped")
     assert listing(store) == keys
@@ -133,7 +133,7 @@ def test_state(data: Path) -> None:
     pieces = reader.feed((data / "first.backup").read_bytes())
     assert reader.is_complete
     for number, piece in enumerate([*pieces, b""]):
-        # Those that are applied do nothing now.
+        # Entries that were already applied have no effect now.
         command = BackupPiece(name, number, piece)
         result = store.apply(index + 1 + number, encode_command(command))
     assert result == {"keys": 1101}
@@ -168,8 +168,9 @@ def keys_of(node: Node) -> list[list[object]]:
 
 
 @pytest.mark.slow
-def test_node(node: Node, data: Path) -> None:
-    """A node goes on where it has stopped, and knows what it has answered."""
+def test_node_resumes_from_released_data_and_recognises_retries(
+    node: Node, data: Path
+) -> None:
     keys, retries = expected(data)
     assert keys_of(node) == keys
     for method, path, body, token, answered in retries:
@@ -185,8 +186,7 @@ def test_node(node: Node, data: Path) -> None:
 
 
 @pytest.mark.slow
-def test_backup(node: Node, data: Path) -> None:
-    """A backup takes the place of what there is."""
+def test_released_backup_can_be_restored(node: Node, data: Path) -> None:
     keys, _ = expected(data)
     answer = node.ask("POST", "/restore", (data / "second.backup").read_bytes())
     assert answer.status == 200
@@ -199,8 +199,10 @@ def test_backup(node: Node, data: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
-def test_program(version: str, tmp_path: Path) -> None:
-    """A program for a release still works, on that release's secure directories."""
+def test_program_written_for_a_release_still_works(
+    version: str, tmp_path: Path
+) -> None:
+    """It runs against that release's secure directories."""
     released = Path(__file__).with_name(version)
     shutil.unpack_archive(released / "data.zip", tmp_path)
     user = json.loads((tmp_path / "expected.json").read_text("utf-8"))["user"]

@@ -1,5 +1,5 @@
 """
-What a released version has offered to programs and people still works.
+The public interface of each released version still works.
 
 ``VERSION/offered.json`` holds what that version offered: names that programs import,
 with their arguments, options of each command, metrics, and the description of its HTTP
@@ -25,17 +25,17 @@ RELEASED = Path(__file__).parent
 DOCS = RELEASED.parents[1] / "docs"
 VERSIONS = sorted(file.parent.name for file in RELEASED.glob("*/offered.json"))
 
-#: Keys of an API's description whose values are for people.
+#: Keys in an API description whose values are only for human readers.
 FOR_PEOPLE = {"description", "summary", "title", "example", "examples", "default"}
 
-#: Statuses of the API that were wrong. A write with the idempotency key of another one
-#: is a 422 now: by the draft of the IETF, a 409 asks the client to try again.
+#: Statuses that were wrong. A write that reuses another write's idempotency key now
+#: gets 422, because in the IETF draft a 409 asks the client to retry.
 CORRECTED = {
     *("//key/post/responses/409", "//key/{key}/put/responses/409"),
     *("//key/{key}/delete/responses/409", "//txn/post/responses/409"),
 }
 
-#: Classes that only clients make, as their docstrings have always said.
+#: Classes that only a client may instantiate, as their docstrings have always said.
 MADE_BY_CLIENTS = {
     *("hraftd.client.Lock", "hraftd.client.Election"),
     *("hraftd.client.aio.Lock", "hraftd.client.aio.Election"),
@@ -45,9 +45,9 @@ MADE_BY_CLIENTS = {
     "hraftd.client.aio.Mirror",
 }
 
-#: The fields of the file of members once stood behind the option ``--yes``.
-#: Since the level ``none`` also answers from what may be very old, what it was before
-#: is the default level ``local``.
+#: The help for ``--yes`` used to be followed by the fields of the members file. The
+#: former default level ``none`` is now called ``local``, since ``none`` may return very
+#: old data.
 RENAMED = {
     ("recover", "--yes"): {'"id"', '"node0"', '"raft"', '"http"', '"voter"'},
     ("", "--read-level"): {"none"},
@@ -60,7 +60,7 @@ def offered(version: str) -> dict[str, Any]:
 
 
 def no_longer_taken(before: list[str], now: list[str]) -> str | None:
-    """Return why a call that was right before is wrong now."""
+    """Return why a call that used to be valid would now fail."""
     by_name = {name_of(each): each for each in now}
     for place, argument in enumerate(before):
         name = name_of(argument)
@@ -85,8 +85,8 @@ def name_of(argument: str) -> str:
     return argument.strip("*").partition("=")[0]
 
 
-def test_calls_that_would_break_are_noticed() -> None:
-    """An argument may be added at the end, with a default, and nothing else."""
+def test_incompatible_signature_changes_are_detected() -> None:
+    """The only allowed change is a new argument at the end, with a default."""
     assert no_longer_taken(["a", "b=", "*c="], ["a", "b=", "d=", "*c=", "*e="]) is None
     assert no_longer_taken(["a", "b="], ["a"]) == "b is gone"
     assert no_longer_taken(["a", "b="], ["a", "b"]) == "b has to be given"
@@ -96,8 +96,9 @@ def test_calls_that_would_break_are_noticed() -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_names_and_arguments(version: str) -> None:
-    """Each name can be imported from its documented place, with its arguments."""
+def test_released_names_are_importable_and_accept_the_same_arguments(
+    version: str,
+) -> None:
     names = offered(version)["names"]
     assert len(names) > 90
     wrong = []
@@ -127,8 +128,8 @@ def test_names_and_arguments(version: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
-def test_options(version: str) -> None:
-    """Each command has its options, with their choices, defaults and variables."""
+def test_released_command_line_options_still_exist(version: str) -> None:
+    """So do their choices, defaults and environment variables."""
     for command, before in offered(version)["options"].items():
         now = options(command)
         for option, takes in before.items():
@@ -137,8 +138,7 @@ def test_options(version: str) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_metrics(version: str) -> None:
-    """Each metric has its name, its labels and its type."""
+def test_released_metrics_keep_their_names_labels_and_types(version: str) -> None:
     before = offered(version)["metrics"]
     assert len(before) > 40
     assert _words(before) <= _words(served())
@@ -150,7 +150,7 @@ def _words(metrics: dict[str, str]) -> set[tuple[str, ...]]:
 
 
 def without_references(part: Any, whole: dict[str, Any]) -> Any:
-    """Return a part of an API's description with what its references stand for."""
+    """Return part of an API description with its references resolved."""
     match part:
         case {"$ref": str(reference)}:
             target: Any = whole
@@ -170,7 +170,7 @@ def without_references(part: Any, whole: dict[str, Any]) -> Any:
 
 
 def missing(before: Any, now: Any, where: str) -> list[str]:
-    """Return what was described before and is not any more."""
+    """Return everything that used to be described and no longer is."""
     match before, now:
         case dict(), dict():
             return [
@@ -204,8 +204,9 @@ def missing(before: Any, now: Any, where: str) -> list[str]:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_routes_and_fields(version: str) -> None:
-    """Each route is there, with its parameters, statuses and fields."""
+def test_released_routes_keep_their_parameters_statuses_and_fields(
+    version: str,
+) -> None:
     before = offered(version)["api"]
     now = json.loads(json.dumps(DESCRIPTION))
     assert len(before["paths"]) > 10

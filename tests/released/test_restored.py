@@ -117,7 +117,7 @@ def test_secure_marker_prevents_an_insecure_start(released: Released) -> None:
     assert "--secure" in ended_with_one_line(released.node)
 
 
-def test_reserve_is_kept(released: Released) -> None:
+def test_existing_disk_reserve_is_kept(released: Released) -> None:
     reserve = released.node.data_dir / "hraftd.sqlite3-reserve"
     released.start()
     assert reserve.stat().st_size == 64 << 20
