@@ -1,1 +1,1 @@
-"""Tests of :mod:`hraftd.simulator`, and of everything else by means of it."""
+"""Tests of :mod:`hraftd.simulator`, and tests that use it to check the rest."""

@@ -1,4 +1,4 @@
-"""What all tests of the simulator share."""
+"""Fixtures shared by the simulator's tests."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _collect_own_garbage_only() -> Iterator[None]:
     """
     Keep the garbage collection at the end of each schedule quick.
 
-    Otherwise it would look at all that was imported for tests.
+    Otherwise it would scan everything that was imported for the tests.
     """
     gc.freeze()
     yield
@@ -36,9 +36,9 @@ def _keep_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="session")
 def recording() -> Recording:
-    """Record a cut, a pause, how the leader is killed, and how messages are lost."""
+    """Record a partition, a pause, a killed leader and lost messages."""
     schedule = Schedule(4, seconds=5.0, servers=3, only=())
-    # All are there from the beginning.
+    # All servers are members from the start.
     schedule._begins_small = False
     cluster, world = schedule.cluster, schedule.world
     cluster.election_timeouts = ()

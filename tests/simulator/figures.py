@@ -1,10 +1,11 @@
 """
-The pictures of docs/simulator.rst, and how they are made again.
+The figures in docs/simulator.rst, and how to regenerate them.
 
-Each is what the command below it makes. Whenever a simulated world asks its chance once
-more than before, its seed is another history; then the test of the figures fails, and
-``python -m tests.simulator.figures`` looks for a seed that shows the same story, draws
-it, and writes the command into the page. Look at the picture before it is committed.
+Each figure is the output of the command below it. Whenever the simulator draws one more
+random number than before, a seed produces a different history and the figure's test
+fails. ``python -m tests.simulator.figures`` then finds a seed that tells the same
+story, draws it, and writes the command into the page. Look at the picture before
+committing it.
 """
 
 from __future__ import annotations
@@ -25,24 +26,25 @@ from hraftd.simulator.story import part_of, sentences
 DOCS = Path(__file__).parent.parent.parent / "docs"
 PAGE = DOCS / "simulator.rst"
 
-#: So many seeds are tried.
+#: How many seeds are tried.
 MOST_SEEDS = 300
 
 #: With more clients, their lanes push the servers out of sight.
 MOST_CLIENTS = 2
 
-#: Bytes of a picture, at most. In a larger one, what clients do hides the story.
+#: The maximum size of a picture in bytes. In a larger one, client traffic hides the
+#: story.
 LARGEST = 40_000
 
 
 @frozen
 class Figure:
     name: str
-    #: A pattern for its sentences, each in a line.
+    #: A pattern for the sentences of its story, one per line.
     story: str
-    #: So many sentences it has at most.
+    #: The maximum number of sentences.
     longest: int
-    #: A pattern for what must not be in it.
+    #: A pattern that the story must not match.
     without: str = "all faults end"
 
     @property
@@ -56,7 +58,7 @@ class Figure:
         return str(found)
 
     def drawn(self, words: str) -> str | None:
-        """Return what a command draws; ``None`` if that is another story, or large."""
+        """Return a command's picture; ``None`` if too large or the wrong story."""
         options = command.read_options(
             shlex.split(words.partition(" --diagram")[0])[3:]
         )

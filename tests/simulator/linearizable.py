@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
 def must_be_linearizable(operations: Sequence[Operation]) -> None:
     """
-    Fail unless writes, and the reads that promise it, are as those of a single copy.
+    Fail unless the writes and the linearizable reads behave like a single copy.
 
-    Not of keys that expire: who removes those is no client.
+    Keys that expire are skipped, because no client removes them.
     """
     expiring = {operation.key for operation in operations if _expires(operation)}
     violation = single.check(
@@ -42,7 +42,7 @@ def _expires(operation: Operation) -> bool:
 
 
 def translated(operation: Operation) -> single.Operation:
-    """Return the same operation; moments are positions among all moments."""
+    """Convert an operation, using positions in the event order as times."""
     outcome, index = _outcome(operation)
     is_answered = isinstance(outcome, single.Ok | single.Failed)
     return single.Operation(

@@ -1,4 +1,4 @@
-"""Virtual time: what happens when, and to whom not at all."""
+"""Virtual time: the order of events, and which processes receive them."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from hraftd.raft.invariants import InvariantViolated
 from hraftd.simulator.world.clock import Process, ProcessClock, World
 
 
-def test_the_earliest_comes_first_and_of_equal_ones_the_first() -> None:
-    """There is one order of events, and it is the order of time."""
+def test_events_run_in_time_order_with_ties_in_scheduling_order() -> None:
     world, seen = World(), list[str]()
     for name, time in [("c", 2.0), ("a", 1.0), ("d", 2.0), ("b", 1.5)]:
         world.at(time, None, seen.append, name)
@@ -25,8 +24,7 @@ def test_the_earliest_comes_first_and_of_equal_ones_the_first() -> None:
     assert (seen, world.now, world.events) == (["a", "b", "late", "c", "d"], 3.0, 5)
 
 
-def test_a_clock_of_another_speed() -> None:
-    """A process with a slow clock waits longer, and cannot tell."""
+def test_process_with_a_slow_clock_waits_longer_without_noticing() -> None:
     world = World()
     world.run_until(10.0)
     process = Process("s1", rate=0.5)
@@ -42,8 +40,8 @@ def test_a_clock_of_another_speed() -> None:
 
 
 @pytest.mark.parametrize("timers_first", [False, True])
-def test_a_paused_process_makes_up_for_everything(timers_first: bool) -> None:
-    """What was due during a pause happens at its end, timers first or last."""
+def test_events_due_during_a_pause_run_when_it_ends(timers_first: bool) -> None:
+    """Timers may run before or after the other events."""
     world, process, seen = World(), Process("s1"), list[str]()
     clock = ProcessClock(world, process)
     timer = clock.callLater(1.0, seen.append, "timer")
@@ -65,8 +63,7 @@ def test_a_paused_process_makes_up_for_everything(timers_first: bool) -> None:
         assert seen == ["message", "timer"]
 
 
-def test_nothing_happens_to_a_process_that_has_ended() -> None:
-    """Its timers and whatever was on its way to it are gone."""
+def test_dead_process_receives_no_timers_or_messages() -> None:
     world, process, seen = World(), Process("s1"), list[str]()
     ProcessClock(world, process).callLater(1.0, seen.append, "timer")
     world.at(1.0, process, seen.append, "message")
@@ -75,8 +72,7 @@ def test_nothing_happens_to_a_process_that_has_ended() -> None:
     assert (seen, world.events) == ([], 0)
 
 
-def test_whoever_looks_is_told_of_events_to_processes() -> None:
-    """The hook is called after each event of a process, and after no other."""
+def test_hook_is_called_only_after_events_of_a_process() -> None:
     world, process = World(), Process("s1")
     told: list[Process] = []
     world.happened = told.append
@@ -86,8 +82,8 @@ def test_whoever_looks_is_told_of_events_to_processes() -> None:
     assert told == [process]
 
 
-def test_a_delayed_call_keeps_the_rules_of_twisted() -> None:
-    """It is cancelled, moved and looked at as any reactor's."""
+def test_delayed_call_behaves_like_twisteds() -> None:
+    """It can be cancelled, rescheduled and inspected, as with any reactor."""
     world, process = World(), Process("s1", rate=2.0)
     clock = ProcessClock(world, process)
     verifyObject(IReactorTime, clock)
@@ -112,8 +108,8 @@ def test_a_delayed_call_keeps_the_rules_of_twisted() -> None:
     assert (seen, clock.getDelayedCalls()) == ([2.0, 1.0], [])
 
 
-def test_a_loop_that_takes_no_time() -> None:
-    """Such a bug would otherwise keep the simulator busy for ever."""
+def test_endless_loop_in_zero_virtual_time_is_detected() -> None:
+    """Such a bug would otherwise hang the simulator."""
     world = World()
 
     def again() -> None:

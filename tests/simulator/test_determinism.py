@@ -1,4 +1,4 @@
-"""The same seed is the same history, in any process, whoever looks."""
+"""A seed produces the same history in any process, with or without observers."""
 
 from __future__ import annotations
 
@@ -38,14 +38,13 @@ def transcript(seed: int, path: Path, hash_seed: str) -> str:
 
 @pytest.mark.slow
 def test_hash_seeds_do_not_matter(tmp_path: Path) -> None:
-    """No order in which anything is done comes from a set or from an address."""
+    """No ordering depends on set iteration or on memory addresses."""
     one = transcript(12, tmp_path / "one", "1")
     assert one.count("\n") > 100
     assert one == transcript(12, tmp_path / "other", "2")
 
 
-def test_other_seeds_are_other_histories() -> None:
-    """So that many schedules are more than one."""
+def test_different_seeds_give_different_histories() -> None:
     schedules = [Schedule(seed, seconds=2.0, is_traced=True) for seed in (1, 2)]
     for schedule in schedules:
         schedule.run()
@@ -53,8 +52,9 @@ def test_other_seeds_are_other_histories() -> None:
 
 
 @pytest.mark.parametrize("look", [Recording, Steps])
-def test_looking_changes_nothing(look: Callable[[Schedule], object]) -> None:
-    """A schedule has the same history with and without a recording or a transcript."""
+def test_observing_a_schedule_does_not_change_its_history(
+    look: Callable[[Schedule], object],
+) -> None:
     plain, seen = (Schedule(3, seconds=3.0, is_traced=one) for one in (False, True))
     look(seen)
     plain.run()

@@ -1,4 +1,4 @@
-"""A history as a picture. Whether it tells a story is in ``test_figures.py``."""
+"""Drawing a history. ``test_figures.py`` checks whether it tells a story."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 SVG = "{http://www.w3.org/2000/svg}"
 
 
-def test_a_picture_shows_what_there_was(recording: Recording) -> None:
-    """All servers, messages in their order, crosses for lost ones; text stays text."""
+def test_diagram_shows_all_servers_and_messages(recording: Recording) -> None:
+    """Messages are in order, lost ones have a cross, and text is escaped."""
     picture = fromstring(draw(recording, "a <command> & more", 0.0, 1e9))
     words = [one.text for one in picture.iter(f"{SVG}text")]
     assert "a <command> & more" in words
@@ -42,7 +42,7 @@ def test_a_picture_shows_what_there_was(recording: Recording) -> None:
 
 
 def test_labels_never_overlap(recording: Recording) -> None:
-    """Those without room are left out."""
+    """Labels that do not fit are left out."""
     picture = fromstring(draw(recording, "x", 0.0, 1e9))
     labels = [
         (float(one.get("x", "")), float(one.get("y", "")), len(one.text or ""))
@@ -51,12 +51,13 @@ def test_labels_never_overlap(recording: Recording) -> None:
     ]
     assert len(labels) > 50
     for (x, y, length), (other_x, other_y, other) in combinations(labels, 2):
-        is_beside = x + length * _CHAR_WIDTH <= other_x or other_x + other * _CHAR_WIDTH <= x
+        is_beside = (
+            x + length * _CHAR_WIDTH <= other_x or other_x + other * _CHAR_WIDTH <= x
+        )
         assert is_beside or abs(y - other_y) > 11
 
 
-def test_the_part_that_is_asked_for_is_drawn(recording: Recording) -> None:
-    """Nothing of what came after it."""
+def test_only_the_requested_time_range_is_drawn(recording: Recording) -> None:
     text = draw(recording, "x", 1.0, 1.5)
     times = [float(time) for time in re.findall(r"sent at (\S+) s", text)]
     assert 1.0 < max(times) <= 1.5

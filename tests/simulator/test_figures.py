@@ -1,4 +1,4 @@
-"""The pictures of docs/simulator.rst are what the commands below them make."""
+"""The figures in docs/simulator.rst match the commands below them."""
 
 from __future__ import annotations
 
@@ -8,15 +8,14 @@ from tests.simulator.figures import DOCS, FIGURES, PAGE, Figure
 
 
 @pytest.mark.parametrize("figure", FIGURES, ids=lambda figure: figure.name)
-def test_a_figure_is_what_its_command_makes(figure: Figure) -> None:
-    """To the last letter, and it tells the story that the page tells about it."""
-    # Not compared by an assertion on both: nobody reads that difference.
+def test_figure_matches_the_output_of_its_command(figure: Figure) -> None:
+    """It must also tell the story that the page describes."""
+    # Compared outside the assertion, because the diff would be unreadable.
     is_same = figure.drawn(figure.command) == figure.path.read_text("utf-8")
     assert is_same, "python -m tests.simulator.figures draws it again; look at it"
 
 
-def test_all_pictures_are_figures() -> None:
-    """None is forgotten, and the page shows each."""
+def test_every_image_is_a_known_figure_shown_on_the_page() -> None:
     paths = {path.name: path for path in (DOCS / "images").glob("*.svg")}
     assert set(paths) == {figure.path.name for figure in FIGURES}
     for name in paths:

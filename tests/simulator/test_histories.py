@@ -1,4 +1,4 @@
-"""What clients may have been told, given the log."""
+"""Checking the responses to clients against the committed log."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def write(value: int) -> Set:
 
 
 def log(*commands: Command) -> dict[int, Entry]:
-    """Return what was committed: a no-op and these, from index 2 on."""
+    """Return a committed log: a no-op, and these commands from index 2 on."""
     entries = [Entry(1, 1, NoOp())]
     for index, command in enumerate(commands, 2):
         entries.append(Entry(index, 1, encode_command(command)))
@@ -35,7 +35,7 @@ def log(*commands: Command) -> dict[int, Entry]:
 def done(
     request: Write | ReadLevel, outcome: object, began: int, ended: int | None
 ) -> Operation:
-    """Return an operation from one moment to another."""
+    """Return an operation with the given start and end times."""
     return Operation(
         f"c{began}",
         "k",
@@ -50,7 +50,7 @@ def done(
 
 COMMITTED = log(write(1), write(2), Delete("k"), write(3))
 
-#: All of it, one after the other, and a write of which nobody knows.
+#: A correct sequential history, with one write that is never answered.
 RIGHT = [
     done(write(1), Applied(2, None), 1, 2),
     done(ReadLevel.LINEARIZABLE, Read(Versioned("1", 2)), 3, 4),
@@ -64,14 +64,14 @@ RIGHT = [
 ]
 
 
-def test_a_right_history() -> None:
+def test_correct_history_is_accepted() -> None:
     """Weak reads may be old; writes with an unknown outcome may be in the log."""
     check_history(RIGHT, COMMITTED, ["k"])
     must_be_linearizable(RIGHT)
 
 
-def test_reads_beside_a_write_may_see_either() -> None:
-    """But the old value not after the new one."""
+def test_read_concurrent_with_a_write_may_see_either_value() -> None:
+    """It must not see the old value after another read has seen the new one."""
     fresh = ReadLevel.LINEARIZABLE
     beside = [
         done(write(1), Applied(2, None), 1, 9),
@@ -97,21 +97,21 @@ def test_reads_beside_a_write_may_see_either() -> None:
         (done(Delete("k"), Applied(4, False), 1, 21), "wrong result"),
     ],
 )
-def test_what_clients_must_not_be_told(operation: Operation, sentence: str) -> None:
-    """Old or invented values, lost writes, and declined ones that happened."""
+def test_incorrect_responses_are_detected(operation: Operation, sentence: str) -> None:
+    """Stale or invented values, lost writes, and declined writes that happened."""
     with pytest.raises(InvariantViolated, match=sentence):
         check_history([*RIGHT, operation], COMMITTED, ["k"])
 
 
-def test_nothing_is_done_twice() -> None:
-    """A value that was asked for once is in the log once (fluree 1839)."""
+def test_write_applied_twice_is_detected() -> None:
+    """A write that was requested once must be in the log once (fluree 1839)."""
     twice = log(write(1), write(1))
     with pytest.raises(InvariantViolated, match="done 2 times"):
         check_history([done(write(1), Applied(2, None), 1, 2)], twice, ["k"])
 
 
-def test_the_other_check_sees_old_reads_too() -> None:
-    """The search for an order knows nothing of the log, and comes to the same."""
+def test_linearizability_checker_also_detects_stale_reads() -> None:
+    """It reaches the same verdict without knowing the log."""
     old = done(ReadLevel.STRONG, Read(Versioned("2", 3)), 20, 21)
     with pytest.raises(AssertionError, match="no order"):
         must_be_linearizable([*RIGHT, old])
@@ -142,10 +142,10 @@ REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
         (AGAIN.command, "other", Applied(3, DONE), "not in the log"),
     ],
 )
-def test_what_is_sent_twice_is_done_once(
+def test_retried_write_must_take_effect_only_once(
     command: Write, token: str | None, outcome: object, sentence: str | None
 ) -> None:
-    """The first entry with a token counts, for the state and for the answer."""
+    """The first entry with a token determines both the state and the response."""
     operation = evolve(done(command, outcome, 1, 2), token=token)
     history = [operation, done(ReadLevel.STRONG, Read(Versioned("2", 3)), 3, 4)]
     if sentence is None:

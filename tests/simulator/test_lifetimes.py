@@ -1,4 +1,4 @@
-"""That a simulated world notices when leaders tell a time that cannot be."""
+"""The simulator detects impossible timestamps from leaders."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hraftd.simulator.world.clock import Process, World
 
 
 def check(*told: tuple[float, int], rates: tuple[float, ...] = (1.0,)) -> None:
-    """Have times checked, each with the second at which it was told."""
+    """Check timestamps, each paired with the second at which it was issued."""
     stamps = Stamps(World())
     watched = [
         stamps.recorded(Process("s1", rate), lambda command: command) for rate in rates
@@ -26,22 +26,21 @@ def check(*told: tuple[float, int], rates: tuple[float, ...] = (1.0,)) -> None:
     stamps.check(log)
 
 
-def test_time_that_passes() -> None:
-    """The time in the log may stand still, be rounded, and stay late."""
+def test_cluster_time_may_stall_be_rounded_or_lag() -> None:
     check()
     check((0, 5000), (1, 6000), (1.0019, 6001), (1.002, 6002), (9, 6003), (10, 7003))
     check((0, 0), (1, 2000), (2, 4000), rates=(2.0,))
 
 
-def test_time_that_goes_back() -> None:
-    """The time in the log never goes back, whatever the speeds of the clocks are."""
+def test_cluster_time_going_backwards_is_detected() -> None:
+    """The speeds of the clocks make no difference."""
     for rates in ((1.0,), (1.0, 2.0)):
         with pytest.raises(InvariantViolated, match="999 ms were told behind 1000"):
             check((0, 0), (1, 1000), (2, 999), rates=rates)
 
 
-def test_time_that_goes_too_fast() -> None:
-    """It must not catch up; there is no limit if clocks have different speeds."""
+def test_cluster_time_advancing_too_fast_is_detected() -> None:
+    """It must not catch up. There is no limit if the clocks differ in speed."""
     told = ((0, 0), (2, 1000), (2.5, 1600))
     with pytest.raises(InvariantViolated, match="ms less: keys expire so much"):
         check(*told)

@@ -27,8 +27,9 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.usefixtures("_keep_the_log")
 
 
-def test_schedules_that_go_well(capsys: pytest.CaptureFixture[str]) -> None:
-    """It says which seeds, and how often what has happened."""
+def test_successful_run_reports_its_seeds_and_event_counts(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     options = "--seed 7 --schedules 2 --seconds 2 --servers 3 --only none"
     assert command.main(options.split()) == 0
     said = capsys.readouterr().out
@@ -53,10 +54,10 @@ OPTIONS = [
 
 
 @pytest.mark.usefixtures("_unsaved_votes")
-def test_a_schedule_that_fails(
+def test_failed_schedule_reports_the_error_and_how_to_reproduce_it(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """It says what is wrong and how to see it again, and writes down what happened."""
+    """It also writes the requested output files."""
     trace, diagram = tmp_path / "trace", tmp_path / "diagram.svg"
     page = tmp_path / "page.html"
     files = ["--trace", str(trace), "--diagram", str(diagram), "--page", str(page)]
@@ -80,8 +81,9 @@ def test_a_schedule_that_fails(
 
 
 @pytest.mark.usefixtures("_unsaved_votes")
-def test_what_is_typed_again_fails_again(capsys: pytest.CaptureFixture[str]) -> None:
-    """The line that a failure prints does what it says."""
+def test_printed_command_reproduces_the_failure(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert command.main(OPTIONS) == 1
     first = capsys.readouterr().out
     line = next(one for one in first.splitlines() if one.startswith("python -m "))
@@ -92,8 +94,7 @@ def test_what_is_typed_again_fails_again(capsys: pytest.CaptureFixture[str]) -> 
 
 @pytest.mark.skipif(os.name == "nt", reason="Wine loses what Python's processes send")
 @pytest.mark.slow
-def test_how_many_processes_there_are_does_not_matter(tmp_path: Path) -> None:
-    """The same trace, the same picture, the same sums."""
+def test_output_does_not_depend_on_the_number_of_workers(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "hraftd.simulator"]
     found = []
     for jobs in ("1", "2"):
@@ -114,10 +115,10 @@ def test_how_many_processes_there_are_does_not_matter(tmp_path: Path) -> None:
     reason="what is planted here is in other processes only where they are forks",
 )
 @pytest.mark.usefixtures("_unsaved_votes")
-def test_of_several_that_fail_it_is_the_first(
+def test_lowest_failing_seed_is_reported(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Whichever process comes to its end before the others."""
+    """It does not matter which worker finishes first."""
     said = []
     for jobs in ("1", "2"):
         assert command.main([*OPTIONS, "--jobs", jobs]) == 1
@@ -126,21 +127,20 @@ def test_of_several_that_fail_it_is_the_first(
     assert said[0].startswith("seed 7, ")
 
 
-def test_a_run_of_minutes_goes_on_until_they_are_over(
+def test_minutes_option_runs_schedules_until_the_time_is_up(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With further seeds; no schedule begins behind that."""
-    # Each look at the clock takes a second.
+    # Each reading of the clock advances it by a second.
     moments = count()
     monkeypatch.setattr(runs, "monotonic", lambda: float(next(moments)))
     assert command.main(["--seed", "1", "--seconds", "1", "--minutes", "0.05"]) == 0
     assert capsys.readouterr().out.startswith("seeds 1 to 3: nothing wrong")
 
 
-def test_progress_is_told_where_somebody_looks(
+def test_progress_is_shown_only_on_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a terminal, in one line that is written again and again."""
+    """It is a single line that is updated in place."""
     options = ["--seed", "1", "--seconds", "1", "--schedules", "2"]
     assert command.main(options) == 0
     assert not capsys.readouterr().err
@@ -153,10 +153,10 @@ def test_progress_is_told_where_somebody_looks(
     assert said.endswith("\r\x1b[K")
 
 
-def test_an_interrupted_run_says_how_far_it_came(
+def test_interrupted_run_reports_its_progress(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And has a status of its own."""
+    """It also has its own exit status."""
 
     def interrupt(*arguments: object) -> None:
         raise KeyboardInterrupt
@@ -166,10 +166,9 @@ def test_an_interrupted_run_says_how_far_it_came(
     assert capsys.readouterr().out.startswith("seeds 1 to 1: nothing wrong")
 
 
-def test_without_a_seed_each_run_is_another(
+def test_run_without_a_seed_picks_a_random_one_and_reports_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And says which one it was."""
     entropy = Random(1)
     monkeypatch.setattr(command, "SystemRandom", lambda: entropy)
     said = set()
@@ -195,8 +194,9 @@ def test_without_a_seed_each_run_is_another(
         "--unknown",
     ],
 )
-def test_wrong_options(options: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """They are refused with a sentence."""
+def test_invalid_options_are_refused_with_a_message(
+    options: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit):
         command.main(options.split())
     assert "usage: python -m hraftd.simulator" in capsys.readouterr().err

@@ -19,7 +19,7 @@ def stream(one: Network) -> Stream:
 
 
 def test_messages_of_a_connection_keep_their_order() -> None:
-    """However differently long they take."""
+    """Their individual latencies make no difference."""
     one = network()
     one.path("s1", "s2").slowest = 1.0
     there, seen = stream(one), list[object]()
@@ -29,8 +29,8 @@ def test_messages_of_a_connection_keep_their_order() -> None:
     assert seen == list(range(50))
 
 
-def test_what_is_blocked_arrives_later() -> None:
-    """In that direction only, and in its order."""
+def test_blocked_messages_arrive_later_and_in_order() -> None:
+    """Only one direction is blocked."""
     one = network()
     there, seen = stream(one), list[object]()
     back = Stream(one, one.path("s2", "s1"), Process("s1"))
@@ -47,8 +47,7 @@ def test_what_is_blocked_arrives_later() -> None:
     assert seen[2:] == ["first", "second"]
 
 
-def test_what_was_held_up_may_come_after_what_a_later_connection_carried() -> None:
-    """Two connections know nothing of each other."""
+def test_messages_on_different_connections_can_be_reordered() -> None:
     orders = set()
     for seed in range(20):
         one = network(seed)
@@ -62,8 +61,8 @@ def test_what_was_held_up_may_come_after_what_a_later_connection_carried() -> No
     assert orders == {("old", "new"), ("new", "old")}
 
 
-def test_what_is_under_way_when_a_connection_ends_arrives_up_to_some_message() -> None:
-    """Never what comes behind one that was lost, and nothing that is sent later."""
+def test_closed_connection_delivers_a_prefix_of_messages_in_flight() -> None:
+    """Nothing arrives after a lost message, and nothing sent later arrives."""
     counts = set()
     for seed in range(40):
         one = network(seed)
@@ -81,8 +80,8 @@ def test_what_is_under_way_when_a_connection_ends_arrives_up_to_some_message() -
 
 
 @pytest.mark.parametrize("treat", ["loss", "duplication", "overtaking"])
-def test_messages_of_raft_may_be_lost_doubled_and_late(treat: str) -> None:
-    """One by one; those before and after arrive in their order (Raft 2)."""
+def test_raft_messages_can_be_lost_duplicated_or_delayed(treat: str) -> None:
+    """The messages before and after still arrive in order (Raft 2)."""
     one = network()
     there, seen = stream(one), list[int]()
     setattr(one.path("s1", "s2"), treat, 0.3)
@@ -101,8 +100,7 @@ def test_messages_of_raft_may_be_lost_doubled_and_late(treat: str) -> None:
         assert sorted(seen) == list(range(100))
 
 
-def test_what_goes_aside_ends_with_its_connection_too() -> None:
-    """Delayed messages do not arrive after the end of their connection either."""
+def test_delayed_messages_are_dropped_when_their_connection_ends() -> None:
     one = network()
     there, seen = stream(one), list[object]()
     one.path("s1", "s2").overtaking = 1.0
@@ -112,8 +110,8 @@ def test_what_goes_aside_ends_with_its_connection_too() -> None:
     assert seen == []
 
 
-def test_other_messages_are_never_treated_so() -> None:
-    """Otherwise a client's forwarded write would be done twice."""
+def test_non_raft_messages_are_never_lost_duplicated_or_reordered() -> None:
+    """Otherwise a client's forwarded write could be applied twice."""
     one = network()
     there, seen = stream(one), list[object]()
     path = one.path("s1", "s2")

@@ -1,4 +1,4 @@
-"""A history as a page; tests/page plays it in a browser."""
+"""Writing a history as an HTML page; tests/page plays it in a browser."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ def content_of(page: str) -> dict[str, object]:
     return json.loads(content)
 
 
-def test_the_logs_are_those_of_the_servers(recording: Recording) -> None:
-    """Of each, the terms of the last entries."""
+def test_page_shows_the_last_log_entries_of_each_server(recording: Recording) -> None:
     events = content_of(write_page(recording, ""))["events"]
     assert events == sorted(events, key=lambda event: event["at"])
     shown = {name: {} for name in recording.cores}
@@ -35,8 +34,7 @@ def test_the_logs_are_those_of_the_servers(recording: Recording) -> None:
         assert (shown[name]["last"], shown[name]["tail"]) == (last, terms)
 
 
-def test_nothing_else_runs(recording: Recording) -> None:
-    """The browser runs the page's own script, and no text can add another one."""
+def test_text_cannot_inject_a_script_into_the_page(recording: Recording) -> None:
     page = write_page(recording, "</script><script>alert(1)</script>")
     assert content_of(page)["text"] == "</script><script>alert(1)</script>"
     [policy] = re.findall(r'Content-Security-Policy" content="(.*?)"', page)
@@ -46,8 +44,8 @@ def test_nothing_else_runs(recording: Recording) -> None:
     assert "import " not in re.sub(r"/\*.*?\*/|//.*", "", scripts[0], flags=re.DOTALL)
 
 
-def test_cuts_and_pauses(recording: Recording) -> None:
-    """The page is told when they begin and end; a wire is cut in both directions."""
+def test_page_has_events_for_partitions_and_pauses(recording: Recording) -> None:
+    """Each has a start and an end. A wire is cut in both directions."""
     events = content_of(write_page(recording, ""))["events"]
     assert "wires" not in {event["kind"] for event in events}
     cut = copy(recording)
@@ -61,8 +59,10 @@ def test_cuts_and_pauses(recording: Recording) -> None:
     assert [one["state"] for one in third] == ["up", "still", "up"]
 
 
-def test_a_violation_is_where_the_page_begins(recording: Recording) -> None:
-    """A schedule that has failed says why, and begins a little before."""
+def test_page_of_a_failed_schedule_starts_just_before_the_violation(
+    recording: Recording,
+) -> None:
+    """It also says what the violation was."""
     failed = copy(recording)
     failed.violation, failed.violated = ValueError("two leaders"), 4.0
     content = content_of(write_page(failed, ""))

@@ -16,8 +16,7 @@ from tests.simulator.test_page import content_of
 
 
 @pytest.mark.parametrize("number", range(1, COUNT + 1))
-def test_a_rule_is_broken(number: int) -> None:
-    """A check has objected to just that, and nothing gives the answer away before."""
+def test_each_puzzle_breaks_its_rule_without_revealing_the_answer(number: int) -> None:
     puzzle = content_of(make_puzzle(number))
     assert puzzle["answer"] == PUZZLES[number - 1].rule
     assert puzzle["choices"] == [one.rule for one in PUZZLES]
@@ -26,8 +25,8 @@ def test_a_rule_is_broken(number: int) -> None:
     assert "violated" not in str(puzzle["events"])
 
 
-def test_the_command_says_where_it_is() -> None:
-    """It ends at once, and starts no node."""
+def test_puzzle_command_prints_the_location_of_the_page() -> None:
+    """It exits at once, without starting a node."""
     done = run("dev", "--puzzle", "1", "--no-browser")
     assert done.returncode == 0, done.stderr
     file = Path(url2pathname(urlsplit(done.stdout.split()[-1]).path))

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def test_each_answer_is_recorded_with_its_request(recording: Recording) -> None:
-    """It comes from the server that was asked, after it was; some messages are lost."""
+    """It comes later, from the request's recipient. Some messages are lost."""
     answered = 0
     for message in recording.messages:
         assert message.sender != message.receiver
@@ -29,8 +29,8 @@ def test_each_answer_is_recorded_with_its_request(recording: Recording) -> None:
     assert any(one.sent > 3.5 and not one.is_under_way for one in lost)
 
 
-def test_what_servers_were_is_recorded(recording: Recording) -> None:
-    """Leaders were candidates before, and those had asked; a killed server is down."""
+def test_role_changes_of_servers_are_recorded(recording: Recording) -> None:
+    """Each leader was a pre-candidate, then a candidate. A killed server is down."""
     assert set(recording.states) == {"s1", "s2", "s3"}
     changes = set()
     for states in recording.states.values():

@@ -1,5 +1,5 @@
 """
-Random schedules, and what they have to show.
+Random schedules, and the properties that they must have.
 
 A schedule that fails names its seed and the command that replays it.
 """
@@ -27,25 +27,25 @@ from tests.simulator.linearizable import must_be_linearizable
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-#: So many seeds may pass until something has happened that is looked for.
+#: How many seeds to try before an expected event must have occurred.
 TRIES = 12
 
 
 @pytest.mark.parametrize("number", range(16))
-def test_nothing_goes_wrong_whatever_does(number: int) -> None:
+def test_cluster_stays_correct_under_random_faults(number: int) -> None:
     """No invariant breaks, clients see a single copy, and the cluster recovers."""
     Schedule(SEED + number, check=must_be_linearizable).run()
 
 
-def test_a_founder_that_lost_its_unsaved_first_entry_may_begin_again() -> None:
+def test_founder_that_lost_its_unsaved_first_entry_can_start_over() -> None:
     """Here its disk hangs, and it comes back at another address."""
     schedule = Schedule(1712)
     schedule.run()
     assert schedule.transcript.seen["founded"] == 2
 
 
-def test_a_paused_candidate_wins_an_old_term() -> None:
-    """That does not end the lease of the leader of a later one."""
+def test_paused_candidate_winning_an_old_term_does_not_end_a_lease() -> None:
+    """The lease belongs to the leader of a later term."""
     schedule = Schedule(
         169, is_traced=True, servers=5, only=("pause", "stale leader", "kill")
     )
@@ -53,7 +53,7 @@ def test_a_paused_candidate_wins_an_old_term() -> None:
     assert re.search(r"leads term 4.* leads term 3", str(schedule.transcript.lines))
 
 
-#: By action: what it is counted as when it was done.
+#: The name under which each action is counted when it succeeds.
 SUCCESS = {
     "add": "add: done",
     "remove": "remove: done",
@@ -81,10 +81,8 @@ SUCCESS = {
         (LET_DIE, "lost its vote"),
     ],
 )
-def test_each_kind_of_trouble_happens_and_has_consequences(
-    only: str, what: str
-) -> None:
-    """Faults and actions happen where they are asked for, and no other faults do."""
+def test_each_fault_and_action_occurs_and_has_an_effect(only: str, what: str) -> None:
+    """No faults occur other than the requested ones."""
     for seed in range(4 * TRIES):
         schedule = Schedule(seed, seconds=5.0, servers=3, only=only.split(","))
         schedule.run()
@@ -95,7 +93,7 @@ def test_each_kind_of_trouble_happens_and_has_consequences(
     raise AssertionError(f"{what} was not seen")
 
 
-def test_crowds_have_writes_of_every_kind_batched() -> None:
+def test_many_clients_cause_every_kind_of_write_to_be_batched() -> None:
     missing = {f"batched {kind}" for kind in ("set", "delete", "transaction", "retry")}
     missing.add("skipped in a batch")
     for seed in range(20 * TRIES):
@@ -109,18 +107,18 @@ def test_crowds_have_writes_of_every_kind_batched() -> None:
     raise AssertionError(f"not seen: {missing}")
 
 
-def test_a_cluster_that_waits_for_a_hung_disk_is_not_live(
+def test_liveness_check_detects_a_cluster_stuck_on_a_hung_disk(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Without the two remedies for a leader's bad disk, the liveness check objects."""
+    """Both remedies for a leader's bad disk are disabled here."""
     monkeypatch.setattr("hraftd.server.raft_server.MAX_UNSYNCED_BYTES", 0)
     monkeypatch.setattr("hraftd.server.failover.Failover.poll", lambda _: False)
     with pytest.raises(ScheduleFailed, match=r"no write through s. succeeds"):
         Schedule(1, seconds=1.0, servers=3, only=["hung disk"]).run()
 
 
-def test_all_move_at_once() -> None:
-    """Servers that have all moved find each other, and their cluster moves them."""
+def test_cluster_recovers_when_all_servers_change_address() -> None:
+    """The servers find each other, and the configuration gets their addresses."""
     schedule = Schedule(SEED, servers=3, only=[])
     schedule.run()
     schedule.operators.is_over = False
@@ -129,7 +127,7 @@ def test_all_move_at_once() -> None:
     leader = schedule.cluster.leader()
     assert leader is not None, schedule.command
     assert leader.running is not None
-    # Where the cluster has begun with one server, another one may not have joined.
+    # If the cluster started with one server, another may not have joined.
     members = leader.running.server.status().configuration.servers
     known = {one.id: one.raft for one in members}
     moved = {name: schedule.cluster.machines[name].address for name in known}
@@ -137,8 +135,7 @@ def test_all_move_at_once() -> None:
     assert all(address.endswith(":12001") for address in moved.values())
 
 
-def test_what_servers_are_given_keeps_to_the_three_seams() -> None:
-    """Peers, store and storage have the interfaces that a server needs."""
+def test_simulated_peers_store_and_storage_provide_their_interfaces() -> None:
     schedule = Schedule(1, seconds=1.0, servers=3)
     schedule.run()
     for machine in schedule.cluster.running:
@@ -170,20 +167,25 @@ def test_no_exception_is_lost_in_a_deferred() -> None:
         schedule.run()
 
 
-def test_a_cluster_that_does_not_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schedule_fails_if_the_cluster_does_not_recover(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It must recover soon after the last fault."""
     monkeypatch.setattr(SimulatedCluster, "listening_at", lambda *_: None)
     _run_until_one_fails("nobody leads", range(TRIES), seconds=2.0)
 
 
-def test_a_server_that_stops_without_an_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients time out after a while, and would not see it."""
+def test_schedule_fails_if_a_stopped_server_leaves_a_request_pending(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Clients eventually time out, so they would not notice."""
     monkeypatch.setattr(RaftServer, "read_barrier", lambda *_: Deferred())
     _run_until_one_fails("has stopped and never answers", range(TRIES), only=["stop"])
 
 
-def test_a_change_that_is_confirmed_too_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A change of the members has to be committed first."""
+def test_schedule_fails_if_an_uncommitted_membership_change_is_confirmed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
 
     def confirm_at_once(changes: MembershipChanges, *_: object) -> Deferred[int]:
         return succeed(changes._core.log.configuration_index)
@@ -193,8 +195,7 @@ def test_a_change_that_is_confirmed_too_early(monkeypatch: pytest.MonkeyPatch) -
     _run_until_one_fails("answered before it was committed", range(TRIES), only=only)
 
 
-def test_an_answer_that_the_injected_check_dislikes() -> None:
-    """Whatever the additional check raises, the schedule fails with it."""
+def test_schedule_fails_if_the_extra_check_raises() -> None:
 
     def dislike(operations: Sequence[object]) -> None:
         raise ValueError("not like this")
@@ -203,10 +204,10 @@ def test_an_answer_that_the_injected_check_dislikes() -> None:
 
 
 @pytest.mark.slow
-def test_clocks_that_differ_by_more_than_leaders_assume() -> None:
-    """Then a read by lease is stale in the end, and otherwise none is."""
+def test_excessive_clock_drift_causes_a_stale_lease_read() -> None:
+    """With no more drift than leaders assume, no read is stale."""
     only = ("isolate leader", "transfer")
     Schedule(113, seconds=5.0, servers=3, only=only, drift=0.05).run()
-    # Most schedules show nothing, so this begins with one that did.
+    # Most schedules do not trigger it, so start with a seed that did.
     stale = r"<ReadLevel\.LEASE.* is older than"
     _run_until_one_fails(stale, range(113, 113 + TRIES), only=only, drift=3.0)

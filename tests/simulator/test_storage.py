@@ -1,4 +1,4 @@
-"""Simulated disks: what is there after a crash, and how they fail."""
+"""Simulated disks: what survives a crash, and how they fail."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Bench:
         self.open()
 
     def open(self) -> list[int]:
-        """Begin again with what is there; return the indexes of its entries."""
+        """Reopen the disk, and return the indexes of its entries."""
         self.storage = SimulatedStorage(self.world, self.process, self.disk)
         return [entry.index for entry in self.storage.load().entries]
 
@@ -55,13 +55,12 @@ class Bench:
         return self.storage.save(HardState(1), [Entry(index, 1, b"x")])
 
 
-def test_it_is_a_storage() -> None:
-    """A server can be given one."""
+def test_simulated_storage_provides_the_storage_interface() -> None:
     verifyObject(IStorage, Bench().storage)
 
 
-def test_what_was_acknowledged_outlives_a_crash_and_no_gap_is_left() -> None:
-    """Any number of the first pending writes is on the disk, too."""
+def test_acknowledged_writes_survive_a_crash_without_gaps() -> None:
+    """Any prefix of the pending writes may survive too."""
     found = set()
     for seed in range(30):
         bench = Bench(seed)
@@ -80,8 +79,7 @@ def test_what_was_acknowledged_outlives_a_crash_and_no_gap_is_left() -> None:
     assert found == {1, 2, 3, 4}
 
 
-def test_saving_takes_time_and_goes_before_what_waits() -> None:
-    """A save overtakes a read that has not begun."""
+def test_save_takes_time_and_overtakes_a_queued_read() -> None:
     bench = Bench()
     ended: list[str] = []
     bench.save(1).addCallback(lambda _: ended.append("first"))
@@ -95,7 +93,7 @@ def test_saving_takes_time_and_goes_before_what_waits() -> None:
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-def test_a_disk_that_fails_refuses_everything_until_it_is_opened_again(
+def test_failed_disk_refuses_everything_until_it_is_reopened(
     is_full: bool,
 ) -> None:
     """After a failed save all operations fail. A full disk has written nothing."""
@@ -114,12 +112,11 @@ def test_a_disk_that_fails_refuses_everything_until_it_is_opened_again(
         bench.save(1)
         bench.world.run_until(2.0)
         assert bench.open() == [1]
-    # Whether what failed is there, nobody can know; but where there was no room.
+    # A failed save may or may not be on the disk, unless the disk was full.
     assert counts == ({0} if is_full else {0, 1})
 
 
-def test_closing_waits_and_then_nothing_is_taken() -> None:
-    """Closing waits for pending operations; later ones fail."""
+def test_close_waits_for_pending_operations_and_refuses_new_ones() -> None:
     bench = Bench()
     saving, closed = bench.save(1), bench.storage.close()
     assert not closed.called

@@ -1,4 +1,4 @@
-"""A recorded history in words, and the part of it that is shown."""
+"""Describing a recorded history in words, and choosing the part to show."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 
-def test_the_part_with_most_in_it_is_chosen(recording: Recording) -> None:
-    """Where the leader is killed, others notice, and one of them is elected."""
+def test_busiest_period_is_shown_by_default(recording: Recording) -> None:
+    """Here, that is when the leader is killed and another one is elected."""
     first, last = part_of(recording, None, None)
     assert first < 2.0 < last < first + 2.6
     told = [one.text for one in sentences(recording) if first <= one.time <= last]
@@ -24,8 +24,8 @@ def test_the_part_with_most_in_it_is_chosen(recording: Recording) -> None:
     assert "leads term 3" in told[-1]
 
 
-def test_a_violation_is_in_the_part_before_it(recording: Recording) -> None:
-    """With what led to it, and as the last sentence."""
+def test_shown_period_leads_up_to_the_violation(recording: Recording) -> None:
+    """The violation is the last sentence."""
     failed = copy(recording)
     failed.violation, failed.violated = ValueError("two leaders"), 4.0
     assert part_of(failed, None, None) == (3.0, 4.0)
@@ -33,8 +33,8 @@ def test_a_violation_is_in_the_part_before_it(recording: Recording) -> None:
     assert texts[-1] == "violated: two leaders"
 
 
-def test_the_part_that_is_asked_for(recording: Recording) -> None:
-    """Not more than there is, and a second if only one end is given."""
+def test_requested_period_is_clamped_to_the_recording(recording: Recording) -> None:
+    """It lasts one second if only one end is given."""
     end = recording.schedule.world.now
     assert part_of(recording, 1.0, 1.5) == (1.0, 1.5)
     assert part_of(recording, 2.0, None) == (2.0, 3.0)
@@ -60,8 +60,10 @@ def test_the_part_that_is_asked_for(recording: Recording) -> None:
         ((), []),
     ],
 )
-def test_who_is_cut_off_from_whom(ways: Sequence[str], words: list[str]) -> None:
-    """In words, with the servers that share a side together."""
+def test_partitions_are_described_in_words(
+    ways: Sequence[str], words: list[str]
+) -> None:
+    """Servers on the same side are named together."""
     recording = Recording(Schedule(1))
     recording.schedule.transcript.count("partition", "*", "trouble: partition")
     for way in ways:
