@@ -1,5 +1,5 @@
 """
-The specification in ``spec/``, held against what the simulator's servers do.
+Checks the behaviour of simulated servers against the specification in ``spec/``.
 
 ``python -m tests.specification`` checks fresh schedules; ``--help`` says what else it
 can do. ``docs/specification.rst`` explains it.

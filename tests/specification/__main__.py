@@ -1,8 +1,8 @@
 """
-``python -m tests.specification``: hold schedules against the specification.
+``python -m tests.specification``: check schedules against the specification.
 
-The status is 1 if the specification refuses one. Then it says which step that is, and
-what would have been allowed.
+The exit status is 1 if the specification refuses a schedule. The output then names the
+step, and says what would have been allowed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def main(arguments: Sequence[str]) -> int:
     """
     Check schedules until one is refused.
 
-    :return: the status of the process.
+    :return: the exit status.
     """
     parser = ArgumentParser(prog="python -m tests.specification", description=__doc__)
     parser.add_argument(

@@ -136,6 +136,6 @@ def explain(trace: Trace, refused: int) -> str:
 
 
 def _in_words(seen: str) -> str:
-    """Put a name before each part of what was seen."""
+    """Label each part of an observed state with its name."""
     parts = re.findall(r'\[.*?\](?=[,\s>]|$)|"[^"]*"|\w+', seen.strip("<> "))
     return ", ".join(f"{name} {part}" for name, part in zip(SEEN, parts, strict=False))

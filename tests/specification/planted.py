@@ -1,9 +1,9 @@
 """
-``python -m tests.specification.planted``: what the specification says of planted bugs.
+``python -m tests.specification.planted``: check planted bugs against the spec.
 
-The bugs are those of :mod:`tests.mutants.catalogue`. The simulator's own checks are
-switched off: only the specification can object. Each bug is planted in a process of its
-own, which records some schedules; TLC gets the traces of many of them at a time.
+The bugs come from :mod:`tests.mutants.catalogue`. The simulator's own checks are
+switched off, so only the specification can object. Each bug is planted in a separate
+process, which records some schedules. TLC then checks the traces of many bugs at once.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ _FILE = Path(__file__).with_name("refused.txt")
 #: Seconds that recording one schedule may take, on a busy machine.
 _PATIENCE = 60
 
-#: How many schedules are recorded of each bug before TLC looks at them. A bug that is
-#: seen at once costs one schedule, others many.
+#: How many schedules are recorded per bug in each round before TLC checks them. A bug
+#: that shows at once costs one schedule, and others cost many.
 _ROUNDS = (1, 3, 8)
 
 
 @frozen
 class Refused:
-    """The first step that the specification refuses of servers with a planted bug."""
+    """The first step that the specification refuses for a planted bug."""
 
     #: The mutant's name.
     name: str
@@ -56,8 +56,8 @@ def hunt(
     """
     Run schedules with each mutant until the specification refuses one.
 
-    :param kept: by a mutant's name: the seed to begin with.
-    :param schedules: for each, at most.
+    :param kept: the first seed to try, by mutant name.
+    :param schedules: the maximum number of schedules per mutant.
     """
     from tests.specification.checking import ended
 
@@ -95,7 +95,7 @@ def _record_elsewhere(mutant: Mutant, seeds: Sequence[int]) -> list[Trace]:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        # Without the simulator's checks, servers with some bugs go on for ever.
+        # Without the simulator's checks, some bugs make the servers loop forever.
         return []
     if process.returncode:
         raise RuntimeError(f"recording failed\n{process.stderr.decode()[-3000:]}")
@@ -130,7 +130,7 @@ def main(arguments: Sequence[str]) -> int:
     """
     Look for the mutants that the arguments name.
 
-    :return: the status of the process: 1 if the specification allows what one does.
+    :return: the exit status, which is 1 if the specification allows a mutant.
     """
     parser = ArgumentParser(
         prog="python -m tests.specification.planted", description=__doc__

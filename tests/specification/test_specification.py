@@ -29,14 +29,12 @@ def _what_is_missing() -> str:
 needs_tlc = pytest.mark.skipif(bool(_what_is_missing()), reason=_what_is_missing())
 
 
-def test_literals() -> None:
-    """Values are written as TLA+ has them."""
+def test_python_values_are_written_as_tla_literals() -> None:
     value = {"a": (1, True, None), "b": frozenset(("s2", "s1")), "c": "x"}
     assert literal(value) == '[a |-> <<1, TRUE, None>>, b |-> {"s1", "s2"}, c |-> "x"]'
 
 
-def test_steps_have_the_names_of_the_specification() -> None:
-    """The recorder knows only steps of ``Raft.tla``."""
+def test_recorded_steps_are_named_as_in_the_specification() -> None:
     schedule = Schedule(3, seconds=3.0)
     steps = Steps(schedule)
     schedule.run()
@@ -46,8 +44,7 @@ def test_steps_have_the_names_of_the_specification() -> None:
     assert names <= set(defined)
 
 
-def test_a_schedule_as_a_module() -> None:
-    """The module refers only to values that it has named before."""
+def test_exported_module_defines_values_before_using_them() -> None:
     text = run_as_tla(Schedule(3, seconds=1.0))
     assert text.startswith("---- MODULE Traces ----\nEXTENDS Raft\n")
     known: set[str] = set()
@@ -77,7 +74,7 @@ def test_random_schedules_are_allowed() -> None:
 @needs_tlc
 @pytest.mark.slow
 def test_a_wrong_step_is_refused_and_explained() -> None:
-    """It is said where an answer is not what it should be, and what was possible."""
+    """The explanation names the wrong response, and what was allowed instead."""
     trace = record(1, seconds=2.0)
     number, vote = next(
         (number, event)
@@ -97,7 +94,7 @@ def test_a_wrong_step_is_refused_and_explained() -> None:
 @needs_tlc
 @pytest.mark.slow
 def test_some_planted_bugs_are_refused() -> None:
-    """Three bugs of the table in the documentation, whose schedules are short."""
+    """Three bugs with short schedules, from the table in the documentation."""
     names = {mutant.name: mutant for mutant in MUTANTS}
     table = {one.name: one.seed for one in read_refused()}
     assert len(table) > 21
@@ -108,8 +105,8 @@ def test_some_planted_bugs_are_refused() -> None:
 
 @needs_tlc
 @pytest.mark.slow
-def test_the_rules_are_safe_and_wrong_ones_are_not() -> None:
-    """TLC finds no harm; it does if a server votes for whoever asks."""
+def test_model_checker_passes_the_real_rules_and_fails_broken_ones() -> None:
+    """In the broken rules, a server votes for any candidate that asks."""
     small = MODELS[0]
     states, violated = search(small, seconds=280)
     assert states > 100

@@ -18,7 +18,7 @@ SPEC = Path(__file__).parents[2] / "spec"
 
 
 def end_with(main: Callable[[Sequence[str]], int]) -> None:
-    """End this process with the status of a command, or say what it lacks."""
+    """Exit with a command's status, or with a message about what is missing."""
     try:
         sys.exit(main(sys.argv[1:]))
     except Unavailable as missing:
@@ -30,7 +30,7 @@ class Unavailable(Exception):
 
 
 class Failed(Exception):
-    """TLC has ended with an error of its own, or took too long."""
+    """TLC failed with an error of its own, or timed out."""
 
 
 def java_command(*, is_short: bool = True) -> list[str]:
@@ -49,7 +49,7 @@ def java_command(*, is_short: bool = True) -> list[str]:
         )
     jar = Path(found.origin).with_name("tla2tools.jar")
     niced = ["nice", "-n", "15"] if shutil.which("nice") else []
-    # In half a minute Java's second compiler costs three times what it saves.
+    # In a half-minute run, Java's second compiler costs three times what it saves.
     compilers = ["-XX:TieredStopAtLevel=1"] if is_short else []
     options = ["-XX:+UseSerialGC", "-Xss64m", "-Xmx1g", *compilers]
     return [*niced, java, *options, "-cp", str(jar)]
@@ -81,7 +81,8 @@ def run_tlc(
         for file, text in (files or {}).items():
             (folder / file).write_text(text)
         (folder / f"{module}.cfg").write_text(config)
-        # TLC puts its standard modules there. Two that run at a time need two places.
+        # TLC unpacks its standard modules there, so concurrent runs need separate
+        # directories.
         command.insert(command.index("-cp"), f"-Djava.io.tmpdir={folder}")
         command += ["tlc2.TLC", "-workers", "1", "-deadlock", "-nowarning"]
         try:
