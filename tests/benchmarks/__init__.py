@@ -1,1 +1,1 @@
-"""Whether the benchmarks measure what they say; never how fast anything is."""
+"""Tests that the benchmarks measure what they claim. None of them tests speed."""

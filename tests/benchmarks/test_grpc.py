@@ -30,7 +30,7 @@ needs_grpc = pytest.mark.skipif(why_no_grpc() is not None, reason=INSTALL)
 
 @pytest.mark.parametrize("has_go", [False, True])
 @pytest.mark.parametrize("has_library", [False, True])
-def test_both_go_and_its_library_are_needed(
+def test_grpc_load_needs_both_go_and_its_grpc_library(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_go: bool, has_library: bool
 ) -> None:
     monkeypatch.setattr(grpc, "_GOPATH", tmp_path)
@@ -61,7 +61,7 @@ def values(port: int) -> dict[str, bytes]:
 @pytest.mark.slow
 @needs_grpc
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="install etcd")
-def test_only_requests_that_have_their_effect_are_good(tmp_path: Path) -> None:
+def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> None:
     names = [key_name(number) for number in range(10)]
     with Etcd().cluster(tmp_path) as cluster:
         cluster.start(2)

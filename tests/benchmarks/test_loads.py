@@ -34,7 +34,7 @@ pytestmark = [
     ["put-ttl", "put-if-absent", "delete", "txn", "put-forwarded", "list", "tls"],
 )
 def test_every_request_succeeds_after_the_warm_up(tmp_path: Path, name: str) -> None:
-    """The warm-up uses keys up, so this needs fresh keys and a refilled store."""
+    """The warm-up consumes keys, so this needs fresh keys and a refilled store."""
     load = MEASUREMENTS[name]
     assert isinstance(load, Load)
     setting = Setting(nodes=2 if load.at_follower else 1)
@@ -45,8 +45,8 @@ def test_every_request_succeeds_after_the_warm_up(tmp_path: Path, name: str) -> 
     assert turn.figures["node_cpu_us"] > 0
 
 
-def test_requests_without_their_effect_are_bad(tmp_path: Path) -> None:
-    """All of these but the last get the status 200."""
+def test_requests_without_effect_count_as_failed(tmp_path: Path) -> None:
+    """All of these except the last get status 200."""
     system = Hraftd()
     with Setting(nodes=1, keys=9).cluster(system, Trial(1, tmp_path)) as cluster:
         port = cluster.until_led().http
@@ -61,7 +61,7 @@ def test_requests_without_their_effect_are_bad(tmp_path: Path) -> None:
             assert result.good == 0 < result.bad, kind
 
 
-def test_a_cluster_with_a_user_checks_it_and_can_keep_an_audit_log(
+def test_secure_benchmark_cluster_requires_login_and_keeps_an_audit_log(
     tmp_path: Path,
 ) -> None:
     system = Hraftd(features=Features(tls=True, user=True, audit_log=True))

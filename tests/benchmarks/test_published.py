@@ -1,4 +1,4 @@
-"""The figures in the documentation are those of the saved run."""
+"""The figures in the documentation match the saved run."""
 
 from __future__ import annotations
 

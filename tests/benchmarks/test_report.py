@@ -1,4 +1,4 @@
-"""How figures become ratios, verdicts, tables and a plot."""
+"""Turning measurements into ratios, verdicts, tables and a plot."""
 
 from __future__ import annotations
 
@@ -87,7 +87,9 @@ def test_ratios_are_taken_within_a_round() -> None:
         ("txn", OTHER_CHECKOUT, 1.0, "-"),
     ],
 )
-def test_verdicts(name: str, other: str, rate: float, verdict: str) -> None:
+def test_verdict_names_the_winner_or_says_if_the_target_is_met(
+    name: str, other: str, rate: float, verdict: str
+) -> None:
     found = results(turn(name, "hraftd", rate=rate), turn(name, other, rate=1000.0))
     [table] = tables(found)
     assert table.rows[1][-1] == verdict
@@ -116,7 +118,7 @@ def test_a_client_meets_its_target_by_using_less_processor_time() -> None:
         (math.inf, "never"),
     ],
 )
-def test_numbers(value: float, text: str) -> None:
+def test_numbers_are_rounded_and_formatted_for_display(value: float, text: str) -> None:
     assert number(value) == text
 
 

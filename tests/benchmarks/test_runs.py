@@ -44,7 +44,7 @@ class Absent(System):
 @define(eq=False)
 class Present(System):
     def why_missing(self) -> None:
-        """Say nothing."""
+        """Report that nothing is missing."""
 
     def version(self) -> str:
         return "1"
@@ -76,7 +76,7 @@ def test_a_failure_is_recorded_and_the_run_continues(tmp_path: Path) -> None:
     ]
 
 
-def test_what_is_not_installed_is_skipped(
+def test_systems_and_tools_that_are_not_installed_are_skipped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutil, "which", lambda _: None)
@@ -118,7 +118,7 @@ def test_a_full_run_uses_the_other_checkout_only_for_regression_targets(
     assert compared == ["post", "get", "single-client"]
 
 
-def test_the_other_checkout_joins_everything_that_is_named(
+def test_other_checkout_is_included_in_every_named_measurement(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     options = ("--systems", "hraftd", "--beside", str(ROOT))
@@ -139,8 +139,8 @@ def test_the_other_checkout_joins_everything_that_is_named(
         (["recovery", "--systems", "etcd"], "there is nothing left to measure"),
     ],
 )
-def test_wrong_words(words: list[str], line: str) -> None:
-    """What is mistyped gets one line that says what there is."""
+def test_invalid_arguments_get_a_one_line_error(words: list[str], line: str) -> None:
+    """The error lists the valid choices."""
     with pytest.raises(SystemExit) as ended:
         main(words)
     said = str(ended.value)
@@ -150,23 +150,25 @@ def test_wrong_words(words: list[str], line: str) -> None:
 
 
 @pytest.mark.parametrize("words", [["--rounds", "0"], ["--seconds", "x"], ["--fast"]])
-def test_wrong_options(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    """So do wrong options; nothing is started."""
+def test_invalid_options_are_refused_before_anything_starts(
+    words: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit) as ended:
         main(words)
     assert ended.value.code == 2
     assert f"{words[0]}" in capsys.readouterr().err.splitlines()[-1]
 
 
-def test_list(capsys: pytest.CaptureFixture[str]) -> None:
-    """All names can be asked for."""
+def test_list_option_shows_every_measurement_name(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert main(["--list"]) == 0
     listed = {line.split()[0] for line in capsys.readouterr().out.splitlines()}
     assert {*GROUPS, *MEASUREMENTS} == listed
 
 
 def is_alive(pid: int) -> bool:
-    """Whether such a process still runs; its parent may not know that it has ended."""
+    """Whether the process is running, and not just waiting to be reaped."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -176,11 +178,8 @@ def is_alive(pid: int) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_nothing_is_left_behind(tmp_path: Path, number: int) -> None:
-    """
-    However a run ends, so do the servers that it has started, and unless it is killed,
-    their data is removed.
-    """
+def test_interrupted_run_leaves_no_servers_behind(tmp_path: Path, number: int) -> None:
+    """Their data is removed too, unless the run is killed with SIGKILL."""
     process = subprocess.Popen(
         [
             *(sys.executable, "-m", "benchmarks", "get", "--systems", "hraftd"),
@@ -190,14 +189,15 @@ def test_nothing_is_left_behind(tmp_path: Path, number: int) -> None:
         cwd=ROOT,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
-        # What a script runs in the background is started deaf to it, with all that
-        # it starts.
+        # A script's background job starts with the signal ignored, and so do its
+        # children.
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     )
     try:
         if shutil.which("wrk") is None:
             pytest.skip(INSTALL)
-        # Once its output is there it is a server, and no copy of the runner any more.
+        # Once its output file exists, the child is a server and no longer a fork of the
+        # runner.
         until(lambda: list(tmp_path.glob("hraftd-bench-*/*/log")), "a server")
         [server, *_] = until(lambda: children_of(process.pid), "its process")
         process.send_signal(number)
@@ -210,8 +210,8 @@ def test_nothing_is_left_behind(tmp_path: Path, number: int) -> None:
         assert list(tmp_path.glob("hraftd-bench-*")) == []
 
 
-def test_no_signal_is_lost(tmp_path: Path) -> None:
-    """A run can be ended while a server starts, also when Python ignores errors."""
+def test_signal_while_a_server_starts_still_ends_the_run(tmp_path: Path) -> None:
+    """It does so even where Python ignores exceptions."""
     code = f"""
 import os, signal, sys
 from pathlib import Path
@@ -226,8 +226,7 @@ Child(Path({str(tmp_path)!r}), line=["sleep", "60"]).start()
     assert done.returncode == 7
 
 
-def test_what_a_process_uses(tmp_path: Path) -> None:
-    """What is told of a process's time and memory is of that process."""
+def test_cpu_time_and_memory_are_measured_for_the_right_process(tmp_path: Path) -> None:
     code = "import time; x = bytearray(64 << 20)\nwhile True: pass"
     child = Child(tmp_path, line=[sys.executable, "-c", code])
     child.start()
@@ -236,13 +235,13 @@ def test_what_a_process_uses(tmp_path: Path) -> None:
         until(lambda: child.rss_bytes() >= 64 << 20, "some memory")
         assert child.rss_bytes() < 200 << 20
         child.send(signal.SIGSTOP)
-        # From when it stands still, which the kernel tells, nothing is used any more.
+        # Once the kernel reports it as stopped, it uses no more CPU time.
         stat = Path(f"/proc/{child.pid}/stat")
         until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "T", "rest")
         before = child.cpu_seconds()
         mine = time.process_time()
         while time.process_time() < mine + 0.05:
-            # Work, so that time passes for whoever may.
+            # Keep busy, so that CPU time accrues to any process that can run.
             pass
         assert child.cpu_seconds() == before
         child.send(signal.SIGCONT)
@@ -254,8 +253,7 @@ def test_what_a_process_uses(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
-def test_a_tiny_run(tmp_path: Path) -> None:
-    """A run goes from starting clusters to a report, which can be written again."""
+def test_tiny_run_produces_a_report_that_can_be_regenerated(tmp_path: Path) -> None:
     output = tmp_path / "output"
     done = subprocess.run(
         [

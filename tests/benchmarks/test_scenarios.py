@@ -53,7 +53,9 @@ def test_failed_requests_count_as_the_slowest() -> None:
         pytest.param([(1, FAILED)], math.inf, id="nothing succeeds"),
     ],
 )
-def test_longest_gap(requests: list[tuple[float, float]], gap: float) -> None:
+def test_longest_gap_is_the_longest_time_without_a_success(
+    requests: list[tuple[float, float]], gap: float
+) -> None:
     assert longest_gap([Sample(*request) for request in requests]) == gap
 
 

@@ -67,23 +67,20 @@ figures {"requests": 1000, "seconds": 8.000000, "p50_us": 1930000, "p99_us": 490
 """
 
 
-def test_what_wrk_says() -> None:
-    """A load without anything wrong is read as it was printed."""
+def test_output_of_an_error_free_run_is_parsed() -> None:
     result = read_output(WELL)
     assert (result.requests, result.good, result.bad) == (1614, 1614, 0)
     assert (result.p50_us, result.p99_us) == (17302, 45898)
     assert result.rate == pytest.approx(1598.05, rel=1e-4)
 
 
-def test_what_went_wrong_is_no_achievement() -> None:
-    """Answers with an error are counted, and are no part of the rate."""
+def test_failed_requests_are_counted_but_excluded_from_the_rate() -> None:
     result = read_output(BADLY)
     assert (result.bad, result.socket_errors, result.timeouts) == (200, 3, 40)
     assert (result.rate, result.errors) == (100, 243)
 
 
-def test_a_wrk_that_fails() -> None:
-    """Output without figures is an error that shows the output."""
+def test_output_without_figures_raises_an_error_that_quotes_it() -> None:
     with pytest.raises(ValueError, match="unable to connect"):
         read_output("unable to connect to 127.0.0.1:9 Connection refused\n")
 
@@ -95,11 +92,10 @@ def split(data: bytes) -> tuple[list[str], bytes]:
 
 @pytest.mark.parametrize("count", [1, 100])
 @pytest.mark.parametrize("name", ["hraftd", "etcd", "pysyncobj"])
-def test_bodies(name: str, count: int) -> None:
-    """
-    A body is JSON of the length that its head says, with the keys and the value that
-    are meant, whatever the system wants them to look like.
-    """
+def test_request_body_has_the_right_length_keys_and_value(
+    name: str, count: int
+) -> None:
+    """The body is JSON, in the form that each system expects."""
     request = SYSTEMS[name].body_of_many(value_of(100))
     lines, body = split(request.pattern(count).with_keys(range(count)))
     assert f"Content-Length: {len(body)}" in lines
@@ -120,8 +116,8 @@ def test_bodies(name: str, count: int) -> None:
         (Kind.LINEARIZABLE_READ, "?level=linearizable"),
     ],
 )
-def test_reads_name_their_key(kind: Kind, words: str) -> None:
-    """Where the key is in the path there is no body, and the level stands behind it."""
+def test_read_request_has_its_key_and_level_in_the_url(kind: Kind, words: str) -> None:
+    """It has no body."""
     request = SYSTEMS["hraftd"].request(kind, "")
     lines, body = split(request.pattern().with_keys([42]))
     assert lines[0] == f"GET /key/key000000042{words} HTTP/1.1"
@@ -166,7 +162,7 @@ class Recorder:
             try:
                 connection = self._context.wrap_socket(connection, server_side=True)
             except OSError:
-                # wrk first looks whether somebody is there.
+                # wrk first probes whether the port is open.
                 return
         with closing(connection), suppress(OSError):
             while data := connection.recv(65536):
