@@ -1,10 +1,10 @@
 """
-Bugs that are planted in the production code, each in its own run of the simulator.
+Bugs to plant in the production code, one per run of the simulator.
 
-Most of them are bugs that real implementations had; :attr:`Mutant.source` says which. A
-bug replaces a few lines in the text of one module. These lines have to be there exactly
-once; if the code has changed, a test says that the catalogue is out of date. How bugs
-are planted and looked for is in :mod:`tests.mutants.planting`.
+Most of them occurred in real implementations; :attr:`Mutant.source` says which. A bug
+replaces a few lines in the source of one module. Those lines must occur exactly once;
+if the code changes, a test reports that the catalogue is out of date.
+:mod:`tests.mutants.planting` plants the bugs and searches for them.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ class Mutant:
     #: The only events that its schedules may have, if the bug shows only in a rare
     #: combination of them; ``None`` to let each seed choose.
     only: tuple[str, ...] | None = None
-    #: Whether all its schedules begin with nodes that agree on who begins the cluster;
-    #: ``None`` to let each seed choose.
+    #: Whether all its schedules start with nodes that negotiate which of them creates
+    #: the cluster; ``None`` to let each seed choose.
     agrees: bool | None = None
 
 
@@ -585,7 +585,7 @@ MUTANTS = (
         "hraftd",
         ("let die",),
     ),
-    # Nodes that agree on who begins their cluster.
+    # Nodes that negotiate which of them creates the cluster.
     Mutant(
         "a node leaves whom it has promised for a lower one",
         "hraftd.server.bootstrap",

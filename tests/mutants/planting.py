@@ -1,9 +1,9 @@
 """
 Plants a bug, and runs schedules of the simulator, or quick tests, until one fails.
 
-Each bug is planted in a process of its own. That process imports the module through
-:class:`_Planter`, which changes the text before it is compiled. The files are never
-changed.
+Each bug is planted in a separate process, which imports the module through
+:class:`_Planter`. That changes the source before it is compiled, so the files are never
+modified.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import CodeType, ModuleType
 
-#: The quick tests that should notice a bug. Those of the simulator depend on luck.
+#: The quick tests that should detect a bug. The simulator's tests depend on luck.
 _FOLDERS = ("tests/raft", "tests/scenarios", "tests/server", "tests/gateway")
 
 #: Seconds that a schedule may take. It takes up to six on a quiet machine.
@@ -41,7 +41,7 @@ class Verdict:
 
     #: How many schedules were run.
     schedules: int
-    #: The one that failed; ``None`` if all went well.
+    #: The seed that failed; ``None`` if all passed.
     seed: int | None
     #: What was wrong.
     sentence: str

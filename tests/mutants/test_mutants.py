@@ -1,7 +1,7 @@
 """
-The catalogue fits the code, and planting works.
+The catalogue matches the code, and planting works.
 
-Whether each mutant is found takes minutes: ``python -m tests.mutants``.
+Checking that every mutant is found takes minutes; run ``python -m tests.mutants``.
 """
 
 from __future__ import annotations
@@ -14,28 +14,24 @@ from tests.mutants.planting import check_goes_well, check_up_to_date, hunt
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_it_can_be_planted(mutant: Mutant) -> None:
-    """The text that a mutant replaces is in the code exactly once."""
+def test_mutated_text_occurs_exactly_once_in_the_source(mutant: Mutant) -> None:
     check_up_to_date(mutant)
     assert mutant.right != mutant.wrong
 
 
 @pytest.mark.parametrize("mutant", MUTANTS[:3], ids=lambda mutant: mutant.name)
-def test_it_is_found(mutant: Mutant) -> None:
-    """A schedule fails with the mutant, and its seed is reported."""
+def test_simulator_finds_the_mutant_and_reports_the_seed(mutant: Mutant) -> None:
     verdict = hunt(mutant, 0, 60)
     assert verdict.seed is not None
     assert verdict.schedules == verdict.seed + 1
     assert verdict.sentence
 
 
-def test_nothing_is_found_without() -> None:
-    """The schedule that fails with a mutant does not fail without it."""
+def test_failing_schedule_passes_without_the_mutant() -> None:
     check_goes_well(MUTANTS[0], hunt(MUTANTS[0], 0, 60).seed or 0)
 
 
-def test_names() -> None:
-    """No two mutants have the same name, and each has been found."""
+def test_mutant_names_are_unique_and_listed_as_found() -> None:
     names = [mutant.name for mutant in MUTANTS]
     assert len(set(names)) == len(names)
     assert [one.name for one in read_found()] == names
