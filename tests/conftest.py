@@ -1,9 +1,9 @@
 """
-Which tests run, and options of the tests.
+Test selection and command-line options.
 
-``pytest`` alone leaves out what is marked ``slow``, and ``pytest -m slow`` runs only
-that; both run several tests at a time. ``pytest tests/storage`` runs all tests of that
-folder, and ``pytest tests`` all there are.
+``pytest`` alone skips the tests marked ``slow``, and ``pytest -m slow`` runs only
+those; both run tests in parallel. ``pytest tests/storage`` runs all tests in that
+folder, and ``pytest tests`` runs everything.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from tests.seeds import SEED, VARIABLE
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-# Nothing of what is imported for the tests becomes garbage, and to look for some there
-# would take seconds: now, and whenever a test wants to know what it has left behind.
+# Nothing that is imported for the tests becomes garbage, and scanning it would take
+# seconds, both now and whenever a test checks for leaks.
 gc.disable()
 
 # pytest reads Twisted's version from the disk for each method of a test case.
@@ -39,20 +39,20 @@ settings.register_profile(
 )
 settings.load_profile("hraftd")
 
-#: Folders and files whose tests start many processes, or try many cases of one kind.
+#: Folders and files whose tests start many processes, or try many similar cases.
 _SLOW = {
     *("crashes", "faults", "fuzz", "integration", "mutants", "page"),
     *("client/test_processes.py", "cli/test_dev.py"),
     *("project/test_docs_as_html.py", "project/test_packaging.py"),
-    # The judge of histories is seldom changed, and has to be tried a lot.
+    # The linearizability checker seldom changes, and needs many test cases.
     "project/test_linearizability.py",
 }
 
-#: Belongs to them, but always runs: three real nodes, and their leader is killed.
+#: In a slow folder, but always run: three real nodes whose leader is killed.
 _ALWAYS = {"integration/test_walkthrough.py"}
 
-#: Slow files that take half a minute or more, which begin first: one that begins last
-#: would keep one process busy while the others have nothing to do.
+#: Files that take half a minute or more, and so start first. One that started last
+#: would keep one worker busy while the others are idle.
 _LONGEST = (
     *("faults/test_runs.py", "specification/test_specification.py"),
     *("project/test_docs_as_html.py", "crashes/test_power_cuts.py"),
@@ -68,12 +68,12 @@ _LONGEST = (
 #: a slow and busy machine, one that computes for two seconds can need nine.
 _MOST_SECONDS = 12.0
 
-#: More processes than this would mostly import the same modules.
+#: More workers than this would spend most of their time importing the same modules.
 _MOST_PROCESSES = 4
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Let the transcripts be written anew, and the API be asked more."""
+    """Add options to regenerate the transcripts and to send more API requests."""
     parser.addoption(
         "--regenerate-scenarios",
         action="store_true",
@@ -90,10 +90,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure() -> None:
     """
-    Let SIGINT and SIGQUIT do what they do for a command in the foreground.
+    Restore the default handling of SIGINT and SIGQUIT.
 
-    A shell ignores them for one in the background, which all processes of the tests
-    would inherit. First of all, as pytest-twisted looks at them too.
+    A shell ignores them for a background command, and all processes started by the
+    tests would inherit that. This hook runs first, because pytest-twisted also inspects
+    the handlers.
     """
     for name, usual in (
         ("SIGINT", signal.default_int_handler),
@@ -106,19 +107,19 @@ def pytest_configure() -> None:
 
 @pytest.fixture(autouse=True)
 def _seeded_jitter() -> None:
-    """Give the client's backoff the same random pauses in every run."""
+    """Make the jitter of the client's backoff the same in every run."""
     random.seed(SEED)
 
 
 def _names_tests(config: pytest.Config) -> bool:
-    """Return whether somebody has chosen files, folders or names of tests."""
+    """Return whether the command line selects files, folders or test names."""
     is_given = config.args_source is pytest.Config.ArgsSource.ARGS
     return is_given or bool(config.option.keyword)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """If nobody has chosen tests, leave out slow ones, and run several at a time."""
+    """If no tests are selected, skip the slow ones and run in parallel."""
     given = config.option
     if _names_tests(config) or given.markexpr not in ("", "slow"):
         return
@@ -126,14 +127,14 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
     # pytest-cov has decided by now that there is one process.
     if not config.pluginmanager.hasplugin("xdist") or vars(given).get("cov_source"):
         return
-    # Each of several processes comes here too, and must not start others.
+    # Each worker also runs this hook, and must not start workers of its own.
     if "PYTEST_XDIST_WORKER" not in os.environ and given.numprocesses is None:
         # Slow tests wait for timers, disks and processes much of the time.
         useful = (os.cpu_count() or 1) + (given.markexpr == "slow")
         given.numprocesses = min(useful, _MOST_PROCESSES)
         given.dist = "loadfile"
     if given.markexpr == "slow":
-        # Or else a file with many tests begins before one that takes long.
+        # Otherwise a file with many tests would start before one that takes long.
         given.loadscopereorder = False
 
 
@@ -147,9 +148,9 @@ def _is_slow(file: str) -> bool:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """
-    Do not even import a file if none of its tests can be asked for.
+    Do not even import a file if none of its tests can be selected.
 
-    Each of several processes would spend seconds on that.
+    Each worker would spend seconds on those imports.
     """
     if collection_path.suffix != ".py" or _names_tests(config):
         return None
@@ -157,7 +158,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if asked_for == "not slow":
         return is_slow or None
     if asked_for == "slow" and not is_slow:
-        # There, single tests may be marked.
+        # Individual tests in these files may be marked as slow.
         return "mark.slow" not in collection_path.read_text("utf-8") or None
     return None
 
@@ -176,7 +177,7 @@ def pytest_collection_modifyitems(
 
 
 def pytest_collection_finish() -> None:
-    """Look for garbage from now on, in what is made from now on."""
+    """Enable garbage collection, but only for objects created from now on."""
     gc.enable()
     gc.freeze()
 
@@ -186,9 +187,10 @@ def pytest_runtest_protocol(
     item: pytest.Item, nextitem: pytest.Item | None
 ) -> Generator[None, object, object]:
     """
-    After each file, look once for what it has left behind, and then no more.
+    After each file, collect its garbage once and exclude the rest from later scans.
 
-    Some tests have the garbage of all others looked for again.
+    Some tests run the collector, which would otherwise rescan the objects of all
+    earlier tests.
     """
     result = yield
     if nextitem is not None and nextitem.path != item.path:

@@ -1,8 +1,8 @@
 """
-What the tests of the disk share.
+Helpers shared by the storage tests.
 
-A log that grows, snapshots in pieces, directories as crashes leave them, and the part
-of a reactor that a storage needs.
+They provide log entries, snapshots in pieces, directories as a crash leaves them, and
+the part of a reactor that a storage needs.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ MARK = "hraftd.sqlite3-synced"
 #: More than any limit that a test sets.
 ALL = 1 << 40
 
-#: Seconds after which a test gives up; nothing here takes more than a fraction.
+#: Seconds after which a test gives up; nothing here takes more than a fraction of that.
 DEADLINE = 30
 
 MEMBERS = Configuration((Server(NODE, "localhost:12000", "localhost:11000"),))
 
 
 def commands(first_index: int, count: int, term: int = 1) -> tuple[Entry, ...]:
-    """Return consecutive commands, each of them another one."""
+    """Return consecutive entries with distinct commands."""
     return tuple(
         Entry(index, term, b"command %d of term %d" % (index, term))
         for index in range(first_index, first_index + count)
@@ -93,26 +93,26 @@ def reload(data_dir: Path, node: str = NODE) -> PersistentState:
 
 
 def fill(database: Database) -> None:
-    """Write a bit of everything into an empty database that is open."""
+    """Write a bit of everything into an open, empty database."""
     database.write(HardState(1, NODE), [Entry(1, 1, MEMBERS)], CLUSTER)
     database.write(None, [Entry(2, 1, NoOp()), *commands(3, 20)], None)
     database.write(HardState(2, None), [], None)
     database.write(HardState(3, NODE), commands(18, 3, term=3), None)
-    # Of more than a page, so that SQLite chains several of them.
+    # Larger than a page, so that SQLite chains several pages.
     database.write(None, [Entry(21, 3, b"\xa5" * 6000)], None)
 
 
 def take(
     database: Database, pieces: Sequence[Piece], index: int, trailing_entries: int = 0
 ) -> int:
-    """Take a snapshot up to an index; return the first one that is left of the log."""
+    """Take a snapshot up to an index; return the first index left in the log."""
     for piece in pieces:
         database.write_piece(piece)
     return database.compact(snapshot_of(pieces, index), trailing_entries, ALL)
 
 
 def filled(data_dir: Path) -> Path:
-    """Fill a new directory, close it in order, and return it."""
+    """Fill a new directory, close it cleanly, and return it."""
     with closing(Database(data_dir, NODE)) as database:
         database.open()
         fill(database)
@@ -120,13 +120,13 @@ def filled(data_dir: Path) -> Path:
 
 
 def change(data_dir: Path, sql: str, *parameters: object) -> None:
-    """Let another program write to the database."""
+    """Modify the database as another program would."""
     with closing(sqlite3.connect(data_dir / FILE)) as connection, connection:
         connection.execute(sql, parameters)
 
 
 def refusal(data_dir: Path, node: str = NODE) -> str:
-    """Return the sentence with which the directory is refused."""
+    """Return the error message with which the directory is refused."""
     with pytest.raises(StorageError) as refused:
         reload(data_dir, node)
     sentence = str(refused.value)
@@ -136,9 +136,9 @@ def refusal(data_dir: Path, node: str = NODE) -> str:
 
 
 def damage(data_dir: Path) -> str:
-    """Return what is said to be damaged; what to do must be said, too."""
+    """Return the reported damage, and check that the message says what to do."""
     sentence = refusal(data_dir)
-    found = re.fullmatch(r".* is damaged \((.*)\); put back .* or remove .*", sentence)
+    found = re.fullmatch(r".* is damaged \((.*)\); restore .* or remove .*", sentence)
     assert found is not None, sentence
     return found[1]
 
@@ -155,7 +155,7 @@ class Turns:
         self._calls: SimpleQueue[tuple[Callable[..., object], Any]] = SimpleQueue()
 
     def callFromThread(self, function: Callable[..., object], *args: object) -> None:
-        """Keep this for :meth:`turn`."""
+        """Queue the call for :meth:`turn`."""
         self._calls.put((function, args))
 
     def turn(self) -> None:

@@ -1,4 +1,4 @@
-"""etcd's JSON, with text in place of base64 and integers in place of digits."""
+"""etcd's JSON, with text instead of base64 and integers instead of strings."""
 
 from __future__ import annotations
 

@@ -1,37 +1,35 @@
 """
-Whether what clients saw of a key-value store could have come from a single copy.
+Checks whether what clients saw of a key-value store could come from a single copy.
 
-A history is linearizable if each operation can be given a moment between its call
-and its answer such that all of them, done one after the other in the order of these
-moments, would have been answered as they were (Herlihy and Wing). Keys are checked
-one by one: operations touch a single key, and such a history is linearizable exactly
-if the part of each key is. The search is that of Wing and Gong, a depth-first search
-for an order, with the memory that Lowe added: what was done, together with the value
-that it left, is explored once.
+A history is linearizable if each operation can be assigned a moment between its call
+and its answer, such that running the operations in that order gives the same answers
+(Herlihy and Wing). Each operation touches a single key, so a history is linearizable
+exactly if the history of each key is, and keys are checked one by one. The search is
+Wing and Gong's depth-first search for an order, with Lowe's memoization: each
+combination of completed operations and resulting value is explored only once.
 
-Each operation becomes a step: the value it must find and the value it leaves. Four
-arguments, each of which turns one order into another that is as good, keep the
-search close to a straight walk:
+Each operation becomes a step, which consists of the value it must find and the value it
+leaves. Four arguments keep the search nearly linear. Each shows that one order can be
+turned into another that is just as good:
 
-* What only looks (a read, a refused compare-and-set, a delete of nothing) is done at
-  once where it fits. It leaves everything else as possible as before.
-* Of steps that are alike, the one answered first goes first. Values that nobody asks
-  for are all alike, too.
-* A value is not left while somebody still has to find it and nobody could bring it
-  back.
-* What has an unknown outcome may take effect at any time after its call, or never.
-  It is used only where the very next step does not fit without it: if that step
-  fits anyway, it can go first if it only looks, and hides the effect if it does not.
-  So an unknown write whose value is never seen costs nothing, and the others remain
-  possible for ever at the price of a counter for each kind.
+* A step that changes nothing (a read, a failed compare-and-set, a delete of a missing
+  key) is taken as soon as it fits, because it rules out no other step.
+* Among equivalent steps, the one that was answered first goes first. Values that no
+  operation looks for are all equivalent.
+* A value is not overwritten while a step still has to find it and no step could bring
+  it back.
+* An operation with an unknown outcome may take effect at any time after its call, or
+  never. It is used only where the very next step does not fit without it. If that step
+  fits anyway, it can go first if it changes nothing, and otherwise hides the effect. So
+  an unknown write whose value is never seen costs nothing, and the others stay possible
+  indefinitely at the price of one counter for each kind.
 
-An answer may come with the index of the log; orders that contradict it are not
-considered. Times are compared, never subtracted. Equal times overlap, even those of
-one client, which can hide a fault and never invents one.
+An answer may include a log index; orders that contradict it are not considered. Times
+are compared, never subtracted. Equal times count as overlapping, even for one client,
+which can hide a fault but never invents one.
 
-What is not here: whether reads that promise less are good enough, and operations on
-several keys. Deciding is NP-hard, so a search has a budget and gives up with
-:exc:`Undecided`.
+Weaker read levels and operations on several keys are not checked here. The problem is
+NP-hard, so a search has a budget and gives up with :exc:`Undecided`.
 """
 
 from __future__ import annotations
@@ -47,7 +45,7 @@ from attrs import evolve, field, frozen
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable, Iterator, Sequence
 
-#: Configurations that a search may explore unless told otherwise: some seconds.
+#: The default number of configurations that a search may explore: a few seconds' worth.
 BUDGET: Final = 200_000
 
 
@@ -60,7 +58,7 @@ class Write:
 
 @frozen
 class Delete:
-    """Remove the key. The answer is whether it was there, or None if nobody said."""
+    """Remove the key. The answer is whether it existed, or None if not reported."""
 
 
 @frozen
@@ -87,12 +85,12 @@ class Ok:
 
 @frozen
 class Failed:
-    """It was not done and never will be."""
+    """The operation had no effect and never will."""
 
 
 @frozen
 class Unknown:
-    """It may have been done, may still be done, or not."""
+    """The operation may have taken effect, may do so later, or may never."""
 
 
 Action: TypeAlias = Write | Delete | Read | CompareAndSet
@@ -106,9 +104,9 @@ class Undecided(Exception):
 @frozen
 class Operation:
     """
-    What one client asked for, and what came of it.
+    One client request and its outcome.
 
-    Raises `ValueError` if the parts do not belong together.
+    Raises `ValueError` if the fields are inconsistent.
     """
 
     client: Hashable
@@ -116,14 +114,14 @@ class Operation:
     action: Action
     outcome: Outcome
     invoked: float
-    #: Infinite if no answer came; the time at which a client gave up means nothing.
+    #: Infinite if no answer came; the time at which a client gave up is irrelevant.
     responded: float = math.inf
-    #: Of a change, the index of its log entry; of a read, an index that the log had
-    #: been applied to, or that of the change it saw. None if it is not known.
+    #: For a change, the index of its log entry. For a read, an index up to which the
+    #: log had been applied, or the index of the change it saw. None if it is not known.
     index: int | None = field(default=None, kw_only=True)
 
     def __attrs_post_init__(self) -> None:
-        """Refuse what no client can have seen."""
+        """Reject an operation that no client could have observed."""
         if not self.invoked <= self.responded:
             raise ValueError(f"answered before it was invoked: {self}")
         match self.outcome:
@@ -169,7 +167,7 @@ class Operation:
 
 
 def _is_answer(action: Action, answer: Hashable) -> bool:
-    """Return whether this can be answered to that."""
+    """Return whether this is a possible answer to the action."""
     match action:
         case Write():
             return answer is None
@@ -188,18 +186,18 @@ class Violation:
     """
     A history of one key that no order explains.
 
-    It ends with an answer; without that answer there is an order, unless the search
-    for it was given up. What was still to be answered then has an unknown outcome.
+    It ends with an answer. Without that answer an order exists, unless the search for
+    it was abandoned. Operations that were still pending then have an unknown outcome.
     """
 
     key: str
-    #: In order of invocation, those that failed included.
+    #: In order of invocation, including those that failed.
     prefix: tuple[Operation, ...]
     #: The time of the answer, or of the answers, that nothing explains.
     ends: float
 
     def __str__(self) -> str:
-        """Return one line for each operation; the mark is at those that came last."""
+        """Return one line per operation, marking those that were answered last."""
         lines = [f"key {self.key!r}: no order explains these operations"]
         for operation in self.prefix:
             done = isinstance(operation.outcome, Ok)
@@ -226,10 +224,10 @@ def check(history: Iterable[Operation], budget: int = BUDGET) -> Violation | Non
 
 def _shortest(key: str, operations: list[Operation], budget: int) -> Violation:
     """
-    Return the shortest prefix of a history without an order that has none either.
+    Return the shortest prefix of a non-linearizable history that also fails.
 
-    What is linearizable has prefixes that are, so this can halve the distance. A
-    prefix for which the budget does not suffice counts as linearizable.
+    Every prefix of a linearizable history is linearizable, so this can bisect. A prefix
+    that exceeds the budget counts as linearizable.
     """
     ends = sorted({each.responded for each in _answered(operations)})
     low, high = 0, len(ends) - 1
@@ -251,7 +249,7 @@ def _answered(operations: Iterable[Operation]) -> list[Operation]:
 
 
 def _until(operations: Iterable[Operation], end: float) -> tuple[Operation, ...]:
-    """Return what was known of these operations at some time."""
+    """Return what was known about these operations at a given time."""
     prefix = []
     for each in sorted(operations, key=lambda each: each.invoked):
         known = each
@@ -265,7 +263,7 @@ def _until(operations: Iterable[Operation], end: float) -> tuple[Operation, ...]
 
 @frozen
 class _Mark:
-    """What stands in the place of a value."""
+    """A placeholder for a value."""
 
     meaning: str
 
@@ -290,9 +288,9 @@ class _Rule:
 
 def _rule(action: Action, outcome: Outcome) -> _Rule | None:
     """
-    Return what has to hold of an operation, or None if it says nothing.
+    Return the rule that an operation must satisfy, or None if there is none.
 
-    The rule of one that is unknown is that of taking effect.
+    For an unknown outcome, this is the rule that applies if it takes effect.
     """
     if isinstance(outcome, Failed):
         return None
@@ -321,13 +319,13 @@ class _Step:
     responded: float
     index: int | None
     is_read: bool
-    #: Whether what comes later must have a larger index, or as a read the same one.
-    #: Not if the key may have been left as it was: a read that comes later may have
-    #: the index of the change it saw, which is an earlier one.
+    #: Whether later steps must have a larger index (or, for reads, at least the same).
+    #: False if the key may be unchanged, because a later read may report the earlier
+    #: index of the change it saw.
     is_lower_bound: bool
 
     def is_late_enough(self, floor: int) -> bool:
-        """Whether the index lets this come after what has the floor as its own."""
+        """Whether the index allows this step to follow a step with index ``floor``."""
         if self.index is None:
             return True
         return self.index > floor or (self.is_read and self.index == floor)
@@ -340,9 +338,10 @@ class _Step:
 
 @frozen
 class _Configuration:
-    """How far an order has come."""
+    """The state of a partial order of steps."""
 
-    #: All steps before this one are done; bit i says so of the one i further.
+    #: All steps before this one are done. Bit i of ``done`` is set if step ``first +
+    #: i`` is.
     first: int
     done: int
     value: Hashable
@@ -387,7 +386,7 @@ class _Search:
                     is_read or surely_changed,
                 )
             )
-        #: Each kind of unknown operation and when they were invoked, early ones first.
+        #: Each kind of unknown operation, with its invocation times in ascending order.
         self._unknown = list(unknown.items())
         self._looking = defaultdict(list)
         self._leaving = defaultdict(list)
@@ -399,13 +398,13 @@ class _Search:
             self._bringing[rule.leaves].append(kind)
 
     def finds_order(self, budget: int) -> bool:
-        """Return whether there is one; :exc:`Undecided` if that explores too much."""
+        """Return whether an order exists; raise :exc:`Undecided` if over budget."""
         there = {self._start, _ANY, *self._leaving, *self._bringing}
         if not there.issuperset(self._looking):
             return False
         used = (0,) * len(self._unknown)
-        #: What was explored without success, and the unknown operations used up
-        #: before. Whoever comes there again having used those and more fails as well.
+        #: Configurations that failed, with the unknown operations used up by then.
+        #: Reaching one again with at least those used up must fail too.
         explored: defaultdict[object, list[tuple[int, ...]]] = defaultdict(list)
         path = [iter([_Configuration(0, 0, self._start, -1, used)])]
         while path:
@@ -415,7 +414,7 @@ class _Search:
                 continue
             if at.first == len(self._steps):
                 return True
-            # The floor follows from what was done.
+            # The floor follows from the completed steps.
             before = explored[at.first, at.done, at.value]
             if any(all(map(le, less, at.used)) for less in before):
                 continue
@@ -475,10 +474,11 @@ class _Search:
         self, value: Hashable, used: tuple[int, ...], horizon: float, wanted: _Rule
     ) -> Iterator[tuple[Hashable, tuple[int, ...]]]:
         """
-        Yield what unknown operations can make of a value so that a rule fits.
+        Yield the values that unknown operations can produce to make a rule fit.
 
-        They form a chain in which each needs the one before, so it is followed from
-        its end: something leaves what is wanted, and wants something in turn.
+        The operations form a chain in which each needs the previous one, so it is built
+        backwards: an operation leaves the wanted value, and needs another value in
+        turn.
         """
         kinds: Iterable[int] = range(len(self._unknown))
         if wanted.equal != _ANY:
@@ -504,7 +504,7 @@ class _Search:
         value: Hashable,
         used: tuple[int, ...],
     ) -> _Configuration:
-        """Return what a step makes of a configuration with this value."""
+        """Return the configuration after taking a step with this value."""
         step = self._steps[position]
         first = at.first
         done = at.done | 1 << (position - first)
@@ -516,7 +516,7 @@ class _Search:
         return _Configuration(first, done, left, step.floor(at.floor), used)
 
     def _is_hopeless(self, before: Hashable, at: _Configuration) -> bool:
-        """Return whether a value is gone for good that some step has to find."""
+        """Return whether a value that some step has to find can never come back."""
 
         def remains(positions: list[int]) -> bool:
             recent = takewhile(lambda each: each >= at.first, reversed(positions))

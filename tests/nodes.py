@@ -1,4 +1,4 @@
-"""Nodes in processes of their own, clusters of them, and a client to ask them."""
+"""Nodes in their own processes, clusters of them, and an HTTP client."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-#: How a node ends that was told to: by the signal, once it has put everything in
-#: order. ``twistd`` raises it again at its end, so that a shell and a supervisor see
-#: what has ended the process. Windows has only Ctrl-C.
+#: The exit status of a node that was told to stop. After a clean shutdown, ``twistd``
+#: raises the signal again, so that a shell or supervisor sees what ended the process.
+#: Windows has only Ctrl-C.
 TERMINATED = 0 if sys.platform == "win32" else -signal.SIGTERM
 
 
 @frozen
 class Answer:
-    """What came back over HTTP."""
+    """An HTTP response."""
 
     status: int
     headers: Mapping[str, str]
@@ -35,12 +35,12 @@ class Answer:
 
     @property
     def content(self) -> Any:
-        """The body as what its JSON says."""
+        """The body, parsed as JSON."""
         return json.loads(self.body)
 
 
 class Connection:
-    """A client of one node that keeps its connection, opened when it is needed."""
+    """A persistent connection to one node, opened on demand."""
 
     def __init__(self, port: int, timeout: float = 15.0) -> None:
         self._connection = HTTPConnection("127.0.0.1", port, timeout=timeout)
@@ -50,7 +50,7 @@ class Connection:
         Make one request.
 
         :param content: bytes are sent as they are, everything else as JSON.
-        :raises OSError: if there is no answer, in time.
+        :raises OSError: if no response arrives in time.
         """
         body = (
             content
@@ -81,12 +81,13 @@ class Connection:
 
 @define(eq=False)
 class Node(Program):
-    """One node: its place, its ports, and its process as long as there is one."""
+    """One node: its directory, its ports, and its process while it runs."""
 
     id: str
     #: HTTP addresses given as ``--join``.
     join: Sequence[str] = ()
-    #: More of the command line, before DATA_DIR. Another ``line`` replaces all of it.
+    #: Extra options, placed before DATA_DIR. Setting ``line`` replaces the whole
+    #: command line.
     options: Sequence[str] = ()
     #: A command that runs the rest of its command line, as ``nsenter`` does.
     prefix: Sequence[str] = ()
@@ -118,7 +119,7 @@ class Node(Program):
             *(() if "--inmem" in self.options else (str(self.data_dir),)),
         ]
 
-    # Its life.
+    # Starting and stopping.
 
     def start(self) -> Node:
         """Start a process, and wait until it answers."""
@@ -131,22 +132,23 @@ class Node(Program):
         until(lambda: self.answers() or not self.is_running, f"{self.id} is up")
         if self.answers():
             return True
-        # Another program was faster, or Windows has not ended a killed process yet. The
-        # port of a restarted node is known to others and stays.
+        # Another program took the port first, or Windows has not yet ended a killed
+        # process. A restarted node keeps its port, because the other nodes know it.
         assert "cannot listen" in self.log[before:], f"{self.id} has ended"
         return False
 
     def terminate(self) -> None:
-        """Tell the process to stop, and wait for nothing."""
+        """Tell the process to stop, without waiting."""
         if sys.platform == "win32":
             ctrl_c(self.pid)
         else:
             self.send(signal.SIGTERM)
 
     def ended(self, seconds: float = DEADLINE) -> int:
-        """Wait for the end of the process; return its status, or minus the signal."""
+        """Wait for the process to exit; return its status, or minus the signal."""
         status = super().ended(seconds)
-        # On Windows pip puts hraftd.exe in front of it, which ends in its own way.
+        # On Windows, pip's launcher hraftd.exe wraps the process and exits with its own
+        # status.
         is_stopped = sys.platform == "win32" and status == 2
         return TERMINATED if is_stopped else status
 
@@ -154,7 +156,7 @@ class Node(Program):
         self.terminate()
         assert self.ended() == TERMINATED
 
-    # Talking to it.
+    # Requests.
 
     def ask(
         self, method: str, path: str, content: object = None, timeout: float = 15.0
@@ -167,7 +169,7 @@ class Node(Program):
         return self.ask("POST", "/key", pairs)
 
     def get(self, key: str) -> str | None:
-        """Return its own value of a key; ``None`` without one, or before it has any."""
+        """Return the node's local value; ``None`` if missing or not caught up yet."""
         answer = self.ask("GET", f"/key/{key}")
         if answer.status in (404, 503):
             return None
@@ -175,7 +177,7 @@ class Node(Program):
         return value
 
     def status(self) -> dict[str, Any]:
-        """Return what it says of itself; empty if it does not answer."""
+        """Return the node's status, or an empty dict if it does not respond."""
         try:
             content: dict[str, Any] = self.ask("GET", "/status", timeout=5).content
         except OSError:
@@ -191,7 +193,7 @@ class Node(Program):
         return is_leader and self.ask("GET", "/key/a").status != 503
 
     def is_voter(self) -> bool:
-        """Whether it finds itself among the voters of a cluster that has a leader."""
+        """Whether the node sees itself as a voter in a cluster that has a leader."""
         status = self.status()
         return bool(status.get("leader")) and any(
             member["id"] == self.id and member["suffrage"] == "voter"
@@ -199,12 +201,12 @@ class Node(Program):
         )
 
     def learns(self, key: str, value: str) -> None:
-        """Wait until its own state has that value under that key."""
+        """Wait until the node's local state has this value for the key."""
         until(lambda: self.get(key) == value, f"{self.id} learns {key}")
 
 
 def ended_with_one_line(node: Node, log_before: str = "") -> str:
-    """Wait for a process that cannot run to end with status 1; return what it says."""
+    """Wait for a node that cannot start to exit with status 1; return its error."""
     assert node.ended() == 1, node.log
     log = node.log[len(log_before) :]
     assert "Traceback" not in log, log
@@ -213,7 +215,7 @@ def ended_with_one_line(node: Node, log_before: str = "") -> str:
 
 
 class Processes:
-    """All nodes of a test; whatever happens, none of them is left behind."""
+    """All nodes of a test, which are stopped whatever happens."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -255,7 +257,7 @@ class Processes:
             node.kill()
 
     def logs(self) -> Iterator[tuple[str, str]]:
-        """Go through the nodes that were started, each with what it logged."""
+        """Yield the name and the log of each node that was started."""
         for node in self.nodes:
             for file in sorted(node.directory.glob("*log")):
                 text = file.read_text("utf-8", "replace")
@@ -278,10 +280,7 @@ def leader_among(nodes: Sequence[Node]) -> Node:
 
 
 def until_level(nodes: Sequence[Node], seconds: float = DEADLINE) -> int:
-    """
-    Wait until all of these nodes have applied all that is in their logs; return what
-    index that is.
-    """
+    """Wait until these nodes have applied their entire logs, and return that index."""
 
     def level() -> int | None:
         statuses = [node.status() for node in nodes]
@@ -306,10 +305,10 @@ def ask_leader(
     timeout: float = 15.0,
 ) -> Answer:
     """
-    Make a request at whichever of these nodes leads, and return what it answers.
+    Send a request to the current leader, and return its response.
 
-    On a machine that is busy enough, a cluster may elect another leader at any time;
-    few tests mean to be about that.
+    On a busy machine, a cluster may elect another leader at any time, which is
+    irrelevant to most tests.
     """
 
     def answered() -> Answer | None:
@@ -322,7 +321,7 @@ def ask_leader(
 
 
 def write(nodes: Sequence[Node], **pairs: str) -> Answer:
-    """Set keys through whichever of these nodes leads, as often as it takes."""
+    """Set keys through the current leader, retrying until it succeeds."""
 
     def written() -> Answer | None:
         answer = ask_leader(nodes, "POST", "/key", pairs)

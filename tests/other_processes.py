@@ -1,4 +1,4 @@
-"""Processes that a test knows only by their numbers, on each system."""
+"""Portable helpers for processes that a test knows only by their ids."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-#: How a process is started that can be told to stop. On Windows it needs a console.
+#: Arguments for starting a process that can receive Ctrl-C. On Windows it needs a
+#: console.
 OWN_CONSOLE: dict[str, Any] = (
     {"creationflags": getattr(subprocess, "CREATE_NEW_CONSOLE", 0)}
     if sys.platform == "win32"
     else {}
 )
 
-#: Only a process that belongs to a console can send Ctrl-C there. It gets it, too.
+#: Only a process attached to a console can send Ctrl-C to it, and it receives it too.
 _AT_CONSOLE = """
 import ctypes, sys
 windows = ctypes.windll.kernel32
@@ -28,7 +29,7 @@ assert windows.GenerateConsoleCtrlEvent(0, 0), ctypes.GetLastError()
 
 
 def ctrl_c(pid: int) -> None:
-    """Do what a terminal does then, for a process started with :data:`OWN_CONSOLE`."""
+    """Send Ctrl-C to a process that was started with :data:`OWN_CONSOLE`."""
     if sys.platform == "win32":
         subprocess.run([sys.executable, "-c", _AT_CONSOLE, str(pid)], check=True)
     else:
@@ -36,12 +37,12 @@ def ctrl_c(pid: int) -> None:
 
 
 def kill(pid: int) -> None:
-    """End a process as a failing machine would."""
+    """Kill a process, as a machine failure would."""
     os.kill(pid, getattr(signal, "SIGKILL", signal.SIGTERM))
 
 
 def is_running(pid: int) -> bool:
-    """Look whether there is such a process, other than one that is only a zombie."""
+    """Return whether the process exists and is not a zombie."""
     if sys.platform == "win32":
         import ctypes
 

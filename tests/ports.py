@@ -14,32 +14,32 @@ _SHARES = 5
 
 def own_share(ports: range) -> range:
     """
-    Return the ports that only this process takes.
+    Return the ports that are reserved for this process.
 
-    A port that was free when a test chose it could otherwise be gone when its server
-    starts: another process has chosen it, too.
+    Otherwise two processes could choose the same free port before either has started
+    its server.
     """
     worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
     share = int(worker) % (_SHARES - 1) if worker.isdigit() else _SHARES - 1
     return ports[share::_SHARES]
 
 
-#: Below those that Linux, macOS and Windows give to outgoing connections, so that none
-#: of these takes the port of a server that is being restarted.
+#: Below the ephemeral ports of Linux, macOS and Windows, so that no outgoing connection
+#: takes the port of a server that is being restarted.
 _PORTS = own_share(range(15_000, 32_000))
 
 _taken: set[int] = set()
 
 
 def free_port() -> int:
-    """Return a port of the loopback interface on which nobody listens."""
+    """Return an unused port on the loopback interface."""
     while True:
         port = random.SystemRandom().choice(_PORTS)
         if port in _taken:
             continue
         with closing(socket.socket()) as probe:
             if sys.platform != "win32":
-                # As the listener will do; on Windows it means something else.
+                # The listener sets this option too. On Windows it means something else.
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind(("127.0.0.1", port))

@@ -1,7 +1,7 @@
 """
-Programs that tests run in processes of their own, and waiting for what they do.
+Running programs in separate processes, and waiting for their effects.
 
-All of them run the source beside these tests, whatever is installed. Nodes are in
+All of them run the source in this checkout, whatever is installed. Nodes are in
 :mod:`tests.nodes`.
 """
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[1]
 
-#: Seconds after which a condition that does not come true fails its test. Much more
-#: than anything takes, so that a busy machine fails no test.
+#: Seconds to wait for a condition before the test fails. This is far longer than
+#: anything takes, so that a busy machine causes no failures.
 DEADLINE = 60.0
 
-#: Seconds between two looks at a condition.
+#: Seconds between two polls of a condition.
 PAUSE = 0.02
 
 
@@ -69,7 +69,7 @@ def environment(more: Mapping[str, str]) -> dict[str, str]:
 class Program:
     """A program, and its process while there is one."""
 
-    #: Where it runs, and where its log is.
+    #: Its working directory, which also holds its log.
     directory: Path
     line: Sequence[str] = field(default=(), kw_only=True)
     environment: Mapping[str, str] = field(factory=dict, kw_only=True)
@@ -79,7 +79,7 @@ class Program:
 
     @property
     def log_file(self) -> Path:
-        """Everything that its processes have written, one after the other."""
+        """The file with the output of all its runs."""
         return self.directory / "log"
 
     @property
@@ -93,7 +93,7 @@ class Program:
         return list(self.line)
 
     def launch(self) -> None:
-        """Start a process, and wait for nothing."""
+        """Start a process, without waiting for it."""
         assert not self.is_running, f"{self.arguments()} is running already"
         self.directory.mkdir(parents=True, exist_ok=True)
         options = {"cwd": self.directory, **OWN_CONSOLE, **self.popen}
@@ -122,19 +122,19 @@ class Program:
         self.process.send_signal(number)
 
     def ended(self, seconds: float = DEADLINE) -> int:
-        """Wait for the end of the process; return its status, or minus the signal."""
+        """Wait for the process to exit; return its status, or minus the signal."""
         assert self.process is not None
         return self.process.wait(seconds)
 
     def kill(self) -> None:
-        """End the process as a failing machine would: between two instructions."""
+        """Kill the process without warning, as a machine failure would."""
         if self.process is not None:
             self.process.kill()
             self.ended()
 
     @contextmanager
     def running(self) -> Iterator[Program]:
-        """Run it for as long as the context lasts, and show what it has written."""
+        """Run the program during the context, and then print its output."""
         self.launch()
         try:
             yield self
@@ -145,7 +145,7 @@ class Program:
 
     @contextmanager
     def standing_still(self) -> Iterator[None]:
-        """Let the process do nothing for a while, and know nothing of that."""
+        """Suspend the process during the context, without its knowledge."""
         self.send(signal.SIGSTOP)
         try:
             yield

@@ -1,9 +1,9 @@
 """
-The simulator's cluster in the hands of a test.
+The simulator's cluster, under the direct control of a test.
 
-Here nothing happens by chance, and neither messages nor disks take time. Some of them
-wait if a test wants that (:attr:`Group.holds`, :meth:`HeldDisk.hold`), until it lets
-them go on. The simulator's monitor checks all servers after each event.
+Nothing is random here, and neither messages nor disks take time. A test can hold back
+messages or disk operations (:attr:`Group.holds`, :meth:`HeldDisk.hold`) and release
+them later. The simulator's monitor checks all servers after each event.
 """
 
 from __future__ import annotations
@@ -46,7 +46,8 @@ if TYPE_CHECKING:
     from hraftd.server.leases import LeasePolicy
     from hraftd.server.raft_server import RaftServer
 
-#: Seconds that are taken for none. No timer is shorter than two of them.
+#: A delay of up to this many seconds counts as instant. Every timer is at least twice
+#: as long.
 _AT_ONCE = 0.0005
 
 
@@ -55,7 +56,7 @@ def member(server_id: str) -> Server:
 
 
 def documented(server_id: str) -> Server:
-    """Describe ``node0`` and its like as the documents do."""
+    """Return a server such as ``node0`` with the addresses used in the docs."""
     number = server_id.removeprefix("node")
     return Server(server_id, f"localhost:1200{number}", f"localhost:1100{number}")
 
@@ -65,7 +66,7 @@ def set_command(key: str, value: str) -> bytes:
 
 
 class HeldWorld(World):
-    """A world in which a test lets time pass."""
+    """A world in which the test advances time."""
 
     def settle(self) -> None:
         """Let everything happen that takes no time."""
@@ -74,7 +75,7 @@ class HeldWorld(World):
             self.run_until(queue[0][0])
 
     def pass_without(self, clocks: Sequence[ProcessClock], seconds: float) -> None:
-        """Let time pass, but not at the processes that go by these clocks."""
+        """Advance time, except for the processes that use these clocks."""
         stopped = [clock.process for clock in clocks]
         waiting = [
             (time, event)
@@ -92,12 +93,13 @@ class HeldWorld(World):
 
 
 class WorldClock(ProcessClock):
-    """The clock of the test itself, which all others go by."""
+    """The test's own clock, which drives all the others."""
 
     def __init__(self, world: HeldWorld) -> None:
         super().__init__(world, Process("the test"))
         self._moves = world
-        #: Where time should be. The world is ahead of it by what it took for no time.
+        #: The nominal time. The world is ahead of it by the delays that counted as
+        #: instant.
         self._due = 0.0
 
     def advance(self, seconds: float) -> None:
@@ -159,19 +161,20 @@ class _HeldStorage(SimulatedStorage):
 
 @define(eq=False)
 class HeldDisk(Disk):
-    """A disk that takes no time, unless a test holds back what it does."""
+    """A disk that takes no time, unless a test holds back its operations."""
 
     world: HeldWorld = field(kw_only=True)
     fastest: float = 0.0
     slowest: float = 0.0
     rate: float = inf
-    #: What waits: each ``save``, each piece and the end of a ``snapshot``, each
-    #: ``read``.
+    #: The kinds of operations to hold back: ``save``, ``read`` and ``snapshot`` (each
+    #: piece, and the final step).
     kinds: set[str] = field(factory=set)
     waiting: list[tuple[str, Callable[[], Deferred[Any]], Deferred[Any]]] = field(
         factory=list
     )
-    #: What each save was to write, the own snapshots, and which entries were read.
+    #: The content of each save, the server's own snapshots, and which entries were
+    #: read.
     saves: list[tuple[HardState | None, Sequence[Entry], str | None]] = field(
         factory=list
     )
@@ -188,11 +191,11 @@ class HeldDisk(Disk):
         self.kinds.update(kinds or ["save"])
 
     def waits(self, kind: str = "save") -> int:
-        """Return how many operations of a kind wait."""
+        """Return how many operations of a kind are being held back."""
         return sum(kind == one for one, _, _ in self.waiting)
 
     def finish(self, kind: str = "save", error: Exception | None = None) -> None:
-        """Let the oldest operation of a kind go on, or fail."""
+        """Complete the oldest held operation of a kind, or fail it."""
         oldest = next(one for one in self.waiting if one[0] == kind)
         self.waiting.remove(oldest)
         _, begin, done = oldest
@@ -200,7 +203,7 @@ class HeldDisk(Disk):
         self.world.settle()
 
     def release(self) -> None:
-        """Hold nothing back any more."""
+        """Release all held operations, and stop holding new ones."""
         self.kinds.clear()
         while self.waiting:
             self.finish(self.waiting[0][0])
@@ -234,7 +237,7 @@ class Message:
         self._connection.network.world.after(0, self._receiver, self._arrive)
 
     def lose(self) -> None:
-        """Let the server that asked find out that no answer will come."""
+        """Tell the sender of the request that no answer will come."""
         self._connection.answered(self._number, NotConnected("it was lost"))
 
     @property
@@ -245,7 +248,7 @@ class Message:
 
 class _Machine(Machine):
     cluster: _Machines
-    #: Where it is reached, if that is not what its id says.
+    #: The machine's address, if it is not the default for its id.
     elsewhere = ""
 
     @property
@@ -266,7 +269,7 @@ class _Machine(Machine):
         )
 
     def failed(self, failure: Failure) -> None:
-        """Leave the server as it is, for the test to look at."""
+        """Leave the server as it is, for the test to inspect."""
         self.cluster.failures.append(failure.getErrorMessage())
 
 
@@ -279,7 +282,7 @@ class _Machines(SimulatedCluster):
         self.failures: list[str] = []
 
     def machine_at(self, address: str) -> str | None:
-        """Return also who was there once: that machine refuses connections."""
+        """Also match a former address, at which the machine refuses connections."""
         for name in self.machines:
             if address == self.member(name).raft:
                 return name
@@ -313,7 +316,7 @@ class Group:
         """
         Start without servers.
 
-        :param member: describes the server of an id as a member.
+        :param member: returns the member with a given id.
         :param policy: when they take snapshots.
         :param make_store: their state machines, instead of the key-value store.
         """
@@ -334,9 +337,9 @@ class Group:
         self.cluster.leases = leases or self.cluster.leases
         self.cluster.member, self.cluster.make_store = member, make_store
         if make_store is not None:
-            # It can only compare key-value stores.
+            # The monitor can only compare key-value stores.
             self.monitor._compare_snapshot = lambda *_: None
-        # Tests may write what is no command.
+        # Tests may propose bytes that are not valid commands.
         self.cluster.stamps = SimpleNamespace(recorded=lambda _, stamp: stamp)
         self.machines = self.cluster.machines
         self.failures = self.cluster.failures
@@ -345,10 +348,10 @@ class Group:
         self.network.rate = inf
         self.network.on_send = self._sent
         self.world.happened = self._happened
-        #: All messages that were sent, and those that wait.
+        #: All messages that were sent, and those that are being held back.
         self.sent: list[Message] = []
         self.waiting: list[Message] = []
-        #: Whether a message waits. Others overtake it.
+        #: Whether to hold back a message. Other messages overtake it.
         self.holds: Callable[[Message], bool] = lambda _: False
         self._cut: set[str] = set()
         self._requests: dict[tuple[Connection, int], object] = {}
@@ -381,7 +384,7 @@ class Group:
         }
 
     def disk(self, server_id: str) -> HeldDisk:
-        """Return the disk of a server, which need not be there yet."""
+        """Return the disk of a server, which need not exist yet."""
         machine = self.machines.get(server_id) or self.cluster.add(server_id)
         assert isinstance(machine.disk, HeldDisk)
         return machine.disk
@@ -390,7 +393,7 @@ class Group:
         """
         Start a server with what its disk holds.
 
-        It begins a cluster, or expects to be taken into the one that there is.
+        It either creates a cluster, or expects to be added to the existing one.
         """
         self.disk(server_id)
         self.kill(server_id)
@@ -399,13 +402,13 @@ class Group:
         return self.servers[server_id]
 
     def first(self, server_id: str) -> RaftServer:
-        """Let a server begin a cluster."""
+        """Start a server that creates a cluster."""
         server = self.start(server_id, begins=True)
         self.until(lambda: server.leads)
         return server
 
     def join(self, server_id: str, leader: RaftServer | None = None) -> RaftServer:
-        """Start a server, and have the leader take it in."""
+        """Start a server, and have the leader add it."""
         leader = leader or self.leader()
         server = self.start(server_id)
         added = leader.add_server(self.cluster.member(server_id))
@@ -414,12 +417,12 @@ class Group:
         return server
 
     def kill(self, server_id: str) -> None:
-        """End a server at once. What its disk held back is lost."""
+        """Kill a server. Operations that its disk held back are lost."""
         self.machines[server_id].kill()
         self.turn()
 
     def leader(self) -> RaftServer:
-        """Return the server that leads the highest term, of those not cut off."""
+        """Return the leader with the highest term that is not cut off."""
         return max(self._leaders(), key=lambda server: server.status().term)
 
     def _leaders(self) -> list[RaftServer]:
@@ -439,16 +442,16 @@ class Group:
         self.world.settle()
 
     def settled(self, answer: Deferred[Any]) -> Deferred[Any]:
-        """Return an answer after everything that takes no time."""
+        """Run all instant events, and then return the Deferred."""
         self.turn()
         return answer
 
     def tell(self) -> None:
-        """Let so much time pass that followers learn what is committed."""
+        """Advance time until followers have learned the commit index."""
         self.clock.advance(TELL_SECONDS)
 
     def tick(self, server_id: str) -> None:
-        """Let time pass at one server, while it stands still at all others."""
+        """Advance time for one server only."""
         others = [
             one.running.clock
             for one in self.cluster.running
@@ -503,7 +506,7 @@ class Group:
         return lambda *_: self.waiting.append(message)
 
     def deliver(self) -> None:
-        """Let all messages arrive that wait."""
+        """Deliver all messages that were held back."""
         waiting, self.waiting = self.waiting, []
         for message in waiting:
             message.deliver()
@@ -520,7 +523,7 @@ class Group:
         ]
 
     def cut(self, *server_ids: str) -> None:
-        """Let nobody reach these servers, nor they anybody, until :meth:`heal`."""
+        """Cut these servers off in both directions, until :meth:`heal`."""
         self._cut.update(server_ids)
         for one, other in permutations(self.machines, 2):
             if self._cut & {one, other}:
@@ -540,7 +543,7 @@ class Group:
         self._connect()
 
     def _connect(self) -> None:
-        """Open all connections that are missing, instead of after a pause."""
+        """Open all missing connections now, without waiting for the backoff."""
         self.turn()
         for machine in self.cluster.running:
             for link in machine.running.peers._links.values():

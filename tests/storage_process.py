@@ -1,8 +1,8 @@
 """
-A process with a storage, for tests that end it badly.
+A process with a storage, for tests that kill it.
 
-``python -m tests.storage_process TASK DATA_DIR`` says on its standard output, line by
-line, what it has achieved. It runs the real reactor.
+``python -m tests.storage_process TASK DATA_DIR`` reports its progress on standard
+output, line by line. It runs the real reactor.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from hraftd.storage.sqlite_storage import SqliteStorage
 
 
 def say(*words: object) -> None:
-    """Print this at once: a killed process keeps nothing back."""
+    """Print and flush, so that nothing is lost if the process is killed."""
     print(*words, flush=True)
 
 

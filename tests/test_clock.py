@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_monotonic_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Timers follow the monotonic clock, and earlier ones keep their delay."""
+def test_timers_switch_to_the_monotonic_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Timers that were already scheduled keep their delay."""
     reactor = SelectReactor()
     reactor.seconds = lambda: 1_000_000.0
     fired: list[str] = []
@@ -39,7 +39,7 @@ def test_monotonic_time(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class WithinTests(SynchronousTestCase):
-    """Waiting for a Deferred, ten seconds at most."""
+    """``with_timeout``, with a limit of ten seconds."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -51,8 +51,8 @@ class WithinTests(SynchronousTestCase):
         """No timer is left behind, however the waiting has ended."""
         assert self.clock.getDelayedCalls() == []
 
-    def test_a_result_in_time(self) -> None:
-        """It is passed on, and so is one that was there before."""
+    def test_result_before_the_timeout_is_passed_on(self) -> None:
+        """So is a result that was already available."""
         self.clock.advance(9.9)
         self.assertNoResult(self.outcome)
         self.pending.callback("result")
@@ -60,27 +60,24 @@ class WithinTests(SynchronousTestCase):
         outcome = with_timeout(self.clock, 10, succeed("result"), lambda: "too late")
         assert self.successResultOf(outcome) == "result"
 
-    def test_an_error_in_time(self) -> None:
-        """It is passed on too."""
+    def test_error_before_the_timeout_is_passed_on(self) -> None:
         self.pending.errback(ZeroDivisionError())
         self.failureResultOf(self.outcome, ZeroDivisionError)
 
-    def test_the_timeout(self) -> None:
-        """The caller gets the other result, and the work is cancelled."""
+    def test_timeout_cancels_the_work_and_returns_the_fallback(self) -> None:
         self.clock.advance(10)
         assert self.successResultOf(self.outcome) == "too late"
         assert self.cancelled == [self.pending]
 
-    def test_the_timeout_as_an_error(self) -> None:
-        """The other result may be a failure."""
+    def test_timeout_fallback_can_be_a_failure(self) -> None:
         self.pending.callback(None)
         late = Failure(ZeroDivisionError())
         outcome = with_timeout(self.clock, 0, Deferred(), lambda: late)
         self.clock.advance(0)
         assert self.failureResultOf(outcome) is late
 
-    def test_cancelling(self) -> None:
-        """It is a ``CancelledError``, whatever the work makes of being cancelled."""
+    def test_cancelling_always_fails_with_cancelled_error(self) -> None:
+        """It does not matter how the work reacts to being cancelled."""
         for end in (lambda it: it.errback(ZeroDivisionError()), lambda it: None):
             outcome = with_timeout(self.clock, None, Deferred(end), lambda: "too late")
             outcome.cancel()
@@ -91,11 +88,11 @@ class WithinTests(SynchronousTestCase):
 
 
 class TooLate(Exception):
-    """The time is over."""
+    """The timeout has expired."""
 
 
 class DeadlineTests(SynchronousTestCase):
-    """One timer for all."""
+    """``TimeoutQueue``, which uses one timer for all waiters."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -107,13 +104,12 @@ class DeadlineTests(SynchronousTestCase):
         return self.deadline.wait(pending, TooLate)
 
     def assert_quiet(self) -> None:
-        """Make sure that the timer, which may stay for the next one, ends by itself."""
+        """Check that the timer, which may be kept for reuse, expires by itself."""
         assert len(self.clock.getDelayedCalls()) <= 1
         self.clock.advance(10)
         assert self.clock.getDelayedCalls() == []
 
-    def test_in_time(self) -> None:
-        """What comes in time is the outcome, and the time is forgotten."""
+    def test_queue_passes_on_a_result_before_the_timeout(self) -> None:
         outcome = self.wait(self.pending)
         self.clock.advance(9.9)
         self.assertNoResult(outcome)
@@ -121,36 +117,32 @@ class DeadlineTests(SynchronousTestCase):
         assert self.successResultOf(outcome) == "result"
         self.assert_quiet()
 
-    def test_there_already(self) -> None:
-        """What is there already needs no time at all."""
+    def test_available_result_is_returned_immediately(self) -> None:
         assert self.successResultOf(self.wait(succeed("result"))) == "result"
         self.assert_quiet()
 
-    def test_failure(self) -> None:
-        """A failure in time is the outcome too."""
+    def test_queue_passes_on_a_failure_before_the_timeout(self) -> None:
         outcome = self.wait(self.pending)
         self.pending.errback(ZeroDivisionError())
         self.failureResultOf(outcome, ZeroDivisionError)
         self.assert_quiet()
 
-    def test_too_late(self) -> None:
-        """When the time is over, what was waited for is cancelled with that outcome."""
+    def test_timeout_cancels_the_work_and_fails_the_waiter(self) -> None:
         outcome = self.wait(self.pending)
         self.clock.advance(10)
         self.failureResultOf(outcome, TooLate)
         assert self.cancelled == [self.pending]
         self.assert_quiet()
 
-    def test_cancelled(self) -> None:
-        """Who does not want to wait any more cancels what was waited for."""
+    def test_cancelling_the_waiter_cancels_the_work(self) -> None:
         outcome = self.wait(self.pending)
         outcome.cancel()
         self.failureResultOf(outcome, CancelledError)
         assert self.cancelled == [self.pending]
         self.assert_quiet()
 
-    def test_failure_of_what_was_cancelled(self) -> None:
-        """What goes wrong when nobody waits any more is logged; the rest is no news."""
+    def test_failure_of_abandoned_work_is_logged(self) -> None:
+        """Other outcomes of abandoned work are not logged."""
         stubborn: Deferred = Deferred(lambda it: it.errback(ZeroDivisionError()))
         outcome = self.wait(stubborn)
         outcome.cancel()
@@ -163,15 +155,14 @@ class DeadlineTests(SynchronousTestCase):
         self.assert_quiet()
 
     def start(self, count: int) -> list[Deferred]:
-        """Let that many wait, each from a second later on."""
+        """Start this many waiters, one second apart."""
         outcomes = []
         for _ in range(count):
             outcomes.append(self.wait(Deferred(self.cancelled.append)))
             self.clock.advance(1)
         return outcomes
 
-    def test_each_has_its_own_time(self) -> None:
-        """It is over for one after the other, with no more than one timer."""
+    def test_each_waiter_has_its_own_deadline_on_one_timer(self) -> None:
         outcomes = self.start(5)
         for late, _ in enumerate(outcomes):
             assert [one.called for one in outcomes] == [
@@ -183,8 +174,7 @@ class DeadlineTests(SynchronousTestCase):
             self.failureResultOf(outcome, TooLate)
         self.assert_quiet()
 
-    def test_the_first_one_goes(self) -> None:
-        """Those behind it lose no time and gain none."""
+    def test_cancelling_the_first_waiter_keeps_later_deadlines(self) -> None:
         first, second = self.start(2)
         first.cancel()
         self.failureResultOf(first, CancelledError)
@@ -194,8 +184,7 @@ class DeadlineTests(SynchronousTestCase):
         self.failureResultOf(second, TooLate)
         self.assert_quiet()
 
-    def test_one_more_when_the_time_is_over(self) -> None:
-        """Who begins to wait because another one's time is over has all of his own."""
+    def test_waiter_added_during_a_timeout_gets_the_full_time(self) -> None:
         again: list[Deferred] = []
         first, second = self.start(2)
         first.addErrback(lambda _: again.append(self.wait(self.pending)))
@@ -210,8 +199,8 @@ class DeadlineTests(SynchronousTestCase):
         self.failureResultOf(again[0], TooLate)
         self.assert_quiet()
 
-    def test_all_at_once(self) -> None:
-        """Those whose time ends together hear it together, also if one ends another."""
+    def test_waiters_with_the_same_deadline_time_out_together(self) -> None:
+        """They do so even if one of them cancels another."""
         outcomes = [self.wait(Deferred(self.cancelled.append)) for _ in range(3)]
         outcomes[0].addErrback(lambda _: outcomes[1].cancel())
         self.clock.advance(10)

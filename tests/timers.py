@@ -14,8 +14,8 @@ def assert_quiet(clock: Clock) -> None:
     """
     Check that no timer is left on a clock.
 
-    The timer of a :class:`~hraftd.common.timeouts.TimeoutQueue` without waiting
-    requests may be: it is kept for the next request, and ends by itself.
+    The timer of an empty :class:`~hraftd.common.timeouts.TimeoutQueue` is allowed,
+    because it is kept for the next request and expires by itself.
     """
     for call in clock.getDelayedCalls():
         deadline = getattr(call.func, "__self__", None)
