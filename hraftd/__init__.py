@@ -1,5 +1,5 @@
 """
-Raft on Twisted: a replicated key-value store, and Raft to learn from.
+Raft on Twisted: a replicated key-value store, written to teach Raft.
 
 PYTEST_DONT_REWRITE: this package has a pytest plugin, so without the marker pytest
 would warn every program that imports hraftd before it calls ``pytest.main``.

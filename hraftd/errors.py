@@ -35,7 +35,7 @@ class LeadershipLost(Exception):
 
 class Overloaded(Exception):
     """
-    A request cannot be accepted for now. Nothing was proposed.
+    A request cannot be accepted right now. Nothing was proposed.
 
     Usually memory or disk space is short, or a member's version is too old for the
     request.
@@ -52,7 +52,7 @@ class Stopped(Exception):
 
 
 class DiskStalled(Exception):
-    """The server declines a request because its disk is hung."""
+    """The server rejected a request because its disk is hung."""
 
 
 class WrongCluster(Exception):
@@ -60,7 +60,7 @@ class WrongCluster(Exception):
 
 
 class UnreachableServer(Exception):
-    """No server with this id responds at this address."""
+    """No server with the given id responds at the given address."""
 
 
 class OutdatedServer(Exception):
@@ -68,19 +68,19 @@ class OutdatedServer(Exception):
 
 
 class NoSuchServer(Exception):
-    """No member has this id."""
+    """No cluster member has the given id."""
 
 
 class TransferFailed(Exception):
-    """The requested server did not take over the leadership."""
+    """The target of a leadership transfer did not become the leader."""
 
 
 class LeaderUnreachable(Exception):
-    """There is no connection to the leader, so it was not asked. Nothing was done."""
+    """The request was not sent, because there is no connection to the leader."""
 
 
 class NoResponse(Exception):
-    """The leader was sent a request and did not answer. It may have carried it out."""
+    """The leader did not respond to a request, but may have carried it out."""
 
 
 class SnapshotImpossible(Exception):

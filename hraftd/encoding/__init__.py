@@ -1,1 +1,1 @@
-"""How entries and values become bytes, on disk and on the wire."""
+"""The binary encodings of entries and values, on disk and on the wire."""

@@ -8,9 +8,9 @@ kinds are letters and a configuration is JSON, so that people can read the log w
 a snapshot, and on the wire. Packed entries begin with a format byte, which changes if
 the layout does.
 
-A peer may send, and a damaged disk may return, any bytes at all. The functions here
-never execute what they read, and raise :class:`CodecError` forevery malformed input.
-They do not look into commands, which belong to the state machine
+A peer may send, and a damaged disk may return, arbitrary bytes. The functions here
+never execute what they read, and raise :class:`CodecError` for any malformed input.
+They do not parse commands, which belong to the state machine
 (:mod:`hraftd.kv.commands`).
 """
 
@@ -95,11 +95,13 @@ def decode_payload(data: bytes) -> Payload:
         return decode_configuration(data[1:])
     if kind == _NO_OP:
         if len(data) != 1:
-            raise CodecError(f"{len(data) - 1} bytes follow a no-op, which has none")
+            raise CodecError(
+                f"a no-op entry has {len(data) - 1} unexpected trailing bytes"
+            )
         return NoOp()
     if not kind:
         raise CodecError("the payload is empty")
-    raise CodecError(f"the payload is of a kind this version does not know: {kind!r}")
+    raise CodecError(f"unknown payload kind {kind!r}")
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
@@ -121,7 +123,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
     try:
         return msgspec.json.encode(_Document(members))
     except UnicodeEncodeError as error:
-        raise CodecError("a member's name or address is not Unicode text") from error
+        raise CodecError("a member's name or address is not valid Unicode") from error
 
 
 def decode_configuration(text: bytes) -> Configuration:
@@ -129,7 +131,7 @@ def decode_configuration(text: bytes) -> Configuration:
     try:
         members = msgspec.json.decode(text, type=_Document).servers
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CodecError(f"the configuration cannot be read: {error}") from error
+        raise CodecError(f"invalid configuration: {error}") from error
     configuration = Configuration(
         tuple(
             Server(member.id, member.raft, member.http, member.suffrage)
@@ -139,16 +141,16 @@ def decode_configuration(text: bytes) -> Configuration:
     # Each configuration has exactly one encoding. So this also rejects a repeated key,
     # a different order, and anything else that the JSON parser tolerates.
     if encode_configuration(configuration) != text:
-        raise CodecError("the configuration is not in its canonical form")
+        raise CodecError("the configuration is not in canonical form")
     return configuration
 
 
 def pack_entries(entries: Sequence[Entry]) -> bytes:
     """
-    Return consecutive entries as one string of bytes.
+    Serialise consecutive entries into a single byte string.
 
-    It does not hold their indexes: the receiver knows the first one from
-    ``prev_log_index`` of AppendEntries.
+    The indexes are not included: the receiver derives them from the ``prev_log_index``
+    of AppendEntries.
 
     :raises CodecError: if the entries are not consecutive, or one cannot be encoded.
     """
@@ -156,9 +158,9 @@ def pack_entries(entries: Sequence[Entry]) -> bytes:
     first_index = entries[0].index if entries else 0
     for index, entry in enumerate(entries, first_index):
         if entry.index != index:
-            raise CodecError(f"expected entry {index}, not entry {entry.index}")
+            raise CodecError(f"expected entry {index}, got entry {entry.index}")
         if not 0 < entry.term <= _LARGEST:
-            raise CodecError(f"entry {index} has the impossible term {entry.term}")
+            raise CodecError(f"entry {index} has an invalid term: {entry.term}")
         kind, body = _COMMAND, entry.payload
         if not isinstance(body, bytes):
             encoded = encode_payload(body)
@@ -166,7 +168,7 @@ def pack_entries(entries: Sequence[Entry]) -> bytes:
         # Kind and body are separate parts, so that a large command is copied only once.
         length = len(body) + 1
         if length > _LONGEST:
-            raise CodecError(f"a payload of {length} bytes is too long to be packed")
+            raise CodecError(f"a payload of {length} bytes is too large to encode")
         parts += (_HEADER.pack(entry.term, length), kind, body)
     return b"".join(parts)
 
@@ -180,12 +182,12 @@ def unpack_entries(data: bytes, first_index: int) -> tuple[Entry, ...]:
     """
     if data[:1] != _FORMAT_BYTE:
         if not data:
-            raise CodecError("the packed entries lack their format byte")
+            raise CodecError("the encoded entries are missing their format byte")
         raise CodecError(
-            f"the entries are packed in format {data[0]}, this version reads {FORMAT}"
+            f"unsupported entry format {data[0]}; expected format {FORMAT}"
         )
     if first_index < 1:
-        raise CodecError(f"no entry can have the index {first_index}")
+        raise CodecError(f"invalid entry index {first_index}: must be at least 1")
     entries: list[Entry] = []
     add = entries.append
     unpack = _HEADER.unpack_from
@@ -196,18 +198,18 @@ def unpack_entries(data: bytes, first_index: int) -> tuple[Entry, ...]:
     while position < end:
         body = position + header_size
         if body > end:
-            raise CodecError(f"the packed entries are truncated before entry {index}")
+            raise CodecError(f"the data is truncated in the header of entry {index}")
         term, length = unpack(data, position)
         position = body + length
         if position > end:
-            raise CodecError(f"the packed entries are truncated within entry {index}")
+            raise CodecError(f"the data is truncated in the payload of entry {index}")
         if not 0 < term <= _LARGEST:
-            raise CodecError(f"entry {index} has the impossible term {term}")
+            raise CodecError(f"entry {index} has an invalid term: {term}")
         if length and data[body] == _COMMAND[0]:
             add(Entry(index, term, data[body + 1 : position]))
         else:
             add(Entry(index, term, decode_payload(data[body:position])))
         index += 1
     if index - 1 > _LARGEST:
-        raise CodecError(f"no entry can have the index {index - 1}")
+        raise CodecError(f"entry index {index - 1} is too large")
     return tuple(entries)

@@ -1,8 +1,8 @@
 """
 The limit on how deeply JSON from users may be nested.
 
-Where Python's parser gives up depends on its version and on the size of the stack, so
-hraftd checks a limit of its own first.
+The depth at which Python's parser fails depends on the Python version and the stack
+size, so hraftd enforces its own limit first.
 """
 
 import re

@@ -1,5 +1,5 @@
 """
-The encoding of plain values, which a state machine returns as commands' results.
+The encoding of *plain* (JSON-compatible) values, used for command results.
 
 A plain value is anything that JSON can express: a string, a number, a boolean,
 ``None``, or a list or object of plain values. Servers send each other results with
@@ -48,10 +48,10 @@ _ERRORS = "surrogatepass"
 
 def encode_value(value: object) -> bytes:
     """
-    Return the encoding of a plain value.
+    Encode a JSON-compatible value as bytes.
 
-    :raises CodecError: if the value is not plain, is nested more than :data:`MAX_DEPTH`
-        deep, or contains a whole number of more than 64 bits.
+    :raises CodecError: if the value is not JSON-compatible, is nested more than
+        :data:`MAX_DEPTH` levels deep, or contains an integer of more than 64 bits.
     """
     parts: list[bytes] = []
     try:
@@ -63,7 +63,7 @@ def encode_value(value: object) -> bytes:
 
 def _write(value: object, parts: list[bytes], depth: int) -> None:
     if depth < 0:
-        raise CodecError(f"the value is nested more than {MAX_DEPTH} deep")
+        raise CodecError(f"the value is nested more than {MAX_DEPTH} levels deep")
     match value:
         case None:
             parts.append(b"n")
@@ -84,17 +84,17 @@ def _write(value: object, parts: list[bytes], depth: int) -> None:
             parts += (b"o", _COUNT.pack(len(value)))
             for name, one in value.items():
                 if not isinstance(name, str):
-                    raise CodecError(f"the name {name!r} in an object is not a string")
+                    raise CodecError(f"the object key {name!r} is not a string")
                 encoded = name.encode("utf-8", _ERRORS)
                 parts += (_COUNT.pack(len(encoded)), encoded)
                 _write(one, parts, depth - 1)
         case _:
-            raise CodecError(f"a {type(value).__name__} is not a plain value")
+            raise CodecError(f"cannot encode a value of type {type(value).__name__}")
 
 
 def decode_value(data: bytes) -> PlainValue:
     """
-    Decode a plain value; the inverse of :func:`encode_value`.
+    Decode a JSON-compatible value; the inverse of :func:`encode_value`.
 
     A tuple that was encoded is returned as a list.
 
@@ -105,15 +105,15 @@ def decode_value(data: bytes) -> PlainValue:
     except struct.error as error:
         raise CodecError("the value is truncated") from error
     except UnicodeDecodeError as error:
-        raise CodecError("a string in the value is not UTF-8") from error
+        raise CodecError("a string in the value is not valid UTF-8") from error
     if end != len(data):
-        raise CodecError(f"{len(data) - end} bytes follow the value")
+        raise CodecError(f"{len(data) - end} unexpected bytes after the value")
     return value
 
 
 def _read(data: bytes, position: int, depth: int) -> tuple[PlainValue, int]:
     if depth < 0:
-        raise CodecError(f"the value is nested more than {MAX_DEPTH} deep")
+        raise CodecError(f"the value is nested more than {MAX_DEPTH} levels deep")
     kind = data[position : position + 1]
     position += 1
     match kind:
@@ -145,14 +145,14 @@ def _read(data: bytes, position: int, depth: int) -> tuple[PlainValue, int]:
                 name, position = _read_text(data, position)
                 if name in members:
                     raise CodecError(
-                        f"the name {name[:99]!r} appears twice in an object"
+                        f"the key {name[:99]!r} appears twice in an object"
                     )
                 members[name], position = _read(data, position, depth - 1)
             return members, position
         case b"":
             raise CodecError("the value is truncated")
         case _:
-            raise CodecError(f"this version does not know the kind of value {kind!r}")
+            raise CodecError(f"unknown value type {kind!r}")
 
 
 def _read_text(data: bytes, position: int) -> tuple[str, int]:
@@ -160,5 +160,5 @@ def _read_text(data: bytes, position: int) -> tuple[str, int]:
     start = position + _COUNT.size
     end = start + length
     if end > len(data):
-        raise CodecError("the value is truncated in a string")
+        raise CodecError("a string in the value is truncated")
     return data[start:end].decode("utf-8", _ERRORS), end

@@ -53,8 +53,8 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
     """
     Apply a batch, and return the result of each write.
 
-    Only the result of a retry is a ``RecordedResult``. Any other write has the entry's
-    index.
+    Only a retried write returns a ``RecordedResult``. All other writes take effect at
+    the index of the batch's entry.
     """
     tokens, look_up = contents.tokens, contents.records.get
     record_prefix = encode_index(index)

@@ -201,7 +201,7 @@ def all_at_once(steps: Generator[None, None, _T]) -> _T:
 
 
 def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
-    """Return the time and the token, if present, and the offset of the write."""
+    """Return a command's timestamp and token, if any, and its inner write's offset."""
     now: int | None = None
     token: str | None = None
     position = 0
@@ -215,7 +215,7 @@ def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
 
 def may_have_parts(command: bytes, count: int) -> bool:
     """
-    Return whether a command may have at least ``count`` parts (:func:`parts_of`).
+    Whether a command may have ``count`` or more keys, operations or conditions.
 
     The check is cheap. It is exact for a :class:`Set`; for a transaction it considers
     only the length in bytes.
@@ -278,7 +278,7 @@ def version_of(command: bytes) -> int:
 
 
 def _kind_of(command: bytes) -> bytes:
-    """Return the letter of the command inside the envelopes; this never fails."""
+    """Return a command's type letter, ignoring any timestamp or token; never raises."""
     kind, position = command[:1], 0
     if kind == _STAMP:
         kind, position = command[STAMP_BYTES : STAMP_BYTES + 1], STAMP_BYTES
@@ -299,7 +299,7 @@ def needs_stamp(command: bytes) -> bool:
 
 
 def stamped(command: bytes, now: int) -> bytes:
-    """Return an encoded command with this time, if :func:`needs_stamp`."""
+    """Set the timestamp of an encoded command, if it needs one."""
     if not needs_stamp(command):
         return command
     time = _MILLISECONDS.pack(now)
@@ -326,7 +326,7 @@ def encode_command(command: Command) -> bytes:
             return b"".join(_in_lines(command))
         return _encode(command)
     except UnicodeEncodeError as error:
-        raise CodecError("a key or value is not Unicode text") from error
+        raise CodecError("a key or value is not valid Unicode") from error
     except struct.error as error:
         raise CodecError("a key, a value or a number is too large") from error
 
@@ -362,7 +362,7 @@ def _suits_lines(command: Command) -> TypeGuard[Set]:
 
 
 def _in_lines(command: Set) -> Iterator[bytes]:
-    """Yield form P, or form S if a key or value contains a newline."""
+    """Encode a ``Set`` as lines (``P``), or as ``S`` if its text contains a newline."""
     # Each part is preceded by a newline.
     columns: tuple[list[bytes], list[bytes]] = ([], [])
     for some in _slices(command.pairs):
@@ -380,7 +380,7 @@ def _in_lines(command: Set) -> Iterator[bytes]:
 
 
 def _encode(command: Command | Operation) -> bytes:
-    """Encode a command in any form except P."""
+    """Encode a command without using the line-based ``P`` format."""
     match command:
         # The patterns do not capture fields, because that is slow.
         case Set():
@@ -505,7 +505,7 @@ def _encode_milliseconds(number: int, least: int = 0) -> bytes:
 
 def _check_milliseconds(number: int, least: int) -> None:
     if not least <= number <= MAX_MILLISECONDS:
-        raise CodecError(f"{number} milliseconds is out of range")
+        raise CodecError(f"a time of {number} milliseconds is out of range")
 
 
 def _check_token(token: str) -> None:
@@ -532,11 +532,11 @@ def decode_command(data: bytes) -> Command:
     except struct.error as error:
         raise CodecError("the command is truncated") from error
     except UnicodeDecodeError as error:
-        raise CodecError("a key or value of the command is not UTF-8") from error
+        raise CodecError("a key or value in the command is not valid UTF-8") from error
     if end > len(data):
         raise CodecError("the command is truncated")
     if end < len(data):
-        raise CodecError(f"{len(data) - end} bytes follow the command")
+        raise CodecError(f"{len(data) - end} unexpected bytes after the command")
     return command
 
 
@@ -568,7 +568,7 @@ def _read_command(data: bytes) -> tuple[Command, int]:
         prefix, end = _read_text(data, position + 1)
         command = DeletePrefix(prefix)
     elif kind in (_GET, _SET_KEEPING_TTL, _CHANGE_TTL):
-        raise CodecError(f"this version does not know the command {kind!r}")
+        raise CodecError(f"unknown command type {kind!r}")
     else:
         command, end = _read_operation(data, position)
     if token is not None:
@@ -580,7 +580,7 @@ def decode_long(
     data: bytes, position: int, before_value: bytes
 ) -> Generator[None, None, LongSet | Transaction | None]:
     """
-    Decode a write that has many parts, yielding between short steps.
+    Decode a large write incrementally, yielding between short steps.
 
     :param position: where the write begins (:func:`read_envelope`).
     :param before_value: a prefix for each value of a :class:`Set`.
@@ -616,7 +616,7 @@ def _iterate_pairs(
         yield columns
         left -= some
     if position != len(data):
-        raise CodecError("the command's length does not match its pairs")
+        raise CodecError("the command's length does not match its key-value pairs")
 
 
 def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
@@ -625,7 +625,7 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
     middle = start + keys_length
     end = middle + values_length
     if end != len(data):
-        raise CodecError("the command's length does not match its pairs")
+        raise CodecError("the command's length does not match its key-value pairs")
     more_keys, more_values = _lines(data, start, middle), _lines(data, middle, end)
     keys: list[str] = []
     values: list[bytes] = []
@@ -681,7 +681,7 @@ def decode_pairs(data: bytes, before_value: bytes) -> _Columns | None:
 def _read_requirement(data: bytes) -> tuple[RequireVersion, int]:
     (version,) = _COUNT.unpack_from(data, len(_REQUIRE_VERSION))
     if not BATCH_VERSION <= version <= NEWEST_VERSION:
-        raise CodecError(f"this version does not know wire version {version}")
+        raise CodecError(f"unsupported wire version {version}")
     return RequireVersion(version), len(_REQUIRE_VERSION) + _COUNT.size
 
 
@@ -719,7 +719,7 @@ def _read_backup_piece(data: bytes, position: int) -> tuple[BackupPiece, int]:
 def _read_transaction(
     data: bytes, position: int
 ) -> Generator[None, None, tuple[Transaction, int]]:
-    """Read the transaction after its letter, yielding between short steps."""
+    """Decode a transaction's body, yielding between short steps."""
     letter = data[position - 1 : position]
     parts: list[tuple[Any, ...]] = []
     read: Callable[[bytes, int], tuple[object, int]]
@@ -735,7 +735,9 @@ def _read_transaction(
         parts.append(tuple(items))
     transaction = Transaction(*parts)
     if letter != _letter_of(transaction):
-        raise CodecError(f"the operations of the transaction do not fit {letter!r}")
+        raise CodecError(
+            f"the transaction's operations do not match its command type {letter!r}"
+        )
     return transaction, position
 
 
@@ -761,7 +763,7 @@ def _read_operation(data: bytes, position: int) -> tuple[Operation, int]:
         return Expire(key, ttl or None), position
     if not kind:
         raise CodecError("the command is truncated")
-    raise CodecError(f"this version does not know the command {kind!r}")
+    raise CodecError(f"unknown command type {kind!r}")
 
 
 def _read_condition(data: bytes, position: int) -> tuple[Condition, int]:
@@ -769,7 +771,7 @@ def _read_condition(data: bytes, position: int) -> tuple[Condition, int]:
     key, position = _read_text(data, position + 1)
     condition = _CONDITIONS.get(letter)
     if condition is None:
-        raise CodecError(f"this version does not know the condition {letter!r}")
+        raise CodecError(f"unknown condition type {letter!r}")
     if condition is HasValue:
         value, position = _read_text(data, position)
         return HasValue(key, value), position
@@ -780,7 +782,7 @@ def _read_condition(data: bytes, position: int) -> tuple[Condition, int]:
     end = position + count * 8
     if end > len(data):
         # Checked first: a malformed count must not make Python allocate gigabytes.
-        raise CodecError("the command is truncated in the indexes of a condition")
+        raise CodecError("a condition's list of indexes is truncated")
     return condition(key, struct.unpack_from(f">{count}Q", data, position)), end
 
 
@@ -837,5 +839,5 @@ def _read_lines(
         value_lines.decode()
     values = value_lines.split(b"\n")
     if len(keys) != len(values):
-        raise CodecError(f"the command has {len(keys)} keys and {len(values)} values")
+        raise CodecError(f"the command has {len(keys)} keys but {len(values)} values")
     return (keys, [before_value + value for value in values]), end

@@ -60,7 +60,7 @@ _RESULT = _INDEX + DIGEST_BYTES
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True):
-    """What is known about a token: its entry, and its command's digest and result."""
+    """The log index, command digest and result stored for an idempotency token."""
 
     #: The index of the entry that was applied.
     index: int
@@ -79,7 +79,7 @@ def own_token(user: str, token: str) -> str:
 
 
 def digest_of(command: bytes) -> bytes:
-    """Return a digest by which an encoded command is recognised."""
+    """Return a digest that identifies an encoded command."""
     return blake2b(command, digest_size=DIGEST_BYTES).digest()
 
 
@@ -88,7 +88,7 @@ def _index_in(record: bytes) -> int:
 
 
 class IdempotencyTable:
-    """The known tokens. They are added in the order of their indexes."""
+    """The idempotency tokens of applied writes, in log order."""
 
     def __init__(self) -> None:
         #: The chunks, in log order. Tokens are added to the last one.
@@ -115,7 +115,7 @@ class IdempotencyTable:
         return IdempotencyRecord(index, record[_INDEX:_RESULT], record)
 
     def replay(self, token: str, digest: bytes) -> RecordedResult | TokenReused | None:
-        """Return the result for a command's token and digest; ``None`` if it is new."""
+        """Return the result for an already used token; ``None`` if it is new."""
         known = self.find(token)
         if known is None:
             return None
@@ -125,7 +125,7 @@ class IdempotencyTable:
 
     def remember(self, token: str, index: int, digest: bytes, result: bytes) -> None:
         """
-        Add a token that is not known.
+        Record a new idempotency token and the result of its write.
 
         :param index: the index of its entry, not smaller than any earlier one.
         :param digest: the digest of its command (:func:`digest_of`).
@@ -160,11 +160,11 @@ class IdempotencyTable:
 
     def _clear_some(self) -> None:
         """
-        Remove some tokens of dropped chunks from the map.
+        Remove a few evicted tokens from the lookup map.
 
-        This removes more tokens than are added, so the dropped chunks cannot grow. The
-        latest one is cleared first, so that one with many bytes does not have to wait
-        for many small ones.
+        Each call removes more tokens than are added, so evicted tokens cannot pile up.
+        The most recently evicted chunk of tokens is cleared first, so that a large
+        chunk does not have to wait for many small ones.
         """
         cleared = 0
         while self._dropped and cleared < 2 * CHUNK_TOKENS:
@@ -178,7 +178,7 @@ class IdempotencyTable:
     # Snapshots.
 
     def view(self) -> list[Leaf]:
-        """Return the current chunks for a snapshot; later writes do not affect them."""
+        """Return the current tokens, in chunks, unaffected by later writes."""
         *full, filling = self._chunks
         return [*full, dict(filling)]
 
@@ -194,11 +194,11 @@ class IdempotencyTable:
         if not is_token(name):
             raise CodecError(f"the snapshot has an invalid token: {name[:99]!r}")
         if len(record) <= _RESULT:
-            raise CodecError(f"the record of the token {name[:99]!r} is too short")
+            raise CodecError(f"the record for token {name[:99]!r} is truncated")
         index = _index_in(record)
         least = max(self._last, 1) if may_share_index else self._last + 1
         if index < least:
-            raise CodecError(f"the token {name[:99]!r} is not in log order")
+            raise CodecError(f"the token {name[:99]!r} is out of order in the snapshot")
         if self.find(name) is not None:
             raise CodecError(f"the token {name[:99]!r} appears twice")
         # Decoded only to validate it.
@@ -206,5 +206,5 @@ class IdempotencyTable:
         self._add(name, index, record)
 
     def release(self) -> list[Leaf]:
-        """Return all dictionaries with tokens, for the caller to free one by one."""
+        """Return the dictionaries that hold the tokens, to be freed incrementally."""
         return [*self._records.release(), *self._chunks, *self._dropped]

@@ -1,5 +1,5 @@
 """
-Where an application's object meets the state machine (:mod:`hraftd.replicated`).
+Stores the data of an application's replicated object (:mod:`hraftd.replicated`).
 
 The store never runs an application's code. It keeps a *journal* of opaque bytes: a
 checkpoint of the object, and the entries that were committed after it. The application
@@ -32,7 +32,7 @@ _HEAD = Struct(">QQ")
 
 @define(eq=False)
 class Journal:
-    """A checkpoint and the entries after it. A *position* counts entries."""
+    """An application's checkpoint and the entries after it, numbered by *position*."""
 
     #: Set by the first entry; ``None`` in a cluster that stores only keys.
     application: str | None = None
@@ -56,7 +56,7 @@ class Journal:
             self.entries.append(entry.payload)
 
     def compact(self, epoch: int, position: int, checkpoint: list[bytes]) -> None:
-        """Replace the entries before a position, unless the checkpoint is outdated."""
+        """Replace the entries before a position with a checkpoint, unless stale."""
         if epoch == self.epoch and self.start < position <= self.end:
             del self.entries[: position - self.start]
             self.start, self.checkpoint = position, checkpoint
@@ -80,7 +80,7 @@ class Journal:
 
     def load(self, name: bytes, data: bytes) -> None:
         """
-        Add the next of the :meth:`items` from a snapshot.
+        Load the next journal item from a snapshot; see :meth:`items`.
 
         :raises CodecError: if it is malformed or out of order.
         """

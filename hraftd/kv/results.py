@@ -54,7 +54,7 @@ class TransactionResult(msgspec.Struct, frozen=True):
 
 
 class Removed(msgspec.Struct, frozen=True, rename={"keys": "removed"}):
-    """A prefix was deleted."""
+    """The keys with a given prefix were deleted."""
 
     #: How many keys had it.
     keys: int
@@ -78,14 +78,14 @@ class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
 
 
 class TokenReused(msgspec.Struct, frozen=True, rename={"index": "reused"}):
-    """The token belongs to another command, so this one was not applied."""
+    """The command was not applied, because another command has used its token."""
 
     #: The index of the other command's entry.
     index: int
 
 
 class Skipped(msgspec.Struct, frozen=True, rename={"limit": "skipped"}):
-    """A write in a batch was not applied, and needs an entry of its own."""
+    """A write in a batch was not applied, and must be resubmitted on its own."""
 
     #: The limit on the batch's results, in bytes of values, that this write would have
     #: exceeded.
@@ -101,7 +101,7 @@ class PieceStaged(msgspec.Struct, frozen=True):
 
 
 class BackupRejected(msgspec.Struct, frozen=True, rename={"reason": "unusable"}):
-    """A piece of a backup was refused, and the backup dropped. No key has changed."""
+    """A backup was rejected and discarded. No key has changed."""
 
     #: One sentence.
     reason: str
@@ -136,7 +136,7 @@ _FORMS = {
 
 
 def plain(result: Result | list[Result]) -> PlainValue:
-    """Convert a result, or a batch's list of results, to a plain value."""
+    """Convert a result, or a batch's list of results, to a JSON-compatible value."""
     value: PlainValue = msgspec.to_builtins(result)
     return value
 
@@ -161,7 +161,7 @@ def encode_result(result: WriteResult) -> bytes:
 
 def result_of(value: object) -> Result:
     """
-    Convert a plain value back to a result; the inverse of :func:`plain`.
+    Convert a JSON-compatible value to a result; the inverse of :func:`plain`.
 
     :raises CodecError: if the value does not represent a result.
     """
@@ -169,11 +169,11 @@ def result_of(value: object) -> Result:
         return value
     form = _FORMS.get(frozenset(value)) if isinstance(value, dict) else None
     if form is None:
-        raise CodecError("this is not the result of a command")
+        raise CodecError("invalid command result")
     try:
         result: Any = msgspec.convert(value, form)
     except msgspec.ValidationError as error:
-        raise CodecError(f"this is not the result of a command: {error}") from error
+        raise CodecError(f"invalid command result: {error}") from error
     if isinstance(result, RecordedResult):
         return RecordedResult(result.index, write_result_of(result.result))
     found: Result = result
@@ -187,5 +187,5 @@ def write_result_of(value: object) -> WriteResult:
         result is None
         or isinstance(result, bool | TransactionResult | Removed | TooLarge)
     ):
-        raise CodecError("this is not the result of a write")
+        raise CodecError("invalid result for a write")
     return result

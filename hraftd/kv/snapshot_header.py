@@ -29,7 +29,7 @@ _HEADERS = {
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The total counts of a snapshot's items, its clock and its version."""
+    """A snapshot's header: its item counts, cluster clock and wire version."""
 
     keys: int
     tokens: int = 0
@@ -41,7 +41,7 @@ class Header(msgspec.Struct, frozen=True):
 
 
 def encode_header(header: Header) -> bytes:
-    """Return a header in the oldest format that can hold it."""
+    """Encode a header in the oldest format that can represent it."""
     numbers = header.keys, header.tokens, header.deadlines, header.clock
     if header.journal_items:
         return _JOURNAL_HEADER.pack(
@@ -53,7 +53,7 @@ def encode_header(header: Header) -> bytes:
 
 
 def version_of_snapshot(first_piece: bytes) -> int:
-    """Return the oldest wire version whose servers can hold the state in a snapshot."""
+    """Return the minimum wire version that a server needs to load a snapshot."""
     try:
         return read_header(first_piece)[0].version
     except CodecError:
@@ -63,34 +63,34 @@ def version_of_snapshot(first_piece: bytes) -> int:
 
 def read_header(piece: bytes) -> tuple[Header, int]:
     """
-    Return the header in the first piece of a snapshot, and where it ends.
+    Parse the header in a snapshot's first piece; return it and its end offset.
 
     :raises CodecError: if it is malformed, or this version does not support its format.
     """
     if not piece:
-        raise CodecError("the snapshot lacks its format byte")
+        raise CodecError("the snapshot is missing its format byte")
     if piece[0] not in _HEADERS:
         reason = (
-            f"the snapshot has format {piece[0]}, but this version reads {FORMAT} to "
-            f"{JOURNAL_FORMAT}"
+            f"the snapshot has format {piece[0]}, but this version of hraftd supports "
+            f"only formats {FORMAT} to {JOURNAL_FORMAT}"
         )
         if 0 < piece[0] < FORMAT:
             # This format predates the first release, which can still read it.
-            reason += "; start hraftd 0.1.0 and make a backup, which has format 3"
+            reason += "; run hraftd 0.1.0 and make a backup to convert it to format 3"
         raise CodecError(reason)
     try:
         header = Header(*_HEADERS[piece[0]].unpack_from(piece)[1:])
     except struct.error as error:
-        raise CodecError("the snapshot is truncated in its header") from error
+        raise CodecError("the snapshot header is truncated") from error
     if header.clock > MAX_MILLISECONDS:
         raise CodecError(f"the snapshot's clock is out of range: {header.clock}")
     if piece[0] != FORMAT and header.version < BATCH_VERSION:
         raise CodecError(
-            f"a snapshot of format {piece[0]} cannot have version {header.version}"
+            f"wire version {header.version} is invalid for snapshot format {piece[0]}"
         )
     if header.version > NEWEST_VERSION:
         raise CodecError(
-            f"the snapshot needs wire version {header.version}, and this version of "
-            f"hraftd speaks only up to {NEWEST_VERSION}; upgrade it"
+            f"the snapshot needs wire version {header.version}, but this version of "
+            f"hraftd supports only up to {NEWEST_VERSION}; upgrade hraftd"
         )
     return header, _HEADERS[piece[0]].size

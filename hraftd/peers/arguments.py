@@ -32,7 +32,7 @@ class Count(StrictArgument):
     """A term, an index or a version: decimal digits, 0 to ``MAX_COUNT``."""
 
     def fromString(self, inString: bytes) -> int:
-        """Read digits only: no sign, space, underscore or leading zero."""
+        """Parse digits only, with no sign, space, underscore or leading zero."""
         # Check the length first, since converting a very long number is slow.
         if len(inString) > 19 or not inString.isdigit():
             raise ValueError("a number must have 1 to 19 digits")
@@ -62,7 +62,7 @@ class Flag(StrictArgument):
 
 
 class OneOf(StrictArgument):
-    """A member of an enumeration whose values are text."""
+    """An AMP argument that holds a member of a string-valued enumeration."""
 
     def __init__(self, choices: type[Enum]) -> None:
         StrictArgument.__init__(self)
@@ -136,7 +136,7 @@ class DialledAddress(Name):
 
 
 class LongBytes(StrictArgument):
-    """Bytes of any length up to a limit."""
+    """An AMP argument that holds a byte string, up to a maximum length."""
 
     def __init__(self, limit: int = MAX_PACKED) -> None:
         StrictArgument.__init__(self)
@@ -145,7 +145,8 @@ class LongBytes(StrictArgument):
     def fromString(self, inString: bytes) -> bytes:
         if len(inString) > self._limit:
             raise ValueError(
-                f"{len(inString)} bytes exceed the limit of {self._limit} per request"
+                f"{len(inString)} bytes exceeds the limit of {self._limit} bytes per "
+                "request"
             )
         return inString
 

@@ -125,11 +125,11 @@ class BoxStream(Protocol):
                         tcp.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def send(self, written: bytes) -> None:
-        """Send a box: directly if the socket has room, else through the buffer."""
+        """Send a box directly if the socket can take it, otherwise buffer it."""
         send_at_once(self.transport, written)
 
     def dataReceived(self, data: bytes) -> None:
-        """Pass on each complete box, unless reading is paused or has ended."""
+        """Dispatch each complete AMP box, unless reading is paused or has ended."""
         self._unread += data
         while (
             self._unread
@@ -167,7 +167,7 @@ class BoxStream(Protocol):
                 break
             value_end = value_at + (data[key_end] << 8 | data[key_end + 1])
             if overhead + _PAIR_OVERHEAD + value_end > limit:
-                self.drop(f"sent a box of more than {limit} bytes")
+                self.drop(f"sent an AMP box larger than {limit} bytes")
                 break
             if value_end > end:
                 break
@@ -191,7 +191,7 @@ class BoxStream(Protocol):
         self._unread, self._box = b"", {}
 
     def limit_unanswered(self) -> None:
-        """From now on, stop reading while the peer does not read our answers."""
+        """From now on, pause reading while the peer is not reading responses."""
         self._is_producer = True
         self.transport.registerProducer(self, True)
 
@@ -205,7 +205,7 @@ class BoxStream(Protocol):
 
     def asked(self, size: int) -> None:
         """
-        Count an unanswered box, and stop reading if the limit is exceeded.
+        Count a pending request, and pause reading if the size limit is exceeded.
 
         Call this only after the box has been handled. Otherwise a response sent while
         handling it could re-enter the parser.
@@ -215,7 +215,7 @@ class BoxStream(Protocol):
             self._pause_or_resume()
 
     def answered(self, size: int) -> None:
-        """Stop counting a box that has been answered."""
+        """Stop counting a request as pending, now that it has been answered."""
         self._unanswered -= size + QUESTION_COST
         if self._paused:
             self._pause_or_resume()

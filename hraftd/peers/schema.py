@@ -1,5 +1,5 @@
 """
-A faster encoder and decoder for AMP boxes. hraftd would also work with Twisted's.
+A faster, optional replacement for Twisted's AMP box encoder and decoder.
 
 The bytes on the wire are the same. The latency of a write is dominated by Python
 function calls, and Twisted makes about half a dozen for each value in a box, on both
@@ -37,17 +37,17 @@ class StrictArgument(amp.Argument):
         amp.Argument.__init__(self, optional)
 
     def toString(self, inObject: Any) -> bytes:
-        """Return the bytes of a value, or raise a :exc:`ValueError`."""
+        """Encode a value as bytes, or raise :exc:`ValueError`."""
         raise NotImplementedError
 
     def fromString(self, inString: bytes) -> Any:
-        """Return the value of these bytes, or raise a :exc:`ValueError`."""
+        """Decode a value from bytes, or raise :exc:`ValueError`."""
         raise NotImplementedError
 
 
 @define(eq=False)
 class _Field:
-    """An argument or a result of a Command, with its latest value and bytes."""
+    """One field of an AMP Command, with its latest value and encoding cached."""
 
     key: bytes
     written_key: bytes
@@ -86,7 +86,7 @@ class Schema:
         *rest: bytes,
     ) -> None:
         """
-        Describe boxes with these keys.
+        Create a schema for AMP boxes with the given fields.
 
         :param make: builds the object from these attributes, passed as keyword
             arguments.
@@ -106,7 +106,7 @@ class Schema:
         )
 
     def write(self, tag: bytes, thing: object) -> bytes:
-        """Return the bytes of a box, or raise a :exc:`ValueError`."""
+        """Encode an object as an AMP box, or raise :exc:`ValueError`."""
         if self._flat is not None:
             thing = self._flat(thing)
         parts: list[bytes | memoryview]
@@ -131,7 +131,7 @@ class Schema:
 
     def read(self, box: Mapping[bytes, bytes]) -> Any:
         """
-        Return the object that is in a box.
+        Decode an object from an AMP box.
 
         Keys that a later version may have added are ignored.
 
@@ -166,17 +166,17 @@ class Schema:
             parts = [joined.get(key, b"")]
             while (part := joined.pop(b"%b.%d" % (key, len(parts)), None)) is not None:
                 if len(parts[-1]) != MAX_VALUE_LENGTH or not part:
-                    raise ValueError(f"a part of {key.decode()} is too short")
+                    raise ValueError(f"a part of the field {key.decode()} is truncated")
                 parts.append(part)
             if len(parts) > 1:
                 joined[key] = b"".join(parts)
             if any(other.startswith(key + b".") for other in joined):
-                raise ValueError(f"a part of {key.decode()} is missing")
+                raise ValueError(f"a part of the field {key.decode()} is missing")
         return joined
 
 
 def _split_value(key: bytes, string: bytes) -> list[bytes | memoryview]:
-    """Return the bytes of a long value in parts, sorted by key."""
+    """Encode a long value as several AMP key-value pairs, sorted by key."""
     view = memoryview(string)
     offsets = {
         b"%b.%d" % (key, start // MAX_VALUE_LENGTH) if start else key: start
@@ -215,7 +215,7 @@ class PeerCommand(amp.Command):
     answer: ClassVar[Schema]
 
     def __init_subclass__(cls) -> None:
-        """Make the schemas of a new Command."""
+        """Build the request and response schemas for a new Command subclass."""
         head = ASK, COMMAND, cls.commandName
         cls.question = Schema(cls.arguments, cls.request, cls.flat_request, *head)
         cls.answer = Schema(cls.response, cls.outcome, cls.flat_outcome, ANSWER)

@@ -1,10 +1,11 @@
 """
 The Raft algorithm alone: no network, no disk, no clock.
 
-This page explains Raft to programmers who have never met it, then names the modules of
-this package in the order in which to read them, and ends with a program that runs three
-servers. "Raft 5.2" is a section of the paper (Ongaro and Ousterhout, *In Search of an
-Understandable Consensus Algorithm*); "dissertation" is Diego Ongaro's, which says more.
+This page explains Raft to programmers who are new to it, lists the modules of this
+package in reading order, and ends with a program that runs three servers. "Raft 5.2" is
+a section of the paper (Ongaro and Ousterhout, *In Search of an Understandable Consensus
+Algorithm*); "dissertation" refers to Diego Ongaro's dissertation, which goes into more
+detail.
 
 
 What Raft is for

@@ -1,10 +1,10 @@
 """
-The members of a cluster, and the changes that are possible.
+Cluster membership, and the changes that can be made to it.
 
 A :class:`Configuration` lists the members and says which of them vote and how many
-voters are a majority. Its methods return the configuration after a change. When a
-change may start is decided in :mod:`hraftd.raft.leader`. A configuration is an entry of
-the log, so all servers agree on it.
+voters form a majority. Its methods return the configuration after a change.
+:mod:`hraftd.raft.leader` decides when a change may start. A configuration is a log
+entry, so all servers agree on it.
 
 Raft section 6 in the single-server form of dissertation chapter 4.
 """
@@ -128,7 +128,7 @@ class Configuration:
 
     def with_server(self, newcomer: Server) -> Configuration:
         """
-        Return the configuration after a server was added or changed.
+        Return a new configuration in which a server has been added or updated.
 
         A new voter begins as a learner, and so does a nonvoter that is being promoted.
         A member whose address changes keeps its vote. If no new HTTP address is given,
@@ -143,11 +143,11 @@ class Configuration:
                 continue
             if member.raft == newcomer.raft:
                 raise MembershipConflict(
-                    f"the Raft address {newcomer.raft} belongs to {member.id}"
+                    f"the Raft address {newcomer.raft} already belongs to {member.id}"
                 )
             if newcomer.http and member.http == newcomer.http:
                 raise MembershipConflict(
-                    f"the HTTP address {newcomer.http} belongs to {member.id}"
+                    f"the HTTP address {newcomer.http} already belongs to {member.id}"
                 )
         known = self.get(newcomer.id)
         http = newcomer.http or (known.http if known else "")
@@ -176,8 +176,8 @@ class Configuration:
     def _check_others_vote(self, server_id: str) -> None:
         if [server.id for server in self.voters] == [server_id]:
             raise MembershipConflict(
-                f"{server_id} is the only voter, and a cluster needs one; let another "
-                "node join first"
+                f"{server_id} is the only voter, and a cluster needs at least one; "
+                "add another node first"
             )
 
     def with_voter(self, server_id: str) -> Configuration:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 class NotLeader(Exception):
     """
-    Only the leader can do this. Nothing has been done.
+    The operation requires the leader, and was not carried out.
 
     :ivar leader: the leader, if this server knows one.
     """
@@ -24,21 +24,21 @@ class ChangeInProgress(Exception):
     """
     No membership change may start yet.
 
-    Another change is not committed, or the leader has not committed an entry of its own
-    term yet. Nothing has been done; try again soon.
+    Either another change is still uncommitted, or the leader has not yet committed an
+    entry of its own term. Nothing has been done; try again soon.
     """
 
 
 class TransferInProgress(Exception):
     """
-    The leader is handing its leadership over, and accepts nothing in the meantime.
+    The request was rejected because a leadership transfer is in progress.
 
     Nothing has been done. The transfer ends within an election timeout.
     """
 
 
 class CannotTransfer(Exception):
-    """That server cannot be the next leader. The message says why."""
+    """Leadership cannot be transferred to that server. The message says why."""
 
 
 class ProtocolViolation(Exception):

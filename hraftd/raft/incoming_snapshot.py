@@ -42,8 +42,8 @@ class IncomingSnapshot:
         """
         Add the piece at :attr:`next_offset`.
 
-        :raises ProtocolViolation: if it cannot be a piece of that snapshot, or if it is
-            the last one and the content does not have the snapshot's digest.
+        :raises ProtocolViolation: if the piece does not fit this snapshot, or if it is
+            the last piece and the content does not match the snapshot's digest.
         """
         piece = request.piece
         end = piece.offset + len(piece.data)
@@ -53,12 +53,13 @@ class IncomingSnapshot:
             or (end > self.snapshot.size)
         ):
             raise ProtocolViolation(
-                f"{request.leader_id} sent bytes {piece.offset} to {end} of a snapshot "
-                f"of {self.snapshot.size} bytes{' as the last' if request.done else ''}"
+                f"{request.leader_id} sent an invalid piece of a "
+                f"{self.snapshot.size}-byte snapshot: bytes {piece.offset} to "
+                f"{end}{', marked as the last' if request.done else ''}"
             )
         self._received.update(piece.data)
         if self.is_complete and not self._received.matches(self.snapshot):
             raise ProtocolViolation(
-                f"the snapshot at {self.snapshot.last_index} that {request.leader_id} "
-                "sent is not what its digest says"
+                f"the snapshot at index {self.snapshot.last_index} from "
+                f"{request.leader_id} does not match its digest"
             )

@@ -1,9 +1,9 @@
 """
 The properties of figure 3, which must hold for a group of servers at every moment.
 
-There is one function for each property. It looks at the servers as they are now, and
-compares the parts of their logs that all of them have in memory. Checks that need the
-past are in :mod:`hraftd.simulator.checks.observer`.
+There is one function for each property. Each inspects the servers' current state, and
+compares the parts of their logs that all of them have in memory. Checks that need a
+history of earlier states are in :mod:`hraftd.simulator.checks.observer`.
 
 The algorithm does not use this module. Tests and the simulator do, and
 :exc:`InvariantViolated` is raised if a property does not hold.
@@ -49,7 +49,7 @@ def name(entry: Entry) -> str:
 
 def check_group(servers: Sequence[ConsensusModule]) -> None:
     """
-    Check all properties of this module.
+    Check all the safety properties that this module defines.
 
     :raises InvariantViolated: if a property does not hold.
     """
@@ -102,8 +102,8 @@ def leader_completeness(servers: Sequence[ConsensusModule]) -> None:
     """
     Check that the leaders of later terms have all committed entries (Raft 5.4.3).
 
-    :raises InvariantViolated: if a leader lacks what a server of an earlier term
-        knows to be committed.
+    :raises InvariantViolated: if a leader lacks an entry that a server in an earlier
+        term knows to be committed.
     """
     for leader in servers:
         for server in servers:
@@ -123,7 +123,8 @@ def state_machine_safety(servers: Sequence[ConsensusModule]) -> None:
     """
     Check that no two servers apply different entries at the same index (Raft 5.4.3).
 
-    :raises InvariantViolated: if two servers know different entries to be committed.
+    :raises InvariantViolated: if two servers have committed different entries at the
+        same index.
     """
     for one, other in combinations(servers, 2):
         first = max(one.log.memory_index, other.log.memory_index) + 1

@@ -29,7 +29,7 @@ class Lag:
     _marks: deque[tuple[int, int]] = Factory(deque)
 
     def expect(self, index: int, tick: int) -> None:
-        """Record that this was the source's last index at this tick."""
+        """Record the index that a fully up-to-date replica would have at this tick."""
         marks = self._marks
         if marks and (marks[-1][0] == index or len(marks) == MAX_MARKS):
             marks.pop()

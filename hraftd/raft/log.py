@@ -1,5 +1,5 @@
 """
-The replicated log, as far as one server has it in memory.
+One server's in-memory view of the replicated log.
 
 A :class:`Log` knows the terms of the entries and the configurations among them. It
 keeps only the latest entries in memory: those that this server still needs, and some
@@ -46,7 +46,7 @@ def size_of(entry: Entry) -> int:
 
 class Log:
     """
-    Consecutive entries, of which the first may be compacted and others only on disk.
+    A sequence of log entries; the oldest may be compacted, or only on disk.
 
     The term of a compacted entry is unknown, and asking for it raises :exc:`Compacted`.
     A made-up term could match by chance (etcd 76f1249).
@@ -70,7 +70,7 @@ class Log:
 
         :param entries: some may be covered by the snapshot.
         :raises ValueError: if the entries are not consecutive, or if there is a gap
-            between the snapshot and them.
+            between the snapshot and the first entry.
         """
         self._begin(entries, snapshot)
 
@@ -98,13 +98,13 @@ class Log:
         self.append(entries)
         if self.last_index < self.snapshot_index:
             raise ValueError(
-                f"the log ends at {self.last_index}, before its snapshot's last entry "
-                f"{self.snapshot_index}"
+                f"the log ends at index {self.last_index}, before the end of its "
+                f"snapshot at index {self.snapshot_index}"
             )
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry, or of the snapshot if there is none, or 0."""
+        """The term of the last entry; for an empty log, the snapshot's term or 0."""
         return self._terms[-1][1]
 
     def _put_latest_in_force(self) -> None:
@@ -115,7 +115,7 @@ class Log:
         """
         Return the configuration that was in force at an entry.
 
-        :raises Compacted: before the snapshot's index.
+        :raises Compacted: if the index is before the snapshot's last index.
         """
         return self.configurations_since(index)[0]
 
@@ -123,14 +123,14 @@ class Log:
         """
         Return the configuration that was in force at an entry, and all later ones.
 
-        :raises Compacted: before the snapshot's index.
+        :raises Compacted: if the index is before the snapshot's last index.
         """
         since: list[Configuration] = []
         for first, configuration in reversed(self._configurations):
             since.insert(0, configuration)
             if first <= index:
                 return since
-        raise Compacted(f"the configuration at {index} is not known any more")
+        raise Compacted(f"the configuration at index {index} has been compacted")
 
     def term_at(self, index: int) -> int | None:
         """
@@ -150,7 +150,8 @@ class Log:
         position = bisect_right(self._terms, index, key=_first)
         if position == 0:
             raise Compacted(
-                f"entry {index} is gone; the log begins at {self.first_index}"
+                f"entry {index} has been compacted; the log begins at index "
+                f"{self.first_index}"
             )
         return position - 1
 
@@ -166,7 +167,8 @@ class Log:
         """
         Whether a log with that last entry is at least as up-to-date as this one.
 
-        The higher last term wins; if the terms are equal, the longer log (Raft 5.4.1).
+        The log with the higher last term is more up-to-date; if the terms are equal,
+        the longer log is (Raft 5.4.1).
         """
         return (last_log_term, last_log_index) >= (self.last_term, self.last_index)
 
@@ -195,7 +197,7 @@ class Log:
         """
         Return the entries from ``first`` to ``last``, both included, from memory.
 
-        :raises LookupError: if the first is not in memory (any more).
+        :raises LookupError: if the first entry is not in memory.
         """
         if first <= self.memory_index:
             raise LookupError(f"entry {first} is not in memory")
@@ -213,7 +215,7 @@ class Log:
         If there is an entry, at least one is returned, however large it is.
 
         :param last: the last entry to return; ``None`` for the log's last one.
-        :raises LookupError: if the first is not in memory (any more).
+        :raises LookupError: if the first entry is not in memory.
         """
         if last is None:
             last = self.last_index
@@ -225,7 +227,7 @@ class Log:
         return self.between(first, last)
 
     def size_between(self, first: int, last: int) -> int:
-        """Return the size of the entries from ``first`` to ``last``, in memory."""
+        """Return the total size of the in-memory entries from ``first`` to ``last``."""
         return self._bytes_before(last + 1) - self._bytes_before(first)
 
     def _bytes_before(self, index: int) -> int:
@@ -279,7 +281,7 @@ class Log:
 
     def forget(self, index: int, max_entries: int, max_bytes: int) -> None:
         """
-        Remove entries up to that one from memory, oldest first, until the limits hold.
+        Evict entries up to ``index`` from memory, oldest first, to meet the limits.
 
         Entries after ``index`` stay in memory regardless of the limits. The earlier
         entries also stay while they make up less than a sixteenth of the entries in
@@ -301,7 +303,7 @@ class Log:
             self._drop(min(index, self.memory_index + too_many))
 
     def _drop(self, index: int) -> None:
-        """Remove the entries up to that one from memory."""
+        """Remove the entries up to ``index`` from memory."""
         if index > self.memory_index:
             self._start = self._bytes_before(index + 1)
             del self._entries[: index - self.memory_index]
@@ -322,7 +324,7 @@ class Log:
             snapshot.last_index, snapshot.last_term
         ):
             raise ValueError(
-                f"the log does not hold entry {snapshot.last_index} of term "
+                f"the log does not contain entry {snapshot.last_index} with term "
                 f"{snapshot.last_term}"
             )
         self._begin_after(min(first_index, snapshot.last_index))
@@ -351,7 +353,7 @@ class Log:
         self._begin(kept, snapshot)
 
     def _begin_after(self, index: int) -> None:
-        """Forget everything before that entry, and keep only the entry's term."""
+        """Discard everything up to the entry at ``index``, keeping only its term."""
         position = self._run_of(index)
         self._terms[: position + 1] = [(index, self._terms[position][1])]
         self.first_index = index + 1

@@ -1,5 +1,5 @@
 """
-The work that a server has for its driver, and how much of it is done.
+Collects a server's pending work for its driver, and tracks what has been done.
 
 The rules of Raft decide what a server wants to save, send and apply. An :class:`Outbox`
 collects that into a :class:`~hraftd.raft.ready.Ready`, and keeps track of what is on
@@ -82,7 +82,7 @@ class Outbox(ServerState):
 
     def is_durable(self, request: Request, response: Response) -> bool:
         """
-        Whether a response promises only what is on disk already.
+        Whether a response depends only on state that is already on disk.
 
         Such a response need not wait for a save. So a leader whose followers are busy
         writing still gets responses to its heartbeats, and does not step down.
@@ -124,14 +124,14 @@ class Outbox(ServerState):
 
     @property
     def has_committed(self) -> bool:
-        """Whether there are entries to apply that were not handed out yet."""
+        """Whether any committed entries have not been given to the driver yet."""
         return self.handed_out < self.commit_index and (
             self.handed_out < self.stable_index or self._may_apply_unsynced
         )
 
     @property
     def _may_apply_unsynced(self) -> bool:
-        """Whether more entries may be applied that are not on this disk yet."""
+        """Whether more entries may be applied before they are on the local disk."""
         if self.to_restore is not None:
             return False
         synced = min(self.stable_index, self.handed_out)
@@ -166,7 +166,7 @@ class Outbox(ServerState):
         confirmed_reads: tuple[ConfirmedRead, ...],
         servers: tuple[Server, ...],
     ) -> Ready:
-        """Return all work that need not wait, and never return it again."""
+        """Remove and return all the work that the driver can do now."""
         hard_state: HardState | None = None
         entries: tuple[Entry, ...] = ()
         pieces: tuple[Piece, ...] = ()
@@ -205,12 +205,12 @@ class Outbox(ServerState):
 
     def saved(self, ready: Ready) -> None:
         """
-        Record that everything that this Ready asked to save is on disk.
+        Record that the driver has saved everything in this ``Ready`` to disk.
 
         :raises ValueError: if this is not the Ready that is being saved.
         """
         if ready is not self._saving:
-            raise ValueError("this is not the Ready that is being saved")
+            raise ValueError("this Ready is not the one that is currently being saved")
         self._saving = None
         was_applied_first = self.handed_out > self.stable_index
         if ready.hard_state is not None:

@@ -48,13 +48,13 @@ UNDECIDED = ""
 
 
 def node_of(promise: str) -> str:
-    """Return the id of the node that a promise refers to."""
+    """Return the id of the founding node that a bootstrap promise names."""
     return promise.partition("/")[0]
 
 
 def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -> str:
     """
-    Return a node's next promise, or its current promise if nothing changes.
+    Return the founder that a node should promise to follow; it may be unchanged.
 
     :param name: the promise that the node makes to itself if it stands: its id, a slash
         and its random number.
@@ -85,20 +85,20 @@ def advice(founder: str) -> str:
     :param founder: the founder's id.
     """
     return (
-        f"start {founder} again; if its data is lost for good, start it with an empty "
-        f"data directory, or another node with --id {founder} at its address, and with "
-        "the same --expect and --join"
+        f"restart {founder}; if its data is permanently lost, start it with an empty "
+        f"data directory, or start another node at its address with --id {founder}; "
+        "in both cases use the same --expect and --join"
     )
 
 
 class Bootstrap:
-    """One node's part in the agreement."""
+    """One node's part in agreeing on which node starts a new cluster."""
 
     def __init__(
         self, server: RaftServer, me: Server, expected: int, rng: Random
     ) -> None:
         """
-        Start participating, resuming from the promise on disk.
+        Join the bootstrap process, resuming from the choice of founder saved on disk.
 
         :param expected: how many nodes have to take part.
         :param rng: chooses this node's random number.
@@ -111,7 +111,7 @@ class Bootstrap:
 
     async def consider(self, seen: Mapping[str, str]) -> bool:
         """
-        Apply the rules to the other nodes' latest responses.
+        Apply the bootstrap rules to the other nodes' latest responses.
 
         :param seen: as for :func:`next_promise`.
         :return: whether this node has started the cluster.

@@ -1,5 +1,5 @@
 """
-How far away the other servers are, and how a server paces its requests to them.
+Measures round-trip times to the other servers, to pace requests to them.
 
 On a local network, a response arrives faster than the next request can be prepared. It
 then pays to wait for the response and send everything that arrived in the meantime as
@@ -46,7 +46,7 @@ _T = TypeVar("_T")
 
 @define(eq=False)
 class Distances:
-    """The round trips from one server to the others."""
+    """The round-trip times from one server to the others."""
 
     _core: ConsensusModule
     _clock: IReactorTime
@@ -99,7 +99,7 @@ class Distances:
             self.gap = min(seconds / BATCHES_PER_ROUND_TRIP, MAX_GAP_SECONDS)
 
     def _round_trip_of_batches(self) -> float:
-        """Return the round trip to the nearest majority, or to the leader."""
+        """Return the round-trip time to the nearest majority, or to the leader."""
         core, configuration = self._core, self._core.configuration
         if core.led_term is None:
             return self.round_trip(core.leader_id or "") or 0.0

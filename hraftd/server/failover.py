@@ -50,7 +50,7 @@ class Failover:
         """
         Hand over or step down if necessary. Call this at every tick.
 
-        :return: whether the server needs to take a turn as a result.
+        :return: whether the driver has new work to process as a result.
         """
         core = self._core
         if core.led_term is None or self._transfers.current is not None:
@@ -85,7 +85,10 @@ class Failover:
         if not core.configuration.is_majority(healthy):
             return False
         if self._failed_in == core.led_term:
-            self._log.warn("{id} could not hand over and steps down", id=core.server_id)
+            self._log.warn(
+                "{id} failed to transfer leadership and is stepping down",
+                id=core.server_id,
+            )
             core.step_down()
             return True
         successor = max(
@@ -93,8 +96,8 @@ class Failover:
         )
         self._counts.leaderships_given_up += 1
         self._log.warn(
-            "the disk of {id} has not finished a sync for {seconds:.1f} s, so {id} "
-            "hands its leadership over to {successor}",
+            "a disk sync on {id} has been stalled for {seconds:.1f} s, so {id} is "
+            "transferring leadership to {successor}",
             id=core.server_id,
             seconds=core.ticks_saving * TICK,
             successor=successor,
@@ -128,7 +131,8 @@ class Failover:
             return False
         self._counts.leaderships_given_up += 1
         self._log.warn(
-            "heartbeats from {id} reach {stuck} but entries do not, so {id} steps down",
+            "heartbeats from {id} reach {stuck} but log entries do not, so {id} is "
+            "stepping down",
             id=core.server_id,
             stuck=", ".join(sorted(stuck)),
         )

@@ -54,7 +54,7 @@ class ClusterIdentity:
 
     def promise(self, founder: str) -> None:
         """
-        Promise to follow a node into a new cluster.
+        Promise to join the new cluster that the given node will start.
 
         The next save stores the promise, after which the caller must set
         :attr:`promised`.
@@ -77,7 +77,7 @@ class ClusterIdentity:
                 f"{self._server_id} belongs to cluster {self.cluster_id}, not to "
                 f"{cluster_id}"
                 if self.cluster_id
-                else f"{self._server_id} belongs to no cluster and does not expect "
-                f"to join {cluster_id}"
+                else f"{self._server_id} does not belong to a cluster and is not "
+                f"expecting to join {cluster_id}"
             )
         self.belong_to(cluster_id)

@@ -1,5 +1,5 @@
 """
-Lease reads: how a leader knows that it still leads without asking its followers.
+Lease reads: how a leader knows it is still the leader without asking followers.
 
 A server that has heard from its leader refuses to vote for any other server for an
 election timeout (dissertation 4.2.3). So once a majority has responded to a request, no
@@ -48,7 +48,7 @@ LEASE_TICKS = 20
 
 def _check_drift(_: object, attribute: Attribute[float], value: float) -> None:
     if not 0 <= value < inf:
-        raise ValueError(f"{attribute.name} is {value:g}; it must be 0 or more")
+        raise ValueError(f"{attribute.name} must be 0 or greater, got {value:g}")
 
 
 @frozen
@@ -73,7 +73,7 @@ class Lease:
         drift: float,
         honours: Callable[[str], bool],
     ) -> None:
-        """Start without a lease; ``honours`` is ``honours_leases`` of the peers."""
+        """Start without a lease. ``honours`` says whether a peer respects leases."""
         self._core = core
         self._seconds = seconds
         self._honours = honours
@@ -100,7 +100,7 @@ class Lease:
 
     def holds(self) -> bool:
         """
-        Whether it is certain that no other server leads a later term right now.
+        Whether it is certain that no later term has a leader yet.
 
         If so, this server's ``commit_index`` covers everything that is committed.
         """

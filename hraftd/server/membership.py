@@ -1,5 +1,5 @@
 """
-Membership changes that a client waits for.
+Runs the membership changes that clients request, and reports their outcomes.
 
 The algorithm (:mod:`hraftd.raft.leader`) defines what a change is and when it may
 start. This module first checks that the servers involved are reachable, and responds to
@@ -53,7 +53,7 @@ class Change:
         """
         Whether this configuration completes the change.
 
-        If a voter was requested, a learner is not enough.
+        If the server is meant to be a voter, being a learner does not count as done.
         """
         member, wanted = configuration.get(self.server_id), self.wanted
         if member is None or wanted is None:
@@ -83,7 +83,7 @@ def _has_addresses_of(member: Server, wanted: Server) -> bool:
 
 @define(eq=False)
 class MembershipChanges:
-    """The membership changes that clients of one server wait for."""
+    """Tracks the pending membership changes that clients have requested."""
 
     _core: ConsensusModule
     _peers: PeerAddressBook
@@ -156,8 +156,8 @@ class MembershipChanges:
         except UnreachableServer:
             return
         raise MembershipConflict(
-            f"{member.id} is already a member and responds at {member.raft}; stop it "
-            "there before it moves, or choose another id"
+            f"{member.id} is already a member and is still running at {member.raft}; "
+            "stop it before moving it, or choose another id"
         )
 
     def _check_majority(self, server_id: str, after: Configuration) -> None:
@@ -172,8 +172,8 @@ class MembershipChanges:
         if not after.is_majority(after.voter_ids.difference(silent)):
             hint = "" if after.get(server_id) else "; use force to remove it anyway"
             raise MembershipConflict(
-                f"without the vote of {server_id} the cluster would stop; "
-                f"{', '.join(silent)} must be started or removed first{hint}"
+                f"the cluster would lose its majority without {server_id}; start or "
+                f"remove {', '.join(silent)} first{hint}"
             )
 
     async def remove(self, server_id: str, force: bool) -> int:

@@ -110,8 +110,8 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
     LeadershipLost: ErrorMapping(
         b"LEADERSHIP_LOST",
         504,
-        "the leader lost its leadership before this was committed; "
-        "it may or may not happen",
+        "the leader lost its leadership before the request was committed; the "
+        "request may or may not take effect",
     ),
     Overloaded: ErrorMapping(b"OVERLOADED", 503),
     Stopped: ErrorMapping(
@@ -126,13 +126,13 @@ ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
     TransferInProgress: ErrorMapping(
         b"TRANSFER_IN_PROGRESS",
         503,
-        "the leader is handing its leadership over; try again",
+        "a leadership transfer is in progress; try again",
     ),
     LeaderUnreachable: ErrorMapping(
         None, 503, "this node cannot reach a leader at the moment; try again"
     ),
     NoResponse: ErrorMapping(
-        None, 504, "the leader did not answer; it may or may not happen"
+        None, 504, "the leader did not respond; the request may or may not take effect"
     ),
     SnapshotImpossible: ErrorMapping(None, 503),
 }

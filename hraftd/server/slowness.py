@@ -70,7 +70,7 @@ class Problem(Enum):
 
     @property
     def part(self) -> str:
-        """``disk`` or ``link``."""
+        """The affected component: ``disk`` or ``link``."""
         return str(self.value).rpartition("_")[2]
 
 
@@ -143,7 +143,7 @@ class SlowParts:
 
     @property
     def sync_seconds(self) -> float | None:
-        """The duration of a sync on this server's disk, or ``None`` if not slow."""
+        """Seconds per sync on this server's disk, or ``None`` if it is not slow."""
         running = self._core.ticks_saving * TICK
         if (
             len(self._slow_syncs) == SLOW_SYNCS
@@ -187,18 +187,18 @@ class SlowParts:
             yield self._slow_disk(core.server_id, seconds)
 
     def _slow_disk(self, server_id: str, seconds: float) -> SlowPart:
-        message = f"the disk of {server_id} takes {seconds:.2f} s or more for a sync"
+        message = f"disk syncs on {server_id} take at least {seconds:.2f} s"
         return SlowPart(Problem.SLOW_DISK, server_id, seconds, message + self._effect())
 
     def _hung_disk(self, server_id: str, seconds: float) -> SlowPart:
         message = (
-            f"the disk of {server_id} has not finished a sync for {seconds:.0f} s, so "
-            f"{server_id} counts as failed until it does"
+            f"a disk sync on {server_id} has been stalled for {seconds:.0f} s, so "
+            f"{server_id} counts as failed until the sync finishes"
         )
         return SlowPart(Problem.HUNG_DISK, server_id, seconds, message + self._effect())
 
     def _effect(self) -> str:
-        """Return what slow disks mean for clients, which only the leader knows."""
+        """Describe how slow disks affect writes; empty except on the leader."""
         core = self._core
         if core.led_term is None:
             return ""
@@ -211,15 +211,15 @@ class SlowParts:
         if self.sync_seconds is None:
             fast.add(core.server_id)
         if core.configuration.is_majority(fast):
-            return "; writes do not wait for it"
-        return "; writes are delayed, because there is no faster majority"
+            return "; writes are not delayed"
+        return "; writes are delayed, because the faster nodes do not form a majority"
 
     # Other members and links.
 
     def _member(
         self, leader: Leader, server_id: str, backlog: _Backlog | None
     ) -> Iterator[SlowPart]:
-        """Yield what is slow about a follower, given its backlog at the last poll."""
+        """Yield a follower's disk and link problems, given its previous backlog."""
         core, progress = self._core, leader.progress[server_id]
         if server_id in self._declined:
             first, _ = self._declined[server_id]
@@ -253,9 +253,9 @@ class SlowParts:
                 Problem.BLOCKED_LINK,
                 server_id,
                 lag,
-                f"{server_id} answers the heartbeats of {me} but is {lag:.0f} s behind "
-                "and confirms no entries; the link between them is very slow, or drops "
-                "large packets (check its MTU)",
+                f"{server_id} responds to heartbeats from {me} but is {lag:.0f} s "
+                "behind and is not acknowledging entries; the link between them is "
+                "very slow, or drops large packets (check its MTU)",
             )
         rate = f" at {received / elapsed / 1000:,.0f} kB/s" if received else ""
         return SlowPart(
@@ -301,9 +301,9 @@ class SlowParts:
                 Problem.ONE_WAY_LINK,
                 leader.id,
                 seconds,
-                f"{core.server_id} hears the leader {leader.id} but cannot connect to "
-                f"its Raft port at {leader.raft}, so forwarded writes and reads fail "
-                "here; check for a firewall",
+                f"{core.server_id} receives messages from the leader {leader.id} but "
+                f"cannot connect to its Raft port at {leader.raft}, so it cannot "
+                "forward writes or reads; check for a firewall",
             )
 
     # Logging.
@@ -330,9 +330,10 @@ class SlowParts:
         while core.rolled_back:
             server_id, index = core.rolled_back.popitem()
             self._log.warn(
-                "{id} has lost entries that it had confirmed up to {index}; was its "
-                "data directory restored from an old copy? It will get them again, and "
-                "does not count for fault tolerance until it has caught up",
+                "{id} has lost entries that it had acknowledged, up to index "
+                "{index}; was its data directory restored from an old copy? The "
+                "entries will be resent, and the node does not count towards fault "
+                "tolerance until it has caught up",
                 id=server_id,
                 index=index,
             )

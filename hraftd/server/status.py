@@ -130,7 +130,7 @@ def seconds_of(ticks: int | None) -> float | None:
 
 
 def role_of(core: ConsensusModule) -> str:
-    """Return a server's role, as :class:`Status` names it."""
+    """Return a server's role, in the form used by :class:`Status`."""
     return _role_and_description(core)[0]
 
 
@@ -166,7 +166,7 @@ def _role_and_description(core: ConsensusModule) -> tuple[str, str]:
 
 
 def member_role(core: ConsensusModule, server: Server) -> str:
-    """Return a member's role, as :class:`MemberStatus` names it."""
+    """Return a member's role, in the form used by :class:`MemberStatus`."""
     if server.id == core.leader_id:
         return "leader"
     return "follower" if server.is_voter else str(server.suffrage.value)
@@ -208,7 +208,8 @@ class StatusLog:
                 counts.leader_changes += 1
             if not is_new_term and self._lost_majority():
                 self._log.warn(
-                    "{id} steps down: no majority has answered for {seconds:g} s",
+                    "{id} is stepping down: it has not heard from a majority for "
+                    "{seconds:g} s",
                     id=core.server_id,
                     seconds=core.timing.election_timeout * TICK,
                 )
@@ -256,11 +257,11 @@ class StatusLog:
             tolerated, f"{tolerated} more failures"
         )
         if silent:
-            line = "without an answer from {who} the cluster tolerates {failures}"
+            line = "with {who} not responding, the cluster tolerates {failures}"
         elif behind:
-            line = "until {who} has caught up the cluster tolerates {failures}"
+            line = "until {who} has caught up, the cluster tolerates {failures}"
         else:
-            line = "with the voters {who} the cluster tolerates {failures}"
+            line = "with the voters {who}, the cluster tolerates {failures}"
         self._log.emit(
             LogLevel.warn if (silent or behind) and not tolerated else LogLevel.info,
             line,
@@ -270,7 +271,7 @@ class StatusLog:
 
     def configured(self, index: int, configuration: Configuration) -> None:
         """
-        Log a warning if a committed configuration no longer names this server.
+        Log a warning if a committed configuration no longer includes this server.
 
         :param index: the index of its entry.
         """
@@ -296,7 +297,7 @@ def silent_voters(core: ConsensusModule) -> list[str]:
     """
     Return the ids of the voters that have not answered within an election timeout.
 
-    :raises NotLeader: if this server does not lead.
+    :raises NotLeader: if this server is not the leader.
     """
     leader = core.check_leader()
     return [
@@ -310,7 +311,7 @@ def lagging_voters(core: ConsensusModule) -> list[str]:
     """
     Return the ids of the voters that respond but have been behind for too long.
 
-    :raises NotLeader: if this server does not lead.
+    :raises NotLeader: if this server is not the leader.
     """
     leader = core.check_leader()
 
@@ -324,13 +325,13 @@ def lagging_voters(core: ConsensusModule) -> list[str]:
 
 def failures_tolerated(core: ConsensusModule) -> int | None:
     """
-    Return how many more voters, in the worst case, may fail with a majority left.
+    Return how many more voters can fail, at worst, without losing the majority.
 
     Only voters that answer and keep up with the log count.
 
-    :return: ``None`` if this server does not lead. A new leader also returns ``None``
-        until each voter has either responded in its term or been silent for an election
-        timeout.
+    :return: ``None`` if this server is not the leader. A new leader also returns
+        ``None`` until each voter has either responded in its term or been silent for an
+        election timeout.
     """
     if core.led_term is None:
         return None
@@ -369,7 +370,7 @@ class Durations:
         self.total += seconds
 
     def record_instant(self, count: int) -> None:
-        """Add this many durations of about zero."""
+        """Record ``count`` durations of approximately zero."""
         self.counts[0] += count
 
     def cumulated(self) -> list[tuple[float, int]]:
@@ -384,7 +385,7 @@ class Durations:
 
 @define
 class ServerStats:
-    """What one server has done since it started."""
+    """A server's counters and timings since it started."""
 
     #: Terms in which it was a candidate, and terms that it has led.
     elections_started: int = 0

@@ -1,5 +1,5 @@
 """
-Leadership transfers that a client waits for.
+Runs the leadership transfers that clients request, and reports their outcomes.
 
 Dissertation 3.10.
 """
@@ -32,7 +32,7 @@ class _Transfer:
 
 @define(eq=False)
 class Transfers:
-    """The leadership transfer of one server."""
+    """Tracks the leadership transfer in progress on a server, if any."""
 
     _core: ConsensusModule
     #: The transfer in progress, until the next leader is known; otherwise ``None``.
@@ -52,16 +52,21 @@ class Transfers:
         if server_id is None:
             server_id = leader.successor
         if server_id is None:
-            raise CannotTransfer("no other voter is responding, so none can take over")
+            raise CannotTransfer(
+                "cannot transfer leadership: no other voter is responding"
+            )
         if core.configuration.get(server_id) is None:
             raise NoSuchServer(f"no member of this cluster is called {server_id}")
         if server_id in leader.progress and not leader.has_contact(server_id):
-            raise TransferFailed(f"{server_id} does not answer and cannot take over")
+            raise TransferFailed(
+                f"cannot transfer leadership to {server_id}: it is not responding"
+            )
         if self.current is not None:
             # The algorithm has ended the previous transfer, but its outcome is not
             # reported until the next turn.
             raise TransferInProgress(
-                f"leadership is being handed over to {self.current.to}; try again"
+                f"leadership is already being transferred to {self.current.to}; try "
+                "again"
             )
         core.transfer_leadership(server_id)
         answer: Deferred[int] = Deferred()
@@ -82,12 +87,15 @@ class Transfers:
         elif core.leader_id is None:
             # That server may still be elected.
             transfer.answer.errback(
-                LeadershipLost(f"{transfer.to} was told to lead; no leader is known")
+                LeadershipLost(
+                    f"{transfer.to} was asked to take over, but no new leader is "
+                    "known yet"
+                )
             )
         else:
             transfer.answer.errback(
                 TransferFailed(
-                    f"{transfer.to} did not take over; {core.leader_id} leads"
+                    f"{transfer.to} did not take over; the leader is {core.leader_id}"
                 )
             )
 

@@ -1,5 +1,5 @@
 """
-Moves votes from unresponsive members to responsive ones.
+Demotes unresponsive voters, and promotes responsive members in their place.
 
 A voter that is permanently gone still counts towards the size of a majority. So adding
 voters alongside it would make the cluster depend on more servers than before.
@@ -52,8 +52,8 @@ SHORTEST_SILENCE = 1.0
 def _check_seconds(_: object, attribute: Attribute[float], value: float) -> None:
     if value != 0 and not value >= SHORTEST_SILENCE:
         raise ValueError(
-            f"{attribute.name} is {value:g}; it must be 0 (never), or at least "
-            f"{SHORTEST_SILENCE:g} second"
+            f"{attribute.name} must be 0 (never) or at least {SHORTEST_SILENCE:g} "
+            f"second, got {value:g}"
         )
 
 
@@ -71,7 +71,7 @@ class VotePolicy:
 
 
 class VoterManager:
-    """Demotes and removes unresponsive members while this server leads."""
+    """Demotes and removes unresponsive members while this server is the leader."""
 
     _log = Logger()
 
@@ -102,7 +102,7 @@ class VoterManager:
         """
         Start a membership change if one is due.
 
-        :return: whether the server needs to take a turn as a result.
+        :return: whether the driver has new work to process as a result.
         """
         if self._core.led_term is None:
             return False
@@ -116,7 +116,7 @@ class VoterManager:
     def _silent(
         self, leader: Leader, members: tuple[Server, ...], seconds: float
     ) -> Server | None:
-        """Return the member that has been silent the longest, if long enough."""
+        """Return the longest-silent member, if it has been silent for ``seconds``."""
         last_contact = {
             member.id: leader.progress[member.id].last_contact
             for member in members
@@ -140,8 +140,8 @@ class VoterManager:
         self._core.take_vote(dead.id)
         self._counts.votes_taken += 1
         self._log.warn(
-            "{id} has not answered for {seconds:g} s and loses its vote; it can vote "
-            "again when it is back",
+            "{id} has not responded for {seconds:g} s and loses its vote; it can "
+            "vote again when it is back",
             id=dead.id,
             seconds=self._policy.dead_after,
         )
@@ -149,9 +149,9 @@ class VoterManager:
 
     def waiting(self) -> dict[str, str]:
         """
-        Map each waiting member's id to the silent voter whose vote it is waiting for.
+        Map each learner awaiting promotion to the unresponsive voter it will replace.
 
-        :return: an empty dictionary unless this server leads.
+        :return: an empty dictionary unless this server is the leader.
         """
         core = self._core
         if core.led_term is None or core.may_add_voter():
@@ -165,7 +165,7 @@ class VoterManager:
         return {member.id: silent[0].id for member in waiting}
 
     def _waiting(self, leader: Leader) -> list[Server]:
-        """Return the learners that answer and have caught up, but have no vote yet."""
+        """Return the learners that are responsive and caught up, but not yet voters."""
         return [
             member
             for member in self._learners
@@ -188,8 +188,8 @@ class VoterManager:
         self._core.remove_server(gone.id)
         self._counts.members_forgotten += 1
         self._log.warn(
-            "{id} has no vote and has not answered for {seconds:g} s: the leader "
-            "removes it from the cluster",
+            "{id} has no vote and has not responded for {seconds:g} s, so the leader "
+            "is removing it from the cluster",
             id=gone.id,
             seconds=self._policy.forget_after,
         )

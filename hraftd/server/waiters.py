@@ -1,4 +1,4 @@
-"""Callers that wait for the same thing: a save, a snapshot, a round of heartbeats."""
+"""Tracks callers waiting for an event, such as a save, snapshot or heartbeat round."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
 
     def add(self, key: _Key) -> Deferred[_Answer]:
         """
-        Return a Deferred that fires when this key is answered.
+        Return a Deferred that fires when :meth:`answer` matches this key.
 
         It fails immediately with :exc:`~hraftd.errors.Overloaded` if too many callers
         are waiting.

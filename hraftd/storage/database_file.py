@@ -1,5 +1,5 @@
 """
-The file of a node's database: created, locked, and checked for damage.
+Creates and locks a node's database file, and checks it for damage.
 
 This module decides whether the file can be trusted, and what the operator is told if
 not. What is read and written is decided in :mod:`hraftd.storage.database`.
@@ -13,9 +13,9 @@ incomplete file with the final name is damaged, never new, and a server cannot m
 lost vote for a vote that it never cast.
 
 *Durability* comes from a write-ahead log with ``synchronous=FULL``: a transaction is on
-the disk when its statement returns. SQLite syncs the directory only for a new ``-wal``
-file, and ignores a failure of that. This module syncs it for the database, and the
-directory above it for the data directory.
+disk when its statement returns. SQLite syncs the directory only for a new ``-wal``
+file, and ignores any error in doing so. This module therefore syncs the data directory
+after creating the database, and the parent directory after creating the data directory.
 
 *Only one connection at a time can have the file open.* In SQLite's exclusive locking
 mode, a connection holds the lock until it is closed, even against other connections in
@@ -79,7 +79,7 @@ class DatabaseFile:
     """A node's SQLite file, which refuses all use after its first failure."""
 
     def __init__(self, data_dir: Path, node_id: str) -> None:
-        """Remember the directory and its owner, without touching the disk."""
+        """Store the data directory and node id, without touching the disk."""
         self._directory = data_dir.absolute()
         self._node_id = node_id
         #: The path of the database, also for messages.
@@ -94,9 +94,9 @@ class DatabaseFile:
 
     def open(self) -> sqlite3.Connection:
         """
-        Lock the database, or create it, and return a connection.
+        Open and lock the database, creating it if needed; return the connection.
 
-        The caller passes what this raises to :meth:`explain_refusal`.
+        The caller should pass any exception to :meth:`explain_refusal`.
         """
         if not self._exists():
             self._create()
@@ -106,7 +106,7 @@ class DatabaseFile:
 
     def close(self) -> None:
         """
-        Move the write-ahead log into the database, and close and unlock it.
+        Checkpoint the write-ahead log, then close and unlock the database.
 
         Does nothing if the database is not open.
         """
@@ -119,7 +119,7 @@ class DatabaseFile:
                 connection.close()
 
     def wal_size(self) -> int:
-        """Return the bytes that the write-ahead log takes on the disk."""
+        """Return the size of the write-ahead log on disk, in bytes."""
         return self._wal_path.stat().st_size if exists(self._wal_path) else 0
 
     def check_usable(self) -> None:
@@ -137,7 +137,7 @@ class DatabaseFile:
     @contextmanager
     def reading(self) -> Iterator[sqlite3.Connection]:
         """
-        Lend the connection for reading.
+        Provide the connection for reading, as a context manager.
 
         If reading fails or finds damage, all further calls are refused.
         """
@@ -155,7 +155,7 @@ class DatabaseFile:
 
     def read_meta(self, connection: sqlite3.Connection) -> Meta:
         """
-        Check the whole file with SQLite, and that it belongs to this node.
+        Verify the file's integrity and its owning node, and return its metadata.
 
         :raises StorageError: if it belongs to another node, or has another format.
         :raises Damage: if SQLite or :func:`~hraftd.storage.tables.read_meta` finds
@@ -169,19 +169,20 @@ class DatabaseFile:
         except UnknownFormat as error:
             [version] = error.args
             raise StorageError(
-                f"{self.path} has format version {version}, but this hraftd reads "
-                f"only {FORMAT}; {_remedy(version)}, or use another directory"
+                f"{self.path} has format version {version}, but this version of "
+                f"hraftd supports only format {FORMAT}; {_remedy(version)}, or use "
+                "another directory"
             ) from error
         if meta.node_id != self._node_id:
             raise StorageError(
-                f"{self.path} belongs to the node {meta.node_id}, not to "
-                f"{self._node_id}; start it under that id, or use another directory"
+                f"{self.path} belongs to node {meta.node_id}, not to {self._node_id}; "
+                "start the node with that id, or use another directory"
             )
         return meta
 
     def empty_wal(self, connection: sqlite3.Connection) -> None:
         """
-        Move all of the write-ahead log into the database, and leave it empty.
+        Checkpoint the whole write-ahead log into the database, and empty it.
 
         After this, nothing is written over a torn tail, so its frames cannot be
         mistaken for those of a later transaction. The directory entry of the empty
@@ -195,10 +196,11 @@ class DatabaseFile:
 
     def _remove_mark(self) -> None:
         """
-        Remove the mark, so that it stays removed even after a power cut.
+        Durably delete the marker file that records how much of the WAL is synced.
 
-        This is necessary before the write-ahead log is emptied. Otherwise an old mark
-        could reappear, and refer to a page that has since been replaced.
+        This is necessary before the write-ahead log is emptied. Otherwise an old marker
+        could reappear after a power cut, and refer to a page that has since been
+        replaced.
         """
         if self._may_be_marked:
             self._mark.remove()
@@ -257,12 +259,12 @@ class DatabaseFile:
         except FileNotFoundError:
             if exists(self._wal_path):
                 raise Damage(
-                    f"it is missing, while {self._wal_path.name} is there"
+                    f"the file is missing, but {self._wal_path.name} exists"
                 ) from None
             return False
         if size == 0:
             # SQLite would treat it as a new database, and delete the -wal file.
-            raise Damage("it is empty")
+            raise Damage("the file is empty")
         return True
 
     def _create(self) -> None:
@@ -305,18 +307,16 @@ class DatabaseFile:
             and self._mark.is_all_there_is(synced)
             and not self._mark.is_in_database(synced)
         ):
-            raise Damage(
-                f"{self._wal_path.name} is missing or not the one that was written"
-            )
+            raise Damage(f"{self._wal_path.name} is missing or has been replaced")
 
     def explain_refusal(self, error: Exception) -> StorageError:
-        """Return an error that says why the database is refused, and what to do."""
+        """Return an error that explains why opening failed, and what to do."""
         if error_code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
             return self._in_use()
         if error_code(error) == sqlite3.SQLITE_FULL:
             return StorageError(
-                f"{self.path} cannot be opened while its disk is full; the node can "
-                "start once there is free space"
+                f"{self.path} cannot be opened because the disk is full; free some "
+                "space, then start the node again"
             )
         return self._damaged(error) or StorageError(
             f"{self.path} cannot be opened for reading and writing: {error}"
@@ -324,17 +324,17 @@ class DatabaseFile:
 
     def _explain_failure(self, error: Exception, verb: str) -> StorageError:
         return StorageError(
-            f"{self.path} could not be {verb} ({error}); the node will not write to "
-            "it again until it is restarted; check the disk first"
+            f"{self.path} could not be {verb} ({error}); the node has stopped writing "
+            "to it; check the disk, then restart the node"
         )
 
     def _damaged(self, error: Exception) -> StorageError | None:
         if not isinstance(error, Damage) and error_code(error) not in _DAMAGED:
             return None
         return StorageError(
-            f"{self.path} is damaged ({error}); put back an intact copy of what "
-            f"the node last wrote, or remove {self._directory} and let the node "
-            "rejoin as a new member, after removing it from the cluster"
+            f"{self.path} is damaged ({error}); restore an intact copy that includes "
+            "the node's latest writes, or remove the node from the cluster, delete "
+            f"{self._directory} and let the node rejoin as a new member"
         )
 
     def _in_use(self) -> StorageError:
@@ -342,12 +342,12 @@ class DatabaseFile:
 
 
 def _remedy(version: object) -> str:
-    """Return what to do with a database of another format version."""
+    """Return advice for a database that has an unsupported format version."""
     if isinstance(version, int) and 0 < version < FORMAT:
         # The database predates the first release, which can still upgrade it at
         # startup.
-        return "start hraftd 0.1.0 once, which upgrades it"
-    return "start the hraftd that wrote it"
+        return "run hraftd 0.1.0 once to upgrade it"
+    return "run the version of hraftd that wrote it"
 
 
 # Connections and directories.
@@ -397,7 +397,7 @@ def connect(file: Path) -> sqlite3.Connection:
 
 def is_in_use(file: Path) -> bool:
     """
-    Whether another connection, of any process, has the database locked.
+    Whether another connection, in any process, has the database locked.
 
     Changes nothing: with a read-only connection, SQLite does not move the write-ahead
     log into the database when it is closed.
@@ -443,8 +443,8 @@ def error_code(error: Exception) -> int:
     """
     Return SQLite's primary error code, the lowest byte of the extended code.
 
-    For errors that the :mod:`sqlite3` module raises itself, such as text that is not
-    UTF-8, that is ``SQLITE_ERROR``; for errors of other kinds, ``SQLITE_OK``.
+    The result is ``SQLITE_ERROR`` for errors that the :mod:`sqlite3` module raises
+    itself, such as invalid UTF-8, and ``SQLITE_OK`` for errors unrelated to SQLite.
     """
     if not isinstance(error, sqlite3.Error):
         return sqlite3.SQLITE_OK
@@ -465,7 +465,7 @@ def make_directory(directory: Path) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in a directory durable, on systems that can do that."""
+    """Sync a directory's entries to disk, if the platform supports it."""
     if os.name == "nt":
         return
     try:

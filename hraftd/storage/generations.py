@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @frozen
 class StoredSnapshot:
-    """A complete snapshot, and the generation of its pieces."""
+    """A complete snapshot, and the generation number that identifies its pieces."""
 
     generation: int
     snapshot: Snapshot
@@ -35,7 +35,7 @@ class StoredSnapshot:
 
 @frozen
 class Incomplete:
-    """The pieces so far of a snapshot that is being received or taken."""
+    """A partial snapshot that is still being received or written."""
 
     generation: int
     content: SnapshotDigest
@@ -43,7 +43,7 @@ class Incomplete:
 
 class Generations:
     """
-    The generations in a storage.
+    Tracks which stored snapshots are current, incomplete or obsolete.
 
     A method that raises :exc:`ValueError` has changed nothing, unless it says
     otherwise. A method that succeeds changes this object before the storage writes.
@@ -108,7 +108,7 @@ class Generations:
 
     def compact(self, snapshot: Snapshot, term: int | None) -> StoredSnapshot:
         """
-        Make the snapshot that this server has taken the current one.
+        Make the locally taken snapshot the current snapshot.
 
         :param term: the term of the log entry at the snapshot's last index; ``None`` if
             the log does not have it.
@@ -122,7 +122,7 @@ class Generations:
                 term = self.latest.snapshot.last_term
             if term != snapshot.last_term:
                 raise ValueError(
-                    f"entry {snapshot.last_index} of the log has term {term}, but "
+                    f"entry {snapshot.last_index} has term {term} in the log, but "
                     f"term {snapshot.last_term} in the snapshot"
                 )
             stored = self._complete(taken, snapshot)
@@ -134,7 +134,7 @@ class Generations:
 
     def _extended(self, before: Incomplete | None, piece: Piece) -> Incomplete:
         """
-        Return an incomplete snapshot with one more piece.
+        Return the incomplete snapshot extended by one piece.
 
         :param before: the snapshot so far. A piece at offset 0 begins another one,
             with a new generation.
@@ -142,7 +142,8 @@ class Generations:
         size = 0 if before is None else before.content.size
         if not piece.data or piece.offset not in (0, size):
             raise ValueError(
-                f"the piece at {piece.offset} is empty or does not follow {size} bytes"
+                f"invalid snapshot piece at offset {piece.offset}: expected a "
+                f"non-empty piece at offset {size}"
             )
         if before is None or piece.offset == 0:
             self._last += 1
@@ -155,7 +156,7 @@ class Generations:
         self, incomplete: Incomplete | None, snapshot: Snapshot
     ) -> StoredSnapshot:
         """
-        Return the snapshot with the generation of its pieces.
+        Verify a finished snapshot, and pair it with its generation number.
 
         The Raft core has already checked the digest of a received snapshot. The storage
         checks it again because it is about to delete the log, and must be sure that it
@@ -163,13 +164,13 @@ class Generations:
         """
         if snapshot.last_index < self.snapshot_index:
             raise ValueError(
-                f"a snapshot up to {snapshot.last_index} cannot take the place of one "
-                f"up to {self.snapshot_index}"
+                f"a snapshot at index {snapshot.last_index} cannot replace the "
+                f"snapshot at index {self.snapshot_index}"
             )
         if incomplete is None or not incomplete.content.matches(snapshot):
             raise ValueError(
-                "the pieces written are not those of the snapshot up to "
-                f"{snapshot.last_index}, which has {snapshot.size} bytes"
+                "the pieces written do not match the snapshot at index "
+                f"{snapshot.last_index} ({snapshot.size} bytes)"
             )
         return StoredSnapshot(incomplete.generation, snapshot)
 

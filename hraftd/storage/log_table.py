@@ -1,5 +1,5 @@
 """
-The table ``log``: the entries after the snapshot, and some before its end.
+The ``log`` table: all entries after the snapshot, plus a few that it covers.
 
 A row holds entries that were saved together, provided that they have the same term and
 are not too large. It has the index of the first entry, their term, their concatenated
@@ -7,10 +7,10 @@ payloads (:mod:`hraftd.encoding.entries`), and a checksum. If there are several 
 ``sizes`` is a JSON list of the payloads' lengths. When the log is cut in the middle of
 a row, the part that remains is written as a new row.
 
-Without a snapshot the log begins with entry 1. With one it begins at the latest with
-the entry after the snapshot; earlier entries are kept for slow followers. Every read
-checks what it finds: a gap, entries that do not fit the snapshot, and a wrong checksum
-raise :class:`~hraftd.storage.tables.Damage`.
+Without a snapshot, the log begins with entry 1. With a snapshot, it begins no later
+than the first entry after the snapshot; earlier entries are kept for slow followers.
+Every read validates its data: a gap, a wrong checksum or entries that are inconsistent
+with the snapshot raise :class:`~hraftd.storage.tables.Damage`.
 
 *Each query is written so that SQLite needs only one step for it*, and returns one row.
 Between two steps the disk's thread releases the interpreter lock, and while the reactor
@@ -130,12 +130,12 @@ def check_entries(
     first_index = entries[0].index
     if not snapshot_index < first_index <= last_index + 1:
         raise ValueError(
-            f"entry {first_index} does not follow a log that ends at {last_index}, "
-            f"after a snapshot up to {snapshot_index}"
+            f"cannot write entry {first_index}: the log ends at index {last_index} "
+            f"and the snapshot ends at index {snapshot_index}"
         )
     for index, entry in enumerate(entries, first_index):
         if entry.index != index:
-            raise ValueError(f"expected entry {index}, not entry {entry.index}")
+            raise ValueError(f"expected entry {index}, got entry {entry.index}")
 
 
 def read_log(
@@ -145,8 +145,8 @@ def read_log(
     Return all entries in the log.
 
     :param snapshot: the current snapshot, if there is one.
-    :raises Damage: if an entry is missing or corrupt, or if the entries do not fit the
-        snapshot. The database then refuses to open.
+    :raises Damage: if an entry is missing or corrupt, or if the entries are
+        inconsistent with the snapshot. The database then refuses to open.
     """
     entries: list[Entry] = []
     last_index = 0 if snapshot is None else snapshot.last_index
@@ -167,8 +167,8 @@ def read_log(
             entry = entries[last_index - entries[0].index]
             if entry.term != snapshot.last_term:
                 raise Damage(
-                    f"entry {last_index} of its log has term {entry.term}, but "
-                    f"term {snapshot.last_term} in its snapshot"
+                    f"entry {last_index} has term {entry.term} in the log, but term "
+                    f"{snapshot.last_term} in the snapshot"
                 )
     return tuple(entries)
 
@@ -177,7 +177,7 @@ def read_entries(
     connection: sqlite3.Connection, first_index: int, last_index: int, max_bytes: int
 ) -> tuple[Entry, ...]:
     """
-    Return entries from ``first_index`` up to ``last_index``, which the log must have.
+    Return the entries from ``first_index`` to ``last_index``, which must exist.
 
     :param max_bytes: the limit for their payloads. The first entry is returned
         regardless.
@@ -210,14 +210,14 @@ def read_entries(
 def _read_rows(
     connection: sqlite3.Connection, first: int, last: int
 ) -> Iterator[Entry]:
-    """Yield all entries of the rows whose first index is ``first`` to ``last``."""
+    """Yield the entries in all rows that start between ``first`` and ``last``."""
     [(text,)] = connection.execute(_ROWS_AS_TEXT, (first, last)).fetchall()
     for line in text.split("\n"):
         try:
             index, term, crc, payload, sizes = line.split(" ", 4)
             row = int(index), int(term), bytes.fromhex(payload), int(crc)
         except ValueError as error:
-            raise Damage(f"the checksum of entry {first} is wrong") from error
+            raise Damage(f"log entry {first} has an invalid checksum") from error
         yield from _entries(*row, sizes or None)
 
 
@@ -226,7 +226,7 @@ def _entries(
 ) -> Iterator[Entry]:
     """Yield the entries of a row. Damage may have left columns of any type."""
     if not is_intact(crc, first_index, term, payload, sizes):
-        raise Damage(f"the checksum of entry {first_index} is wrong")
+        raise Damage(f"log entry {first_index} has an invalid checksum")
     start = 0
     lengths = json.loads(sizes) if sizes else [len(payload)]
     for index, end in enumerate(accumulate(lengths), first_index):
@@ -238,7 +238,7 @@ def _entries(
 
 
 def _missing(index: int) -> Damage:
-    return Damage(f"entry {index} of its log is missing")
+    return Damage(f"log entry {index} is missing")
 
 
 def read_term(connection: sqlite3.Connection, index: int) -> int | None:
@@ -261,7 +261,7 @@ def first_to_keep(
     trailing_bytes: int,
 ) -> int:
     """
-    Return the first index that the log keeps when a snapshot replaces its beginning.
+    Return the first log index to keep after compaction.
 
     :param last_index: the snapshot's last index.
     :param trailing_entries: how many entries up to that index may be kept.
@@ -290,7 +290,7 @@ def first_to_keep(
 def truncate_log(
     connection: sqlite3.Connection, first_index: int
 ) -> Iterator[Statement]:
-    """Yield statements that delete all entries from an index on."""
+    """Yield statements that delete the entry at an index and all later entries."""
     kept, _ = _split_row(connection, first_index)
     first_row = kept[0].index if kept else first_index
     yield 'DELETE FROM log WHERE "index" >= ?', (first_row,)
@@ -299,7 +299,7 @@ def truncate_log(
 
 def end_of_some(connection: sqlite3.Connection, first_index: int) -> int:
     """
-    Return how far a single transaction may delete discarded entries.
+    Return where the next batch of compacted entries to delete ends.
 
     :param first_index: the first entry to keep, which is returned if there are only a
         few entries to delete.

@@ -1,7 +1,8 @@
 """
-A storage in memory, for ``--inmem`` and for tests.
+In-memory storage, for ``--inmem`` and for tests.
 
-It refuses the same mistakes as :class:`hraftd.storage.sqlite_storage.SqliteStorage`.
+It rejects the same invalid calls as
+:class:`hraftd.storage.sqlite_storage.SqliteStorage`.
 """
 
 from __future__ import annotations
@@ -30,14 +31,14 @@ _P = ParamSpec("_P")
 def _returns_deferred(
     method: Callable[Concatenate[MemoryStorage, _P], _T],
 ) -> Callable[Concatenate[MemoryStorage, _P], Deferred[_T]]:
-    """Wrap a method so that it returns a Deferred, which fails if closed."""
+    """Make a method return a Deferred, which fails if the storage is closed."""
 
     @wraps(method)
     def wrapper(
         self: MemoryStorage, /, *args: _P.args, **kwargs: _P.kwargs
     ) -> Deferred[_T]:
         if not self.is_loaded:
-            return fail(StorageError("this storage in memory is closed"))
+            return fail(StorageError("the in-memory storage is closed"))
         return maybeDeferred(method, self, *args, **kwargs)
 
     return wrapper
@@ -155,9 +156,9 @@ class MemoryStorage:
     def read_piece(self, snapshot: Snapshot, offset: int) -> bytes:
         latest = self._snapshots.latest
         if latest is None or latest.snapshot != snapshot:
-            raise LookupError(f"there is no snapshot up to {snapshot.last_index}")
+            raise LookupError(f"there is no snapshot at index {snapshot.last_index}")
         if (latest.generation, offset) not in self._pieces:
-            raise LookupError(f"no piece of the snapshot begins at {offset}")
+            raise LookupError(f"the snapshot has no piece at offset {offset}")
         return self._pieces[latest.generation, offset]
 
     @_returns_deferred
@@ -169,7 +170,7 @@ class MemoryStorage:
                 break
             entries.append(entry)
         if not entries or entries[0].index != first:
-            raise LookupError(f"there is no entry {first}")
+            raise LookupError(f"entry {first} is not in the log")
         return entries
 
     def close(self) -> Deferred[None]:

@@ -40,7 +40,7 @@ _OVERHEAD = 64
 
 @frozen
 class DatabaseSpace:
-    """What the database adds to the free space of its file system, in bytes."""
+    """The database's disk usage in bytes, used to work out the usable space."""
 
     #: Free pages, which new data fills before the file grows.
     reusable: int = 0
@@ -54,9 +54,9 @@ class DatabaseSpace:
 
 class Reserve:
     """
-    The file that holds the reserve.
+    A file that reserves disk space for use when the disk fills up.
 
-    :ivar problem: why the latest poll could not make a reserve; otherwise ``None``.
+    :ivar problem: why the latest poll failed to reserve space; otherwise ``None``.
     """
 
     def __init__(self, file: Path) -> None:
@@ -73,7 +73,7 @@ class Reserve:
             return None
 
     def open(self) -> None:
-        """Release the reserve if the node may need the space to start."""
+        """Release the reserved space if the node may need it to start."""
         with suppress(OSError):
             if self.size and not self._is_allocated():
                 # Version 0.3.0 did not check that the space was really allocated.
@@ -84,7 +84,7 @@ class Reserve:
 
     def poll(self, database_space: Callable[[], DatabaseSpace]) -> int | None:
         """
-        Release the reserve if the disk is full, or reclaim it if there is space.
+        Release the reserved space if the disk is full, or reserve it again if not.
 
         :return: ``None`` if the node can accept writes. Otherwise the disk is full, and
             this is the number of bytes available for deletes and a snapshot.
@@ -105,16 +105,16 @@ class Reserve:
             else None
         )
         if not size and available is None and self._can_allocate:
-            self.problem = "the disk has too little free space"
+            self.problem = "not enough free disk space"
         return available
 
     def _measure(self) -> tuple[int, int]:
-        """Return how many bytes are free, and how many the reserve should have."""
+        """Return the free disk space and the target size of the reserve, in bytes."""
         disk = shutil.disk_usage(self._file.parent)
         return disk.free, min(_BYTES, disk.total // 8)
 
     def _is_allocated(self) -> bool:
-        """Return whether the file takes space; on ZFS, ``fallocate`` takes none."""
+        """Whether the file really occupies disk space, which it does not on ZFS."""
         found = self._file.stat()
         blocks: int = getattr(found, "st_blocks", 0)
         return blocks * 512 >= found.st_size // 2
@@ -129,9 +129,9 @@ class Reserve:
             if self.size and self._is_allocated():
                 return
             self._can_allocate = False
-            self.problem = "this file system cannot set space aside"
+            self.problem = "this file system does not support reserving space"
         except OSError as error:
-            self.problem = f"{self._file} cannot be allocated ({error.strerror})"
+            self.problem = f"failed to allocate {self._file} ({error.strerror})"
         with suppress(FileNotFoundError):
             if is_new:
                 self._file.unlink()
@@ -142,7 +142,7 @@ class Reserve:
 def _available_if_full(
     free: int, target_size: int, database: DatabaseSpace
 ) -> int | None:
-    """Return the result of :meth:`Reserve.poll` once the reserve is released."""
+    """Return the usable bytes if the disk still counts as full, else ``None``."""
     # The space that the write-ahead log and a growing database have to share.
     headroom = free + min(database.wal, _WAL_BYTES) - database.pending
     # A snapshot must leave more space than writes need, or it could keep the disk full

@@ -1,5 +1,5 @@
 """
-The tables ``snapshot`` and ``snapshot_piece``, which hold the snapshot.
+The ``snapshot`` and ``snapshot_piece`` tables, which hold the snapshot.
 
 A snapshot's content is stored in pieces, the rows of ``snapshot_piece``, each with the
 snapshot's generation (:mod:`hraftd.storage.generations`). The single row of
@@ -8,8 +8,7 @@ updating that row switches to another snapshot.
 
 Obsolete pieces are deleted a few megabytes at a time.
 
-Every read raises :class:`~hraftd.storage.tables.Damage` if something is missing, or not
-as hraftd wrote it.
+Every read raises :class:`~hraftd.storage.tables.Damage` if data is missing or corrupt.
 """
 
 from __future__ import annotations
@@ -64,9 +63,9 @@ def read_snapshot(connection: sqlite3.Connection) -> StoredSnapshot | None:
     try:
         configuration = decode_payload(payload)
     except CodecError as error:
-        raise Damage(f"in its table snapshot, {error}") from error
+        raise Damage(f"invalid data in the snapshot table: {error}") from error
     if not isinstance(configuration, Configuration):
-        raise Damage("its table snapshot holds no configuration")
+        raise Damage("the snapshot table has no cluster configuration")
     return StoredSnapshot(
         generation, Snapshot(last_index, last_term, configuration, size, digest)
     )
@@ -96,7 +95,7 @@ def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None
         raise _missing(expected)
     if expected > stored.snapshot.size:
         raise Damage(
-            f"its snapshot has {expected} bytes instead of {stored.snapshot.size}"
+            f"the snapshot has {expected} bytes instead of {stored.snapshot.size}"
         )
 
 
@@ -112,7 +111,7 @@ def read_piece(
         return None
     [(crc, data)] = rows
     if not is_intact(crc, generation, offset, data):
-        raise Damage(f"the checksum of the piece at {offset} of its snapshot is wrong")
+        raise Damage(f"the snapshot piece at offset {offset} has an invalid checksum")
     piece: bytes = data
     return piece
 
@@ -129,11 +128,11 @@ def read_pieces(
         content.update(data)
         yield data
     if not content.matches(stored.snapshot):
-        raise Damage("the pieces of its snapshot belong to a different snapshot")
+        raise Damage("the stored pieces belong to a different snapshot")
 
 
 def read_generations(connection: sqlite3.Connection) -> list[int]:
-    """Return all generations that have pieces in the database."""
+    """Return the generation numbers of all stored snapshots, even partial ones."""
     rows = connection.execute(
         "SELECT DISTINCT generation FROM snapshot_piece"
     ).fetchall()
@@ -142,9 +141,9 @@ def read_generations(connection: sqlite3.Connection) -> list[int]:
 
 def delete_pieces(generation: int) -> Statement:
     """
-    Return the statement that deletes the first few megabytes of a generation.
+    Return the SQL that deletes the first few megabytes of an obsolete snapshot.
 
-    It changes no row once all pieces are deleted.
+    The statement affects no rows once all of the snapshot's pieces are deleted.
     """
     return (
         'DELETE FROM snapshot_piece WHERE generation = ?1 AND "offset" < '
@@ -154,4 +153,4 @@ def delete_pieces(generation: int) -> Statement:
 
 
 def _missing(offset: int) -> Damage:
-    return Damage(f"the piece at {offset} of its snapshot is missing")
+    return Damage(f"the snapshot piece at offset {offset} is missing")

@@ -61,7 +61,7 @@ def _on_thread(
         if self._is_closed:
             return fail(StorageError(f"{self._database.file} is closed"))
         if not self._is_loaded:
-            raise RuntimeError("a storage must be loaded before it is used")
+            raise RuntimeError("the storage must be loaded before it is used")
         self._has_jobs = True
         work = partial(method, self._database, *args, **kwargs)
         return self._thread.run(work, is_urgent=is_urgent)
@@ -84,10 +84,11 @@ class SqliteStorage:
         self, data_dir: Path, node_id: str, reactor: IReactorFromThreads
     ) -> None:
         """
-        Remember the directory and its owner; :meth:`load` opens it.
+        Store the data directory and node id; :meth:`load` opens the database.
 
         :param data_dir: created with mode 0700 if it is missing.
-        :param node_id: the owner. The directory of another node is refused.
+        :param node_id: this node's id. A directory that belongs to another node is
+            rejected.
         :param reactor: the reactor whose thread calls this object and receives the
             results.
         """
@@ -109,7 +110,7 @@ class SqliteStorage:
         """
         if self._is_loaded or self._is_closed:
             raise RuntimeError(
-                "a storage can be loaded only once, and not after closing"
+                "the storage can be loaded only once, and not after it has been closed"
             )
         stored = self._database.open()
         self._is_loaded = True
@@ -122,7 +123,10 @@ class SqliteStorage:
         remaining = iter(pieces)
         while True:
             if self._has_jobs:
-                raise RuntimeError("the pieces must be read before any other call")
+                raise RuntimeError(
+                    "the snapshot pieces must be read before any other storage "
+                    "method is called"
+                )
             piece = next(remaining, None)
             if piece is None:
                 return
@@ -140,12 +144,12 @@ class SqliteStorage:
 
     @property
     def reserve(self) -> int | None:
-        """The bytes reserved on the disk; ``None`` if there never was a reserve."""
+        """The bytes of disk space reserved; ``None`` if space was never reserved."""
         return self._database.reserve.size
 
     @property
     def reserve_problem(self) -> str | None:
-        """Why the latest ``check_free_space`` could not make a reserve, if it tried."""
+        """Why the latest ``check_free_space`` failed to reserve space, if it did."""
         return self._database.reserve.problem
 
     def close(self) -> Deferred[None]:

@@ -1,5 +1,5 @@
 """
-All tables in a node's database, their checksums, and the code for the small tables.
+The database schema, its checksums, and access to the single-row tables.
 
 Three tables have one row each: ``meta`` (format version, node, cluster), ``hard_state``
 (term and vote) and ``snapshot`` (:mod:`hraftd.storage.snapshot_tables`, which also
@@ -78,11 +78,11 @@ _TWO_NUMBERS = Struct(">qq")
 
 
 class Damage(Exception):
-    """The database is not as hraftd wrote it. The message says what is wrong."""
+    """The database is corrupt. The message says what is wrong."""
 
 
 class UnknownFormat(Exception):
-    """Another version of hraftd created the tables; the argument is their format."""
+    """The database has an unsupported format version, given as the argument."""
 
 
 class Meta(msgspec.Struct, frozen=True):
@@ -96,7 +96,7 @@ class Meta(msgspec.Struct, frozen=True):
 
 
 def checksum(*columns: object) -> int:
-    """Return the CRC-32 of a few short columns, in the form of a JSON array."""
+    """Return the CRC-32 of a few short columns, serialised as a JSON array."""
     # repr handles short blobs, and any type that damage gives to a column: the checksum
     # is then wrong, but can still be computed.
     return crc32(json.dumps(columns, default=repr).encode())
@@ -105,13 +105,13 @@ def checksum(*columns: object) -> int:
 def bytes_checksum(
     first: int, second: int, data: bytes | bytearray, text: str | None = None
 ) -> int:
-    """Return the CRC-32 of two numbers, with 8 bytes each, then data and text."""
+    """Return the CRC-32 of two 8-byte numbers followed by the data and the text."""
     crc = crc32(data, crc32(_TWO_NUMBERS.pack(first, second)))
     return crc32(text.encode(), crc) if text else crc
 
 
 def is_intact(crc: object, *columns: Any) -> bool:
-    """Whether ``crc`` is the :func:`bytes_checksum` of columns of any type."""
+    """Whether ``crc`` matches the columns, which may have any type if corrupt."""
     try:
         return bytes_checksum(*columns) == crc
     except (TypeError, AttributeError, struct.error):
@@ -154,35 +154,35 @@ def read_row(connection: sqlite3.Connection, table: str) -> tuple[Any, ...]:
     """
     Return the only row of a table, without its checksum.
 
-    :raises Damage: if the row is missing or not as hraftd wrote it.
+    :raises Damage: if the row is missing or corrupt.
     """
     rows = connection.execute(f"SELECT * FROM {table}").fetchall()
     if len(rows) != 1:
-        raise Damage(f"its table {table} has {len(rows)} rows instead of 1")
+        raise Damage(f"the {table} table has {len(rows)} rows instead of 1")
     *columns, crc = rows[0]
     if checksum(*columns) != crc:
-        raise Damage(f"the checksum of its table {table} is wrong")
+        raise Damage(f"the {table} table has an invalid checksum")
     return tuple(columns)
 
 
 def read_meta(connection: sqlite3.Connection) -> Meta:
     """
-    Check that exactly the expected tables exist, and return their owner.
+    Verify the schema, and return the node and cluster that own the database.
 
-    :raises UnknownFormat: if they have another format version.
-    :raises Damage: if a table or the row is not as hraftd wrote it.
+    :raises UnknownFormat: if the database has an unsupported format version.
+    :raises Damage: if a table or the ``meta`` row is missing or corrupt.
     """
     tables = connection.execute(
         "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite^_%' "
         "ESCAPE '^' ORDER BY name"
     ).fetchall()
     if "meta" not in [name for name, _ in tables]:
-        raise Damage("it has no table meta")
+        raise Damage("the meta table is missing")
     # The format version is read alone first: other versions may have other columns.
     versions = connection.execute("SELECT format FROM meta").fetchall()
     if versions and versions[0] != (FORMAT,):
         raise UnknownFormat(versions[0][0])
     if tables != _TABLES:
-        raise Damage("its tables are not those that hraftd made")
+        raise Damage("the tables do not match hraftd's schema")
     _, node_id, cluster_id = read_row(connection, "meta")
     return Meta(node_id, cluster_id)

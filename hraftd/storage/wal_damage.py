@@ -63,7 +63,7 @@ _PAGE_SIZES = frozenset(1 << power for power in range(9, 17))
 
 
 class _Frame(msgspec.Struct, frozen=True):
-    """One frame as it is in the file, valid or not."""
+    """A raw frame from the write-ahead log, which may be invalid."""
 
     number: int
     #: The part of its header that the checksum covers.
@@ -89,7 +89,7 @@ class Synced(msgspec.Struct, frozen=True):
 
     def is_before(self, salts: _Salts) -> bool:
         """
-        Whether a log with these salts was started after the synced one.
+        Whether the WAL with these salts was started after the one described here.
 
         If so, all synced frames have been copied into the database. The first salt
         increases by one each time an open log is reset.
@@ -141,7 +141,7 @@ def _describe(file: BinaryIO, synced: Synced | None) -> str | None:
     ):
         if _is_blank(file):
             return None
-        return "the header in front of its frames is not valid"
+        return "the WAL header is invalid"
     salts = salt_1, salt_2
     frames = 0
     if synced is not None and synced.salts == salts:
@@ -196,7 +196,7 @@ def _describe_frames(
         return _describe_missing(count, synced)
     bad = frame.number
     if bad <= synced:
-        return f"frame {bad} is not valid, but {synced} frames were synced"
+        return f"frame {bad} is invalid, although {synced} frames were synced"
     # Was the bad frame the last of its transaction? If its header says so, that counts
     # only for a frame written since the last reset: either its salts or its checksum
     # must match, as no older frame's do. If its header says no, damage may have changed
@@ -210,8 +210,8 @@ def _describe_frames(
             continue
         if has_ended:
             return (
-                f"frame {bad} is not valid, but frame {frame.number} was written "
-                "after its transaction"
+                f"frame {bad} is invalid, although frame {frame.number} belongs to a "
+                "later transaction"
             )
         has_ended = frame.is_last
     return None
@@ -220,11 +220,11 @@ def _describe_frames(
 def _describe_missing(count: int, synced: int) -> str | None:
     if count >= synced:
         return None
-    return f"there are {count} frames, but {synced} were synced"
+    return f"only {count} of the {synced} synced frames are present"
 
 
 def _forward(checksum: _Checksum, data: bytes, word_pairs: str) -> _Checksum:
-    """Return SQLite's checksum continued over these bytes, a multiple of 8."""
+    """Update SQLite's checksum with ``data``, whose length is a multiple of 8."""
     first, second = checksum
     for left, right in iter_unpack(word_pairs, data):
         first = (first + left + second) & 0xFFFFFFFF
@@ -234,7 +234,7 @@ def _forward(checksum: _Checksum, data: bytes, word_pairs: str) -> _Checksum:
 
 def _was_last(frame: _Frame, before: _Checksum, word_pairs: str) -> bool:
     """
-    Whether damage has zeroed the size in a frame's header, but nothing else.
+    Whether a frame is intact except that its database size field was zeroed.
 
     This is the rarest kind of damage: it hides where a transaction ended. SQLite's
     checksum can be computed backwards: from the one stored in the frame, over the page,
@@ -251,7 +251,7 @@ def _was_last(frame: _Frame, before: _Checksum, word_pairs: str) -> bool:
 
 
 def _is_blank(file: BinaryIO) -> bool:
-    """Whether the rest of the file has only zeros."""
+    """Whether the rest of the file contains only zeros."""
     while block := file.read(1 << 20):
         if block.count(0) != len(block):
             return False

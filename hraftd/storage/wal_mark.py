@@ -1,5 +1,5 @@
 """
-The mark: a small file that says how far the write-ahead log has been synced.
+The *mark*: a small file that records how much of the write-ahead log is synced.
 
 Judging by the write-ahead log alone, a damaged last transaction looks like one that a
 power cut tore before it was acknowledged, and a truncated log looks like one that was
@@ -61,7 +61,7 @@ _BINARY = getattr(os, "O_BINARY", 0)
 
 class SyncMark:
     """
-    The mark of one database.
+    A marker file that records how much of a database's WAL has been synced.
 
     :ivar end: the byte after the last frame with the log's current salts, as of the
         latest :meth:`advance`.
@@ -70,7 +70,7 @@ class SyncMark:
     """
 
     def __init__(self, database: Path) -> None:
-        """Remember the database's path, without touching the disk."""
+        """Store the database's path, without touching the disk."""
         self._database = database
         self._wal_path = database.with_name(database.name + "-wal")
         self._path = database.with_name(database.name + "-synced")
@@ -90,7 +90,7 @@ class SyncMark:
 
     def read(self) -> Synced | None:
         """
-        Return the mark that an earlier process left; ``None`` if missing or damaged.
+        Read the marker left by an earlier process; ``None`` if missing or corrupt.
 
         :raises OSError: if it cannot be read.
         """
@@ -106,9 +106,9 @@ class SyncMark:
 
     def is_all_there_is(self, synced: Synced) -> bool:
         """
-        Whether the write-ahead log is gone, or is not the one the mark describes.
+        Whether the write-ahead log has been deleted or replaced since it was synced.
 
-        Then all synced frames must be in the database.
+        If so, all synced frames must already be in the database.
         """
         salts = read_salts(self._wal_path)
         return salts is None or not (salts == synced.salts or synced.is_before(salts))
@@ -126,7 +126,7 @@ class SyncMark:
 
     def advance(self) -> None:
         """
-        Write a mark that covers the write-ahead log as it is now.
+        Record in the marker file that the whole write-ahead log is synced.
 
         :raises OSError: if that fails, or if the log has been deleted, in which case
             everything written to it would be lost when the process ends.
@@ -168,7 +168,7 @@ class SyncMark:
 
     def _next_fields(self, log: mmap) -> bytes | None:
         """
-        Return the new mark without its CRC-32; ``None`` if no frame has been added.
+        Return the new marker's fields, or ``None`` if the WAL has no new frames.
 
         This runs for each save, so it copies bytes instead of decoding numbers.
         """
@@ -204,7 +204,7 @@ class SyncMark:
 
     def remove(self) -> None:
         """
-        Delete the mark, if there is one.
+        Delete the marker file, if it exists.
 
         :raises OSError: if that fails.
         """

@@ -87,7 +87,7 @@ class TestPayload:
             (b"", "empty"),
             (b"\x00", "kind"),
             (b"Zanything", "kind"),
-            (b"Nx", "follow a no-op"),
+            (b"Nx", "unexpected trailing bytes"),
             (b"M", "truncated"),
             (b"M\xff\xfe", "malformed"),
             (b"M" + b"[" * 100_000, "object"),
@@ -217,10 +217,10 @@ class TestEntries:
             (b"", "format"),
             (b"\x02", "format 2"),
             (b"\x00", "format 0"),
-            (pack_entries(LOG) + b"\x00", "before entry 11"),
+            (pack_entries(LOG) + b"\x00", "header of entry 11"),
             (b"\x01" + struct.pack(">QI", 1, 0), "empty"),
-            (b"\x01" + struct.pack(">QI", 1, 2**32 - 1) + b"Cx", "within entry 7"),
-            (b"\x01" + struct.pack(">QI", 0, 1) + b"N", "term 0"),
+            (b"\x01" + struct.pack(">QI", 1, 2**32 - 1) + b"Cx", "payload of entry 7"),
+            (b"\x01" + struct.pack(">QI", 0, 1) + b"N", "invalid term: 0"),
             (b"\x01" + struct.pack(">QI", 2**63, 1) + b"N", "term"),
             (b"\x01" + struct.pack(">QI", 1, 1) + b"?", "kind"),
         ],
@@ -239,7 +239,7 @@ class TestEntries:
 
     def test_entries_with_a_gap_or_an_impossible_term_cannot_be_packed(self) -> None:
         """The gap would otherwise disappear silently."""
-        with pytest.raises(CodecError, match="expected entry 8, not entry 9"):
+        with pytest.raises(CodecError, match="expected entry 8, got entry 9"):
             pack_entries((LOG[0], LOG[2]))
         for term in (-1, 0, 2**63):
             with pytest.raises(CodecError, match="term"):

@@ -100,7 +100,7 @@ def test_require_version_encoding_is_stable() -> None:
     encoded = encode_command(RequireVersion(4))
     assert (encoded, version_of(encoded)) == (b"U\0\0\0\4", 4)
     assert decode_command(encoded) == RequireVersion(4)
-    with pytest.raises(CodecError, match="does not know wire version 99"):
+    with pytest.raises(CodecError, match="unsupported wire version 99"):
         decode_command(encode_command(RequireVersion(99)))
 
 

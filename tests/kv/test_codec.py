@@ -142,7 +142,7 @@ def test_many_pairs_use_the_line_encoding_unless_they_contain_a_newline(
     encoded = encode_command(command)
     assert encoded[:1] == kind
     assert decode_command(encoded) == command
-    with pytest.raises(CodecError, match="not Unicode"):
+    with pytest.raises(CodecError, match="not valid Unicode"):
         encode_command(Set((*command.pairs, ("\ud800", "x"))))
 
 
@@ -292,40 +292,40 @@ def test_arbitrary_bytes_are_refused_or_are_canonical(kind: bytes, rest: bytes) 
     ("data", "why"),
     [
         (b"", "empty"),
-        (b"Z\x00\x00\x00\x00", "does not know"),
-        (b"\x80\x04]", "does not know"),
+        (b"Z\x00\x00\x00\x00", "unknown command type"),
+        (b"\x80\x04]", "unknown command type"),
         (b"S", "is truncated"),
         (b"S\xff\xff\xff\xff", "is truncated"),
         (b"S\x00\x00\x00\x01" + struct.pack(">II", 2**32 - 1, 1), "is truncated"),
         (b"S\x00\x00\x00\x01" + pair(b"\xff", b""), "UTF-8"),
         (b"S\x00\x00\x00\x01" + pair(b"k", b"\xed\xa0\x80"), "UTF-8"),
-        (b"S\x00\x00\x00\x00more", "4 bytes follow"),
+        (b"S\x00\x00\x00\x00more", "4 unexpected bytes"),
         (b"P", "is truncated"),
         (b"P\x00\x00\x00\x01\x00\x00\x00\x01k", "is truncated"),
-        (b"P\x00\x00\x00\x01\x00\x00\x00\x01kvv", "1 bytes follow"),
+        (b"P\x00\x00\x00\x01\x00\x00\x00\x01kvv", "1 unexpected bytes"),
         (b"P\x00\x00\x00\x01\x00\x00\x00\x01\xffv", "UTF-8"),
         (b"P\x00\x00\x00\x01\x00\x00\x00\x01k\xff", "UTF-8"),
-        (b"P\x00\x00\x00\x01\x00\x00\x00\x01k\n", "1 keys and 2 values"),
-        (b"O\x00\x00\x00\x01tP" + bytes(8), "the command b'P'"),
-        (b"T" + bytes(4) + b"\x00\x00\x00\x01P" + bytes(12), "the command b'P'"),
+        (b"P\x00\x00\x00\x01\x00\x00\x00\x01k\n", "1 keys but 2 values"),
+        (b"O\x00\x00\x00\x01tP" + bytes(8), "command type b'P'"),
+        (b"T" + bytes(4) + b"\x00\x00\x00\x01P" + bytes(12), "command type b'P'"),
         (b"D\x00\x00", "is truncated"),
         (b"D\x00\x00\x00\x05abcd", "is truncated"),
         (b"D\x00\x00\x00\x01\xc3", "UTF-8"),
-        (b"D\x00\x00\x00\x01ab", "1 bytes follow"),
-        (b"G\x00\x00\x00\x01a", "does not know the command"),
+        (b"D\x00\x00\x00\x01ab", "1 unexpected bytes"),
+        (b"G\x00\x00\x00\x01a", "unknown command type"),
         (b"T\x00\x00\x00\x01", "is truncated"),
-        (b"T\x00\x00\x00\x01X\x00\x00\x00\x00", "does not know the condition"),
-        (b"T\x00\x00\x00\x01I\x00\x00\x00\x00\xff\xff\xff\xff", "in the indexes"),
+        (b"T\x00\x00\x00\x01X\x00\x00\x00\x00", "unknown condition type"),
+        (b"T\x00\x00\x00\x01I\x00\x00\x00\x00\xff\xff\xff\xff", "list of indexes"),
         (b"T\xff\xff\xff\xff", "is truncated"),
         (b"T" + bytes(4) + b"\xff\xff\xff\xff", "is truncated"),
-        (b"T" + bytes(4) + b"\x00\x00\x00\x01X", "the command b'X'"),
-        (b"T" + bytes(4) + b"\x00\x00\x00\x01T" + bytes(12), "the command b'T'"),
-        (b"T" + bytes(12) + b"more", "4 bytes follow"),
+        (b"T" + bytes(4) + b"\x00\x00\x00\x01X", "command type b'X'"),
+        (b"T" + bytes(4) + b"\x00\x00\x00\x01T" + bytes(12), "command type b'T'"),
+        (b"T" + bytes(12) + b"more", "4 unexpected bytes"),
         (b"O\x00\x00\x00\x00S\x00\x00\x00\x00", "a token must be"),
         (b"O\x00\x00\x00\x01 S\x00\x00\x00\x00", "a token must be"),
         (b"O\x00\x00\x00\x81" + b"t" * 129 + b"S\x00\x00\x00\x00", "a token must be"),
         (b"O\x00\x00\x00\x01t", "is truncated"),
-        (b"O\x00\x00\x00\x01tO\x00\x00\x00\x01tS\x00\x00\x00\x00", "the command b'O'"),
+        (b"O\x00\x00\x00\x01tO\x00\x00\x00\x01tS\x00\x00\x00\x00", "command type b'O'"),
     ],
 )
 def test_malformed_command_is_refused_with_a_reason(data: bytes, why: str) -> None:

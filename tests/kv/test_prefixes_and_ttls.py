@@ -63,7 +63,7 @@ def test_encoding_is_stable_and_requires_version_4(
 
 def test_new_operations_cannot_hide_in_an_old_transaction() -> None:
     """It would pass the version gate, and stop the older members."""
-    with pytest.raises(CodecError, match="do not fit"):
+    with pytest.raises(CodecError, match="do not match"):
         decode_command(b"T" + encode_command(only(Expire("a", 1)))[1:])
 
 

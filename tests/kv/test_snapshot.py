@@ -163,16 +163,16 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
 @pytest.mark.parametrize(
     ("pieces", "why"),
     [
-        ([b""], "lacks its format"),
+        ([b""], "missing its format"),
         ([b"\x00"], "format 0"),
         ([part(record(b"a", b""))], "format 75"),
-        ([b"\x06" + bytes(100)], "format 6, but this version reads 3 to 5"),
-        ([b"\x04" + bytes(100)], "format 4 cannot have version 0"),
-        ([b"\x04" + bytes(35) + b"\x63"], "needs wire version 99.*upgrade it"),
-        ([b"\x02" + bytes(100)], "format 2, .* reads 3 to 5; start hraftd 0.1.0"),
-        ([b"\x03" + bytes(31)], "is truncated in its header"),
+        ([b"\x06" + bytes(100)], "format 6, but .* only formats 3 to 5"),
+        ([b"\x04" + bytes(100)], "version 0 is invalid for snapshot format 4"),
+        ([b"\x04" + bytes(35) + b"\x63"], "needs wire version 99.*upgrade hraftd"),
+        ([b"\x02" + bytes(100)], "format 2, .* formats 3 to 5; run hraftd 0.1.0"),
+        ([b"\x03" + bytes(31)], "header is truncated"),
         ([header(0, clock=2**63) + part()], "clock is out of range"),
-        ([header(0, 0, 1) + deadlines(deadline(b"a", 1))], "'a' has a deadline but"),
+        ([header(0, 0, 1) + deadlines(deadline(b"a", 1))], "the missing key 'a'"),
         (
             [header(1, 0, 1) + part(record(b"a", b"")), part(b"", kind=b"D")],
             "is truncated",
@@ -182,45 +182,51 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
                 header(1, 0, 1) + part(record(b"a", b"")),
                 deadlines(struct.pack(">II", 1, 7) + b"a" + bytes(7)),
             ],
-            "the deadline of 'a' is not 8 bytes",
+            "key 'a' must be 8 bytes long",
         ),
         (
             [
                 header(1, 0, 2) + part(record(b"a", b"")),
                 deadlines(deadline(b"a", 1), deadline(b"a", 2)),
             ],
-            "the deadline of 'a' appears twice",
+            "'a' has more than one expiry time",
         ),
         (
             [
                 header(1, 0, 1) + part(record("\ufffd".encode(), b"")),
                 deadlines(deadline(b"\xff", 1)),
             ],
-            "not UTF-8",
+            "not valid UTF-8",
         ),
-        ([header(1)], "unknown kind: b''"),
-        ([header(1) + b"X" + bytes(4)], "unknown kind: b'X'"),
+        ([header(1)], "piece type b''"),
+        ([header(1) + b"X" + bytes(4)], "piece type b'X'"),
         ([header(1) + b"K\0\0\0"], "is truncated"),
         ([header(1) + b"K\0\0\0\x01" + bytes(7)], "is truncated"),
-        ([header(1) + part(record(b"a", b"value")[:-1])], "is truncated in a record"),
-        ([header(1) + part(struct.pack(">II", 2**32 - 1, 8))], "is truncated in a rec"),
-        ([header(1) + part(struct.pack(">II", 1, 2**32 - 1))], "is truncated in a rec"),
-        ([header(1) + part(record(b"a", b"v")) + b"more"], "4 bytes follow"),
-        ([header(1) + part(struct.pack(">II", 1, 7) + bytes(8))], "too short"),
-        ([header(1) + part(struct.pack(">II", 1, 0) + b"a")], "'a' is too short"),
-        ([header(1) + part(record(b"\xff", b""))], "not UTF-8"),
-        ([header(1) + part(record(b"k", b"\xed\xa0\x80"))], "not UTF-8"),
+        ([header(1) + part(record(b"a", b"value")[:-1])], "a record .* truncated"),
+        ([header(1) + part(struct.pack(">II", 2**32 - 1, 8))], "a record .* truncated"),
+        ([header(1) + part(struct.pack(">II", 1, 2**32 - 1))], "a record .* truncated"),
+        ([header(1) + part(record(b"a", b"v")) + b"more"], "4 unexpected bytes"),
+        (
+            [header(1) + part(struct.pack(">II", 1, 7) + bytes(8))],
+            "record for .* truncated",
+        ),
+        ([header(1) + part(struct.pack(">II", 1, 0) + b"a")], "'a' is truncated"),
+        ([header(1) + part(record(b"\xff", b""))], "not valid UTF-8"),
+        ([header(1) + part(record(b"k", b"\xed\xa0\x80"))], "not valid UTF-8"),
         (
             [header(2) + part(record(b"k", b"1"), record(b"k", b"2"))],
             "'k' appears twice",
         ),
         ([header(2) + part(record(b"k", b"")), part(record(b"k", b""))], "twice"),
-        ([header(2) + part(record(b"k", b"")), b""], "unknown kind"),
-        ([EMPTY, EMPTY], "unknown kind"),
-        ([header(2) + part(record(b"k", b"")), EMPTY], "unknown kind"),
-        ([header(0, 1) + tokens(token_record(b"t", 0))], "not in log order"),
-        ([header(0, 1) + tokens(token_record(b"t", 1, b""))], "too short"),
-        ([header(0, 1) + tokens(token_record(b"t", 1, b"x"))], "kind of value"),
+        ([header(2) + part(record(b"k", b"")), b""], "piece type"),
+        ([EMPTY, EMPTY], "piece type"),
+        ([header(2) + part(record(b"k", b"")), EMPTY], "piece type"),
+        ([header(0, 1) + tokens(token_record(b"t", 0))], "out of order"),
+        (
+            [header(0, 1) + tokens(token_record(b"t", 1, b""))],
+            "record for .* truncated",
+        ),
+        ([header(0, 1) + tokens(token_record(b"t", 1, b"x"))], "unknown value type"),
         ([header(0, 1) + tokens(token_record(b"", 1))], "invalid token"),
         ([header(0, 1) + tokens(token_record(b"a b", 1))], "invalid token"),
         ([header(0, 1) + tokens(token_record(b"\xff", 1))], "invalid token"),
@@ -234,7 +240,7 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
                 header(0, 2) + tokens(token_record(b"t", 2)),
                 tokens(token_record(b"u", 2)),
             ],
-            "'u' is not in log order",
+            "'u' is out of order",
         ),
     ],
 )
@@ -248,7 +254,7 @@ def test_malformed_piece_fails_the_restore_and_keeps_the_old_state(
         restoration.add(piece)
     with pytest.raises(CodecError, match=why):
         restoration.add(bad)
-    with pytest.raises(CodecError, match="refused"):
+    with pytest.raises(CodecError, match="invalid piece"):
         restoration.finish()
     assert len(store) == 1
     assert store.get("old") == Versioned("1", 1)
@@ -257,14 +263,14 @@ def test_malformed_piece_fails_the_restore_and_keeps_the_old_state(
 @pytest.mark.parametrize(
     ("pieces", "why"),
     [
-        ([], "no piece"),
-        ([header(1) + part()], "0 keys and should have 1"),
-        ([header(2) + part(record(b"a", b""))], "1 keys and should have 2"),
-        ([header(0) + part(record(b"a", b""))], "1 keys and should have 0"),
+        ([], "is empty"),
+        ([header(1) + part()], "0 keys, .* specifies 1"),
+        ([header(2) + part(record(b"a", b""))], "1 keys, .* specifies 2"),
+        ([header(0) + part(record(b"a", b""))], "1 keys, .* specifies 0"),
         ([header(1) + part(record(b"a", b"")), part(record(b"b", b""))], "2 keys"),
-        ([header(2**64 - 1) + part()], "should have 18446744073709551615"),
-        ([header(0, 1) + part()], "0 tokens and should have 1"),
-        ([header(0, 0, 1) + part()], "0 deadlines and should have 1"),
+        ([header(2**64 - 1) + part()], "specifies 18446744073709551615"),
+        ([header(0, 1) + part()], "0 tokens, .* specifies 1"),
+        ([header(0, 0, 1) + part()], "0 deadlines, .* specifies 1"),
         (
             [header(0, 1) + tokens(token_record(b"t", 1), token_record(b"u", 2))],
             "2 tok",
@@ -289,7 +295,7 @@ def test_pieces_added_after_a_restore_has_ended_do_not_reach_the_store() -> None
     restoration.add(header(1) + part(record(b"a", b"")))
     restoration.finish()
     for piece in (part(record(b"b", b"")), header(1) + part(record(b"c", b""))):
-        with pytest.raises(CodecError, match="follows the end"):
+        with pytest.raises(CodecError, match="after the end"):
             restoration.add(piece)
     with pytest.raises(CodecError):
         KeyValueStore().restore().finish()

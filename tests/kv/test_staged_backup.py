@@ -85,7 +85,7 @@ def test_indexes_continue_after_those_of_a_backup_from_a_longer_log() -> None:
     copy = restored(longer.store.snapshot())
     for store in (longer.store, copy):
         assert store.get("a").index == longer.index + 500
-    assert "behind" in str(longer.put("s", pieces[0]))
+    assert "not up to date" in str(longer.put("s", pieces[0]))
     copy.raise_index_offset(1000)
     assert restored(copy.snapshot()).index_offset == 1500
 
@@ -137,7 +137,7 @@ def test_new_restore_aborts_the_previous_one() -> None:
     pieces = backup()
     restored.put("first", *pieces[:2])
     assert restored.put("second", pieces[0]) == [{"keys": 2}]
-    sentence = "this restore was abandoned, or another one has begun"
+    sentence = "this restore was abandoned, or another restore has started"
     assert restored.put("first", pieces[2], first=2) == [{"unusable": sentence}]
     restored.put("second", *pieces[1:], b"", first=1)
     assert len(restored.store) == 3

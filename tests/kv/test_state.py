@@ -176,5 +176,7 @@ def test_every_result_round_trips_to_the_forwarding_node(result: Result) -> None
     ],
 )
 def test_malformed_results_are_refused(value: object) -> None:
-    with pytest.raises(CodecError, match="not the result of a"):
+    with pytest.raises(
+        CodecError, match=r"invalid (command result|result for a write)"
+    ):
         result_of(value)

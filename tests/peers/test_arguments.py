@@ -101,7 +101,7 @@ def test_largest_entries_fit_in_a_box() -> None:
     used = sum(len(k) + len(v) + PAIR_COST for k, v in strings.items())
     others = 20 * (255 + 255 + PAIR_COST)
     assert used + others < MAX_BOX
-    with pytest.raises(ValueError, match="exceed the limit"):
+    with pytest.raises(ValueError, match="exceeds the limit"):
         pieces(bytes(MAX_PACKED + 1))
 
 
@@ -109,7 +109,7 @@ def test_argument_over_its_own_limit_is_refused() -> None:
     """The limit applies even though the box could hold more."""
     fits = pieces(bytes(99_999))
     assert Carrying.question.read(fits).entries == bytes(99_999)
-    with pytest.raises(ValueError, match="exceed the limit of 99999"):
+    with pytest.raises(ValueError, match="exceeds the limit of 99999"):
         Carrying.question.read(pieces(bytes(100_000)))
 
 

@@ -58,7 +58,7 @@ class BoxStreamTests(SynchronousTestCase):
         self.stream.dataReceived(AmpBox(k=bytes(MAX_FIRST_BOX - PAIR_COST)).serialize())
         assert self.stream.boxes == [fits]
         [complaint] = self.stream.complaints
-        assert complaint == f"sent a box of more than {MAX_FIRST_BOX} bytes"
+        assert complaint == f"sent an AMP box larger than {MAX_FIRST_BOX} bytes"
         assert self.transport.disconnected
 
     def test_bytes_received_after_an_abort_are_ignored(self) -> None:

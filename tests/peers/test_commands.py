@@ -112,7 +112,7 @@ def test_largest_piece_fits_in_a_box() -> None:
 )
 def test_impossible_snapshot_metadata_is_refused(change: dict[bytes, bytes]) -> None:
     """A snapshot needs a non-zero size, index and term, and a valid configuration."""
-    with pytest.raises(ValueError, match=r"configuration|cannot end"):
+    with pytest.raises(ValueError, match=r"configuration|invalid snapshot"):
         InstallSnapshot.question.read(question_of(install()) | change)
 
 

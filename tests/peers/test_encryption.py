@@ -87,9 +87,7 @@ class EncryptionTests(PeersTestCase):
             lines = self.dial(caller, called)
             assert self.is_linked, (caller, called, lines)
             assert self.encrypted == [encrypted]
-            told = any(
-                "without TLS, which it has not enabled" in line for line in lines
-            )
+            told = any("because that node has not enabled it" in line for line in lines)
             assert told == (called is None)
 
     def test_tls_and_plaintext_servers_do_not_link_and_both_log_the_remedy(
@@ -98,8 +96,8 @@ class EncryptionTests(PeersTestCase):
         lines = self.dial(Security(), None)
         assert not self.is_linked
         assert (
-            "no link to n2: the server at 127.0.0.1:12002 does not answer with TLS; if "
-            "it runs without --secure, restart it with that option" in lines
+            "no link to n2: the server at 127.0.0.1:12002 did not respond with TLS; if "
+            "it is running without --secure, restart it with that option" in lines
         )
         assert any(
             "speaks TLS; start this node with --secure too" in line for line in lines
@@ -110,7 +108,9 @@ class EncryptionTests(PeersTestCase):
             "no link to n2: the server at 127.0.0.1:12002 says: this port speaks TLS; "
             "start your node with --secure" in lines
         )
-        assert any("TLS handshake: it connected without TLS" in line for line in lines)
+        assert any(
+            "TLS handshake: the client connected without TLS" in line for line in lines
+        )
 
     def test_invalid_certificates_are_refused(self) -> None:
         """It must be valid, from the same authority, and issued to a node."""
@@ -142,7 +142,7 @@ class EncryptionTests(PeersTestCase):
             (stranger.issue(), "certificate verify failed: "),
             (own.issue(days=-1), "certificate has expired"),
             (own.issue(uses=SERVER), "unsuitable certificate purpose"),
-            (own.issue(["localhost"]), "is not for node.hraftd, so it is not a peer"),
+            (own.issue(["localhost"]), "node.hraftd, so it is not a peer"),
             # With the right certificate it could be linked without TLS.
             (stranger.issue(), "certificate verify failed: "),
         ):
@@ -163,7 +163,7 @@ class EncryptionTests(PeersTestCase):
         self.network.advance(HELLO_SECONDS + 0.1, 0.5)
         assert wire.closed
         (line,) = self.logged()
-        assert "sent no Hello within 10 s" in line
+        assert "did not send Hello within 10 s" in line
         assert not factory._peers
 
         links = self.links(security=Security(insecure_too=True))

@@ -124,8 +124,8 @@ class VersionTests(LinksTestCase):
         assert not links.is_linked("n2")
         reason = str(self.failureResultOf(probe, OutdatedServer).value)
         assert reason == (
-            "n2 is too old for this cluster, whose data needs wire version 4; it "
-            "speaks only up to 3, so upgrade it to hraftd 0.4.0 or later"
+            "n2 is too old for this cluster, which requires wire version 4; it "
+            "supports only up to version 3, so upgrade it to hraftd 0.4.0 or later"
         )
         assert {reason, f"no link to n2: {reason}"} <= set(self.logged())
 
@@ -374,16 +374,16 @@ class ReconnectTests(LinksTestCase):
         endless = b"".join(b"\x00\x02k%c\x01\x00" % n + bytes(256) for n in range(256))
         for data, reason in (
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", "sent invalid AMP"),
-            (endless, f"sent a box of more than {MAX_FIRST_BOX} bytes"),
+            (endless, f"sent an AMP box larger than {MAX_FIRST_BOX} bytes"),
             (answer_box(), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"version": b"x"}), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"server": b"n3"}), "is n3, not n2"),
             (answer_box(**GOOD_HELLO | {"version": b"6", "oldest": b"5"}), "n1 speaks"),
             (hello + hello, "responded to an unknown request"),
             ({amp.ANSWER: b"2"}, "responded to an unknown request"),
-            ({amp.ERROR: b"1"}, "a box that is not a response"),
-            ({}, "sent a box that is not a response"),
-            (question, "sent a box that is not a response"),
+            ({amp.ERROR: b"1"}, "AMP box that is not a response"),
+            ({}, "sent an AMP box that is not a response"),
+            (question, "sent an AMP box that is not a response"),
             (error, "sent an invalid response"),
         ):
             if isinstance(data, dict):
@@ -405,7 +405,7 @@ class ReconnectTests(LinksTestCase):
         self.network.advance(3)
         lines = self.logged()
         assert len(lines) == 2
-        assert "'nonsense' is not host:port" in lines[0]
+        assert "invalid address 'nonsense'" in lines[0]
         stopped = links.stopService()
         self.successResultOf(stopped)
 
@@ -595,11 +595,15 @@ class ProbeTests(LinksTestCase):
         stranger, _ = self.serve("n5", 12005)
         stranger.cluster_id = "cluster-2"
         for server_id, raft, sentence in (
-            ("n4", "127.0.0.1:12003", "at 127.0.0.1:12003 says: this is n3, not n4"),
+            (
+                "n4",
+                "127.0.0.1:12003",
+                "at 127.0.0.1:12003 says: this server is n3, not n4",
+            ),
             ("n5", "127.0.0.1:12005", "at 127.0.0.1:12005 says: n5 is in cluster-2"),
-            ("n1", "127.0.0.1:12001", "does not accept a peer with its own id"),
+            ("n1", "127.0.0.1:12001", "cannot accept a peer that has the same id"),
             ("n3", "127.0.0.1:1", "answers at 127.0.0.1:1 (Connection refused)"),
-            ("n3", "[::1:2", "'[::1:2' is"),
+            ("n3", "[::1:2", "invalid address '[::1:2'"),
         ):
             assert sentence in self.sentence(self.probe(server_id, raft))
         self.peer_links = self.links()
@@ -669,7 +673,8 @@ class NameTests(LinksTestCase):
     def test_unresolvable_host_name_is_logged_and_retried(self) -> None:
         self.resolve()
         assert self.logged() == [
-            "no link to n2: no server answers at node2.example:12002 (the name cannot "
+            "no link to n2: no server answers at node2.example:12002 "
+            "(the host name cannot "
             "be resolved)"
         ]
         self.network.advance(0.1)

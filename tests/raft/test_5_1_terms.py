@@ -115,5 +115,5 @@ def test_former_leader_ignores_late_responses_and_failed_calls() -> None:
 def test_response_of_the_wrong_type_raises_type_error() -> None:
     """Such a response is a bug in the driver (figure 2)."""
     core = server()
-    with pytest.raises(TypeError, match="does not answer"):
+    with pytest.raises(TypeError, match="is not a valid response"):
         core.response_received(stand(core)[0], AppendEntriesResponse(2, True))

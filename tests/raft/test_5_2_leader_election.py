@@ -215,15 +215,11 @@ def test_second_leader_in_a_term_is_a_protocol_violation() -> None:
     """A request from the second leader is an error (Election Safety, figure 3)."""
     leader = server()
     lead(leader)
-    with pytest.raises(
-        ProtocolViolation, match="b claims to lead term 2, which a leads"
-    ):
+    with pytest.raises(ProtocolViolation, match=r"b claims .* term 2, but .* is a"):
         leader.handle(AppendEntries(2, "b", 1, 1, (), 0))
     follower = server()
     follower.handle(AppendEntries(2, "b", 1, 1, (), 0))
-    with pytest.raises(
-        ProtocolViolation, match="c claims to lead term 2, which b leads"
-    ):
+    with pytest.raises(ProtocolViolation, match=r"c claims .* term 2, but .* is b"):
         follower.handle(AppendEntries(2, "c", 1, 1, (), 0))
     assert follower.role == Follower("b")
 

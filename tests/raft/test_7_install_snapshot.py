@@ -195,11 +195,11 @@ def test_piece_from_a_second_leader_of_the_term_is_an_error() -> None:
     core = server(term=3)
     append(core, (1, 1))
     [request, *_] = requests(at(5, 2))
-    with pytest.raises(ProtocolViolation, match="c claims to lead term 3, which b"):
+    with pytest.raises(ProtocolViolation, match=r"c claims .* term 3, but .* is b"):
         core.handle(evolve(request, leader_id="c"))
     core = server(term=2)
     lead(core)
-    with pytest.raises(ProtocolViolation, match="b claims to lead term 3, which a"):
+    with pytest.raises(ProtocolViolation, match=r"b claims .* term 3, but .* is a"):
         core.handle(request)
     assert not save(core).pieces
 
@@ -257,7 +257,7 @@ def test_snapshot_with_the_wrong_digest_is_discarded(wrong_one: int) -> None:
     bad[wrong_one] = evolve(good[wrong_one], piece=wrong)
     assert send(core, *bad[:2]) == [5, 11]
     with pytest.raises(
-        ProtocolViolation, match="snapshot at 5 that b sent is not what"
+        ProtocolViolation, match="index 5 from b does not match its digest"
     ):
         core.handle(bad[2])
     assert core.log.snapshot is None
@@ -289,7 +289,7 @@ def test_malformed_piece_is_refused_and_aborts_the_transfer(
     wrong = evolve(
         good[number], piece=Piece(good[number].piece.offset, data), done=done
     )
-    with pytest.raises(ProtocolViolation, match="of a snapshot of 16 bytes"):
+    with pytest.raises(ProtocolViolation, match="of a 16-byte snapshot"):
         core.handle(wrong)
     assert send(core, good[1]) == [0]
     assert send(core, *good) == [5, 11, 16]

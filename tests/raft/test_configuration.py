@@ -78,8 +78,11 @@ def test_new_server_never_starts_as_a_voter() -> None:
 @pytest.mark.parametrize(
     ("newcomer", "says"),
     [
-        (Server("x", "b:12000"), "the Raft address b:12000 belongs to b"),
-        (Server("x", "x:1", "b:11000"), "the HTTP address b:11000 belongs to b"),
+        (Server("x", "b:12000"), "the Raft address b:12000 already belongs to b"),
+        (
+            Server("x", "x:1", "b:11000"),
+            "the HTTP address b:11000 already belongs to b",
+        ),
     ],
 )
 def test_two_members_cannot_share_an_address(newcomer: Server, says: str) -> None:
@@ -137,7 +140,7 @@ def test_removing_a_member_keeps_all_the_others() -> None:
 def test_last_voter_cannot_be_removed() -> None:
     """Without any voter nothing could ever be changed again."""
     configuration = of("a", "b")
-    says = "a is the only voter, and a cluster needs one"
+    says = "a is the only voter, and a cluster needs at least one"
     with pytest.raises(MembershipConflict, match=says):
         configuration.without("a")
     with pytest.raises(MembershipConflict, match=says):

@@ -102,7 +102,7 @@ def test_nothing_is_appended_during_a_transfer() -> None:
     core.transfer_leadership("b")
     log = core.log.between(1, 2)
     for _ in range(2):
-        with pytest.raises(TransferInProgress, match="handed over to b"):
+        with pytest.raises(TransferInProgress, match="transferred to b"):
             core.propose(b"x")
         with pytest.raises(TransferInProgress):
             core.propose(NoOp())
@@ -181,7 +181,7 @@ def test_only_one_transfer_runs_at_a_time() -> None:
 
 @pytest.mark.parametrize(
     ("target", "sentence"),
-    [("a", "is the leader already"), ("x", "not a voter"), ("d", "not a voter")],
+    [("a", "is already the leader"), ("x", "not a voter"), ("d", "not a voter")],
 )
 @pytest.mark.parametrize("suffrage", [Suffrage.LEARNER, Suffrage.NONVOTER])
 def test_target_must_be_another_voter(
@@ -278,7 +278,7 @@ def test_a_timeout_now_of_a_later_term_does_nothing() -> None:
 def test_timeout_now_from_a_server_other_than_the_leader_does_nothing() -> None:
     """A server that has not heard from this term's leader may lack entries."""
     core = following()
-    with pytest.raises(ProtocolViolation, match="c claims to lead term 2"):
+    with pytest.raises(ProtocolViolation, match="c claims to be the leader of term 2"):
         core.handle(TimeoutNow(2, "c"))
     assert core.role == Follower("a")
     core = server("b", (1, 2))

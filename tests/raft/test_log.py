@@ -251,14 +251,14 @@ def test_snapshot_must_end_at_an_entry_in_the_log() -> None:
     """That entry must have the snapshot's last term."""
     some = log(1, 1)
     for wrong in (snapshot(3, 1), snapshot(2, 2)):
-        with pytest.raises(ValueError, match="the log does not hold entry"):
+        with pytest.raises(ValueError, match="the log does not contain entry"):
             some.compact(wrong, first_index=1)
     assert (some.snapshot_index, some.first_index) == (0, 1)
 
 
 def test_log_that_ends_before_its_snapshot_is_rejected() -> None:
     """So is a log with a gap after the snapshot (camunda 3573)."""
-    with pytest.raises(ValueError, match="ends at 2, before its snapshot's last entry"):
+    with pytest.raises(ValueError, match="ends at index 2, before the end of its snap"):
         Log(entries((1, 1), "abc"), snapshot(3, 1))
     with pytest.raises(ValueError, match="entry 5 does not follow entry 3"):
         Log([Entry(5, 1, NoOp())], snapshot(3, 1))

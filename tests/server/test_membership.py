@@ -255,7 +255,7 @@ class HandingOverTests(ChangesTestCase):
         with capturedLogs() as logged:
             self.group.ticks(2)
         assert self.successResultOf(handed_over) is None
-        assert formatEvent(logged[-1]).endswith("took over within 0.2 s")
+        assert formatEvent(logged[-1]).endswith("became the leader within 0.2 s")
         # The late outcome is reported to nobody and does no harm.
         self.group.ticks(30)
         self.write(self.a)

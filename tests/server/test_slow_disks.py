@@ -70,7 +70,7 @@ def test_writes_do_not_wait_for_the_leaders_slow_disk(logged) -> None:
     assert keep_writing(group, 7) < TICK
     assert group.leader().status().term == 2
     assert slow_parts(group.leader()) == [("slow_disk", "a")]
-    line = "the disk of a takes 0.30 s or more for a sync; writes do not wait for it"
+    line = "disk syncs on a take at least 0.30 s; writes are not delayed"
     assert logged().count(line) == 1
 
     slow_down(group, "a", 0)
@@ -105,7 +105,7 @@ def test_hung_followers_are_not_mistaken_for_broken_links(logged) -> None:
         group.disk(name).hold()
     leader.propose(set_command("k", "v")).addErrback(lambda _: None)
     group.until(lambda: not leader.leads)
-    assert "a steps down: no majority has answered for 0.5 s" in logged()
+    assert "a is stepping down: it has not heard from a majority for 0.5 s" in logged()
     assert leader.counts.leaderships_given_up == 0
 
 
@@ -149,7 +149,7 @@ def test_a_leader_whose_disk_hangs_hands_over(logged) -> None:
     new = group.leader()
     assert new is not old
     assert old.counts.leaderships_given_up == 1
-    assert "not finished a sync for 5.0 s, so a hands its leadership over" in logged()
+    assert "stalled for 5.0 s, so a is transferring leadership" in logged()
     assert old.status().leader.id == new.server_id
     assert slow_parts(old) == slow_parts(new) == [("hung_disk", "a")]
     assert new.status().failures_tolerated == 0
@@ -195,7 +195,7 @@ def test_a_leader_that_cannot_hand_over_steps_down(logged) -> None:
     group.heal()
     old.propose(set_command("k", "v")).addErrback(lambda _: None)
     group.until(lambda: group.has_leader() and group.leader() is not old, ticks=120)
-    assert "a could not hand over and steps down" in logged()
+    assert "a failed to transfer leadership and is stepping down" in logged()
     write(group)
 
 
@@ -247,7 +247,7 @@ def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     assert follower.status().last_contact < 0.2
     assert follower.staleness > 5
     assert not follower._driver._held
-    assert "without an answer from c" not in logged()
+    assert "with c not responding" not in logged()
 
     group.disk("c").release()
     group.until(lambda: leader.status().failures_tolerated == 1)
@@ -271,8 +271,8 @@ def test_a_rolled_back_follower_is_reported_and_repaired(logged) -> None:
     group.holds = lambda message: bool(getattr(message.request, "entries", ()))
     group.start("c")
     group.ticks(30)
-    assert "c has lost entries that it had confirmed" in logged()
-    assert "until c has caught up the cluster tolerates no failure" in logged()
+    assert "c has lost entries that it had acknowledged" in logged()
+    assert "until c has caught up, the cluster tolerates no failure" in logged()
     group.holds = lambda _: False
     group.deliver()
     group.until(lambda: leader.status().failures_tolerated == 1)

@@ -27,7 +27,7 @@ GONE = 10.0
 @pytest.mark.parametrize("seconds", [-1.0, 0.5, float("nan")])
 def test_too_short_a_dead_after_time_is_refused(seconds: float) -> None:
     """A restart must not be mistaken for death. 0 means never."""
-    with pytest.raises(ValueError, match=r"dead_after is .*at least 1 second"):
+    with pytest.raises(ValueError, match=r"dead_after must be .*at least 1 second"):
         VotePolicy(dead_after=seconds)
     assert VotePolicy() == VotePolicy(0, 0)
 
@@ -164,11 +164,11 @@ class LogTests(VoteCase):
             self.seconds(1)
         lines = [str(formatEvent(event)) for event in events]
         assert [line for line in lines if "tolerates" in line or "vote" in line] == [
-            "without an answer from c the cluster tolerates no failure",
-            "c has not answered for 2 s and loses its vote; it can vote again when it "
+            "with c not responding, the cluster tolerates no failure",
+            "c has not responded for 2 s and loses its vote; it can vote again when it "
             "is back",
-            "with the voters a, b, d the cluster tolerates one more failure",
-            "without an answer from d the cluster tolerates no failure",
+            "with the voters a, b, d, the cluster tolerates one more failure",
+            "with d not responding, the cluster tolerates no failure",
         ]
 
 

@@ -326,14 +326,14 @@ class TestFailure:
     @pytest.mark.parametrize(
         ("name", "sql", "what"),
         [
-            ("piece read", "UPDATE snapshot_piece SET data = x'00'", "piece at 0"),
-            ("entries read", "UPDATE log SET term = 9", "checksum of entry 4"),
-            ("entries read", "UPDATE log SET term = 'x'", "checksum of entry 4"),
-            ("entries read", "UPDATE log SET crc = 'x y'", "checksum of entry 4"),
-            ("entries read", "UPDATE log SET payload = 'C'", "checksum of entry 4"),
-            ("entries read", 'DELETE FROM log WHERE "index" = 4', "entry 4 of its log"),
-            ("entries read", 'DELETE FROM log WHERE "index" = 5', "entry 5 of its log"),
-            ("entries read", "DELETE FROM log", "entry 4 of its log is missing"),
+            ("piece read", "UPDATE snapshot_piece SET data = x'00'", "at offset 0"),
+            ("entries read", "UPDATE log SET term = 9", "entry 4 has an invalid"),
+            ("entries read", "UPDATE log SET term = 'x'", "entry 4 has an invalid"),
+            ("entries read", "UPDATE log SET crc = 'x y'", "entry 4 has an invalid"),
+            ("entries read", "UPDATE log SET payload = 'C'", "entry 4 has an invalid"),
+            ("entries read", 'DELETE FROM log WHERE "index" = 4', "entry 4 is missing"),
+            ("entries read", 'DELETE FROM log WHERE "index" = 5', "entry 5 is missing"),
+            ("entries read", "DELETE FROM log", "log entry 4 is missing"),
         ],
     )
     def test_damage_is_detected_when_reading(

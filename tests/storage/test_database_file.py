@@ -131,7 +131,7 @@ class TestRefusal:
         self, data_dir: Path
     ) -> None:
         sentence = refusal(data_dir, "node1")
-        assert "belongs to the node node0, not to node1" in sentence
+        assert "belongs to node node0, not to node1" in sentence
         assert reload(data_dir).cluster_id == CLUSTER
 
     def test_file_in_place_of_the_directory_is_reported(self, tmp_path: Path) -> None:
@@ -181,7 +181,7 @@ class TestDamage:
         """The node may already have voted (redisraft)."""
         (data_dir / FILE).write_bytes(b"")
         (data_dir / WAL).write_bytes(b"something")
-        assert damage(data_dir) == "it is empty"
+        assert damage(data_dir) == "the file is empty"
         assert (data_dir / WAL).exists()
 
     def test_missing_file_with_a_write_ahead_log_is_not_treated_as_new(
@@ -189,7 +189,7 @@ class TestDamage:
     ) -> None:
         (data_dir / FILE).unlink()
         (data_dir / WAL).touch()
-        assert damage(data_dir) == f"it is missing, while {WAL} is there"
+        assert damage(data_dir) == f"the file is missing, but {WAL} exists"
 
 
 class TestReading:

@@ -34,16 +34,20 @@ def test_out_of_order_pieces_are_refused_and_change_nothing(
     generations.receive(OWN[:1], None)
     size = len(OWN[0].data)
     for wrong in (OWN[2], Piece(size - 1, b"x"), Piece(size, b""), Piece(-1, b"x")):
-        with pytest.raises(ValueError, match=f"piece at {wrong.offset} is"):
+        with pytest.raises(
+            ValueError, match=f"invalid snapshot piece at offset {wrong.offset}"
+        ):
             generations.take(wrong)
-        with pytest.raises(ValueError, match=f"piece at {wrong.offset} is"):
+        with pytest.raises(
+            ValueError, match=f"invalid snapshot piece at offset {wrong.offset}"
+        ):
             generations.receive((wrong,), None)
     for piece in OWN[1:]:
         generations.take(piece)
         assert generations.receive((piece,), None) == [(3, piece)]
     generations.compact(snapshot_of(OWN, 5), 1)
     # A received snapshot may never be older than the current one.
-    with pytest.raises(ValueError, match="cannot take the place of one up to 5"):
+    with pytest.raises(ValueError, match="cannot replace the snapshot at index 5"):
         generations.receive((), snapshot_of(OWN, 4))
     generations.receive((), snapshot_of(OWN, 5))
     assert generations.snapshot_index == 5
@@ -52,7 +56,7 @@ def test_out_of_order_pieces_are_refused_and_change_nothing(
 def give_up(generations: Generations) -> None:
     """Take a snapshot whose pieces turn out not to match it."""
     generations.take(LATEST[0])
-    with pytest.raises(ValueError, match="not those of the snapshot"):
+    with pytest.raises(ValueError, match="do not match the snapshot"):
         generations.compact(snapshot_of(OWN, 5), 1)
 
 

@@ -58,7 +58,7 @@ def test_reserve_is_released_when_the_disk_fills_and_later_reclaimed(
     assert kept.size == 0
     # The database has free pages.
     assert kept.poll(lambda: DatabaseSpace(reusable=26 * MB)) is None
-    assert kept.problem == "the disk has too little free space"
+    assert kept.problem == "not enough free disk space"
     assert kept.poll(lambda: DatabaseSpace(reusable=25 * MB)) is not None
     # The next snapshot would not fit.
     assert kept.poll(lambda: DatabaseSpace(100 * MB, used=200 * MB)) is not None
@@ -92,7 +92,7 @@ def test_a_file_without_blocks_is_not_a_reserve(
     assert kept.poll(DatabaseSpace) is None
     assert (kept.size, kept.problem) == (
         None,
-        "this file system cannot set space aside",
+        "this file system does not support reserving space",
     )
 
 
@@ -134,4 +134,4 @@ def test_the_log_says_once_that_there_is_no_reserve() -> None:
         disk_space_monitor(SimpleNamespace(), storage, clock).startService()
         clock.pump([1] * 70)
     [event] = events
-    assert "has no disk reserve, because of ZFS" in formatEvent(event)
+    assert "could not reserve disk space, because of ZFS" in formatEvent(event)

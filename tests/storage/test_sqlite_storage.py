@@ -130,7 +130,7 @@ class TestTurn:
         pieces = iter(second.load().pieces)
         assert next(pieces) == LEADERS[0].data
         turns.wait_for(second.save(None, commands(10, 3)))
-        with pytest.raises(RuntimeError, match="before any other call"):
+        with pytest.raises(RuntimeError, match="before any other storage method"):
             next(pieces)
         assert turns.wait_for(second.read_piece(snapshot, 0)) == LEADERS[0].data
         turns.wait_for(second.close())
@@ -144,7 +144,7 @@ class TestTurn:
             storage.save(HardState(1), ())
         turns.wait_for(storage.close())
         assert not (tmp_path / "new").exists()
-        with pytest.raises(RuntimeError, match="not after closing"):
+        with pytest.raises(RuntimeError, match="not after it has been closed"):
             storage.load()
 
     def test_directory_in_use_is_refused(

@@ -72,10 +72,10 @@ class TestLog:
     ) -> None:
         disk.save(commands(1, 3))
         for entries, what in (
-            (commands(5, 1), "entry 5 does not follow"),
-            (commands(0, 1), "entry 0 does not follow"),
-            (commands(3, 2)[::-1], "expected entry 5, not entry 3"),
-            ((*commands(4, 1), *commands(6, 1)), "expected entry 5, not entry 6"),
+            (commands(5, 1), "cannot write entry 5:"),
+            (commands(0, 1), "cannot write entry 0:"),
+            (commands(3, 2)[::-1], "expected entry 5, got entry 3"),
+            ((*commands(4, 1), *commands(6, 1)), "expected entry 5, got entry 6"),
         ):
             with pytest.raises(ValueError, match=what):
                 disk.save(entries, HardState(9))
@@ -159,7 +159,7 @@ class TestTaking:
             assert stored.pieces == contents(pieces)
             assert stored.entries == commands(first, 11 - first)
             for wrong in (index, 12):
-                with pytest.raises(ValueError, match=f"entry {wrong} does not follow"):
+                with pytest.raises(ValueError, match=f"cannot write entry {wrong}:"):
                     disk.save(commands(wrong, 2, term=2))
         disk.save(commands(11, 2))
         assert disk.restart().entries == commands(11, 2)
@@ -219,7 +219,7 @@ class TestReceiving:
         state, after = HardState(3, "node2"), commands(1001, 2, term=3)
         snapshot = snapshot_of(LEADERS, 1000, last_term=2)
         disk.save(after, state, pieces=LEADERS[2:], snapshot=snapshot)
-        with pytest.raises(ValueError, match="entry 32 does not follow"):
+        with pytest.raises(ValueError, match="cannot write entry 32:"):
             disk.save(commands(32, 1))
         expected = PersistentState(CLUSTER, state, snapshot, contents(LEADERS), after)
         assert disk.restart() == expected
@@ -242,10 +242,10 @@ class TestReceiving:
         for entries, pieces, finished, what in (
             ((), LEADERS[2:], None, "piece at"),
             (commands(4, 1), (LEADERS[1], LEADERS[1]), None, "piece at"),
-            ((), LEADERS[1:2], snapshot, "not those of the snapshot"),
-            (commands(6, 1), (LEADERS[1], wrong), snapshot, "not those of the snap"),
-            (commands(5, 1), last, snapshot, "entry 5 does not follow"),
-            (commands(7, 1), last, snapshot, "entry 7 does not follow"),
+            ((), LEADERS[1:2], snapshot, "do not match the snapshot"),
+            (commands(6, 1), (LEADERS[1], wrong), snapshot, "do not match the snap"),
+            (commands(5, 1), last, snapshot, "cannot write entry 5:"),
+            (commands(7, 1), last, snapshot, "cannot write entry 7:"),
         ):
             with pytest.raises(ValueError, match=what):
                 disk.save(entries, HardState(9), pieces=pieces, snapshot=finished)

@@ -58,42 +58,57 @@ INTACT = PersistentState(
 @pytest.mark.parametrize(
     ("sql", "what"),
     [
-        ("UPDATE meta SET node_id = 'node1'", "checksum of its table meta"),
-        ("UPDATE meta SET node_id = x'00ff'", "checksum of its table meta"),
-        ("UPDATE meta SET cluster_id = NULL", "checksum of its table meta"),
-        ("UPDATE meta SET cluster_id = '5fa3'", "checksum of its table meta"),
-        ("UPDATE meta SET crc = crc + 1", "checksum of its table meta"),
-        ("DELETE FROM meta", "meta has 0 rows"),
-        ("INSERT INTO meta SELECT * FROM meta", "meta has 2 rows"),
-        ("DROP TABLE meta", "no table meta"),
-        ("UPDATE hard_state SET current_term = 2", "table hard_state is wrong"),
-        ("UPDATE hard_state SET voted_for = NULL", "table hard_state is wrong"),
-        ("UPDATE hard_state SET crc = crc - 1", "table hard_state is wrong"),
-        ("DELETE FROM hard_state", "hard_state has 0 rows"),
+        ("UPDATE meta SET node_id = 'node1'", "meta table has an invalid checksum"),
+        ("UPDATE meta SET node_id = x'00ff'", "meta table has an invalid checksum"),
+        ("UPDATE meta SET cluster_id = NULL", "meta table has an invalid checksum"),
+        ("UPDATE meta SET cluster_id = '5fa3'", "meta table has an invalid checksum"),
+        ("UPDATE meta SET crc = crc + 1", "meta table has an invalid checksum"),
+        ("DELETE FROM meta", "meta table has 0 rows"),
+        ("INSERT INTO meta SELECT * FROM meta", "meta table has 2 rows"),
+        ("DROP TABLE meta", "meta table is missing"),
+        ("UPDATE hard_state SET current_term = 2", "hard_state table has an inv"),
+        ("UPDATE hard_state SET voted_for = NULL", "hard_state table has an inv"),
+        ("UPDATE hard_state SET crc = crc - 1", "hard_state table has an inv"),
+        ("DELETE FROM hard_state", "hard_state table has 0 rows"),
         ("INSERT INTO hard_state SELECT * FROM hard_state", "has 2 rows"),
-        ("DROP TABLE hard_state", "tables are not those"),
-        ('DELETE FROM log WHERE "index" = 1', "entry 1 of its log is missing"),
-        ('DELETE FROM log WHERE "index" = 2', "entry 2 of its log is missing"),
-        ('DELETE FROM log WHERE "index" = 18', "entry 18 of its log is missing"),
+        ("DROP TABLE hard_state", "tables do not match"),
+        ('DELETE FROM log WHERE "index" = 1', "log entry 1 is missing"),
+        ('DELETE FROM log WHERE "index" = 2', "log entry 2 is missing"),
+        ('DELETE FROM log WHERE "index" = 18', "log entry 18 is missing"),
         ('UPDATE log SET "index" = 99 WHERE "index" = 21', "entry 21"),
-        ('UPDATE log SET term = 2 WHERE "index" = 2', "checksum of entry 2 "),
-        ('UPDATE log SET term = 1.5 WHERE "index" = 2', "checksum of entry 2 "),
-        ("UPDATE log SET payload = 'C' WHERE \"index\" = 2", "of entry 2 is wrong"),
-        ("UPDATE log SET payload = x'43' WHERE \"index\" = 2", "of entry 2 "),
-        ('UPDATE log SET crc = 0 WHERE "index" = 18', "checksum of entry 18"),
-        ("UPDATE log SET crc = 'x' WHERE \"index\" = 18", "checksum of entry 18"),
-        ('UPDATE log SET sizes = NULL WHERE "index" = 18', "checksum of entry 18"),
-        ("UPDATE log SET sizes = '' WHERE \"index\" = 18", "checksum of entry 18"),
-        ("UPDATE log SET sizes = '[1]' WHERE \"index\" = 18", "of entry 18"),
-        ("UPDATE log SET sizes = x'5B' WHERE \"index\" = 18", "of entry 18"),
-        ("UPDATE log SET sizes = '[6001]' WHERE \"index\" = 21", "of entry 21"),
-        ('UPDATE log SET term = 2 WHERE "index" = 21', "checksum of entry 21"),
-        ("UPDATE log SET payload = 'C' WHERE \"index\" = 21", "of entry 21"),
-        ("DROP TABLE log", "tables are not those"),
-        ("CREATE TABLE more (x)", "tables are not those"),
+        ('UPDATE log SET term = 2 WHERE "index" = 2', "entry 2 has an invalid"),
+        ('UPDATE log SET term = 1.5 WHERE "index" = 2', "entry 2 has an invalid"),
+        ("UPDATE log SET payload = 'C' WHERE \"index\" = 2", "entry 2 has an invalid"),
+        (
+            "UPDATE log SET payload = x'43' WHERE \"index\" = 2",
+            "entry 2 has an invalid",
+        ),
+        ('UPDATE log SET crc = 0 WHERE "index" = 18', "entry 18 has an invalid"),
+        ("UPDATE log SET crc = 'x' WHERE \"index\" = 18", "entry 18 has an invalid"),
+        ('UPDATE log SET sizes = NULL WHERE "index" = 18', "entry 18 has an invalid"),
+        ("UPDATE log SET sizes = '' WHERE \"index\" = 18", "entry 18 has an invalid"),
+        (
+            "UPDATE log SET sizes = '[1]' WHERE \"index\" = 18",
+            "entry 18 has an invalid",
+        ),
+        (
+            "UPDATE log SET sizes = x'5B' WHERE \"index\" = 18",
+            "entry 18 has an invalid",
+        ),
+        (
+            "UPDATE log SET sizes = '[6001]' WHERE \"index\" = 21",
+            "entry 21 has an invalid",
+        ),
+        ('UPDATE log SET term = 2 WHERE "index" = 21', "entry 21 has an invalid"),
+        (
+            "UPDATE log SET payload = 'C' WHERE \"index\" = 21",
+            "entry 21 has an invalid",
+        ),
+        ("DROP TABLE log", "tables do not match"),
+        ("CREATE TABLE more (x)", "tables do not match"),
         (
             "CREATE TRIGGER t AFTER INSERT ON log BEGIN DELETE FROM log; END",
-            "tables are not those",
+            "tables do not match",
         ),
     ],
 )
@@ -109,8 +124,7 @@ def test_change_to_any_column_or_a_missing_row_is_detected(
     assert what in damage(data_dir)
 
 
-SNAPSHOT = "its table snapshot"
-PIECE = "of its snapshot is"
+SNAPSHOT = "the snapshot table"
 SECOND = f'"offset" = {OWN[1].offset}'
 THIRD = f'"offset" = {OWN[2].offset}'
 
@@ -126,52 +140,52 @@ THIRD = f'"offset" = {OWN[2].offset}'
         ("UPDATE snapshot SET digest = zeroblob(32)", SNAPSHOT),
         ("UPDATE snapshot SET digest = NULL", SNAPSHOT),
         ("UPDATE snapshot SET crc = crc + 1", SNAPSHOT),
-        ("DELETE FROM snapshot", "snapshot has 0 rows instead of 1"),
-        ("INSERT INTO snapshot SELECT * FROM snapshot", "snapshot has 2 rows"),
-        ("DROP TABLE snapshot", "tables are not those"),
-        ("DROP TABLE snapshot_piece", "tables are not those"),
-        ("CREATE INDEX i ON snapshot_piece (crc)", "tables are not those"),
-        ("DELETE FROM snapshot_piece", f"piece at 0 {PIECE} missing"),
-        (f"DELETE FROM snapshot_piece WHERE {SECOND}", f"at 16 {PIECE} missing"),
-        (f"DELETE FROM snapshot_piece WHERE {THIRD}", f"9016 {PIECE} missing"),
-        ("UPDATE snapshot_piece SET generation = 2", f"at 0 {PIECE} missing"),
+        ("DELETE FROM snapshot", "snapshot table has 0 rows instead of 1"),
+        ("INSERT INTO snapshot SELECT * FROM snapshot", "snapshot table has 2 rows"),
+        ("DROP TABLE snapshot", "tables do not match"),
+        ("DROP TABLE snapshot_piece", "tables do not match"),
+        ("CREATE INDEX i ON snapshot_piece (crc)", "tables do not match"),
+        ("DELETE FROM snapshot_piece", "piece at offset 0 is missing"),
+        (f"DELETE FROM snapshot_piece WHERE {SECOND}", "offset 16 is missing"),
+        (f"DELETE FROM snapshot_piece WHERE {THIRD}", "offset 9016 is missing"),
+        ("UPDATE snapshot_piece SET generation = 2", "offset 0 is missing"),
         (
             f'UPDATE snapshot_piece SET "offset" = 17 WHERE {SECOND}',
-            f"at 16 {PIECE} missing",
+            "offset 16 is missing",
         ),
         (
             f"UPDATE snapshot_piece SET data = data || 'x' WHERE {THIRD}",
-            "its snapshot has 9029 bytes instead of 9028",
+            "the snapshot has 9029 bytes instead of 9028",
         ),
         (
             f"UPDATE snapshot_piece SET data = x'01' WHERE {THIRD}",
-            f"at 9017 {PIECE} missing",
+            "offset 9017 is missing",
         ),
         (
             "INSERT INTO snapshot_piece VALUES (1, 9028, 0, x'01')",
-            "its snapshot has 9029 bytes instead of 9028",
+            "the snapshot has 9029 bytes instead of 9028",
         ),
         (
             f"UPDATE snapshot_piece SET data = zeroblob(9000) WHERE {SECOND}",
-            f"checksum of the piece at 16 {PIECE} wrong",
+            "piece at offset 16 has an invalid checksum",
         ),
         (
             f"UPDATE snapshot_piece SET data = 'abcdefghijkl' WHERE {THIRD}",
-            f"checksum of the piece at 9016 {PIECE} wrong",
+            "piece at offset 9016 has an invalid checksum",
         ),
         (
             "UPDATE snapshot_piece SET crc = 0",
-            f"checksum of the piece at 0 {PIECE} wrong",
+            "piece at offset 0 has an invalid checksum",
         ),
         ("DELETE FROM log", None),
         ('DELETE FROM log WHERE "index" < 9', None),
-        ('DELETE FROM log WHERE "index" < 10', "entry 9 of its log is missing"),
-        ('DELETE FROM log WHERE "index" < 12', "entry 9 of its log is missing"),
-        ('DELETE FROM log WHERE "index" = 7', "entry 7 of its log is missing"),
-        ('DELETE FROM log WHERE "index" = 8', "entry 8 of its log is missing"),
-        ('DELETE FROM log WHERE "index" > 7', "entry 8 of its log is missing"),
-        ('UPDATE log SET "index" = 0 WHERE "index" = 6', "of its log is missing"),
-        ('UPDATE log SET "index" = -1 WHERE "index" = 6', "of its log is missing"),
+        ('DELETE FROM log WHERE "index" < 10', "log entry 9 is missing"),
+        ('DELETE FROM log WHERE "index" < 12', "log entry 9 is missing"),
+        ('DELETE FROM log WHERE "index" = 7', "log entry 7 is missing"),
+        ('DELETE FROM log WHERE "index" = 8', "log entry 8 is missing"),
+        ('DELETE FROM log WHERE "index" > 7', "log entry 8 is missing"),
+        ('UPDATE log SET "index" = 0 WHERE "index" = 6', "log entry 9 is missing"),
+        ('UPDATE log SET "index" = -1 WHERE "index" = 6', "log entry 9 is missing"),
     ],
 )
 def test_damaged_snapshot_or_gap_after_it_is_detected(
@@ -210,18 +224,18 @@ def test_wrong_rows_with_valid_checksums_are_detected(
     piece = f"UPDATE snapshot_piece SET data = ?, crc = ? WHERE {THIRD}"
     last = OWN[2]
     change(compacted, piece, *intact_row(1, last.offset, b"?" * len(last.data)))
-    assert "pieces of its snapshot belong to a different snapshot" in damage(compacted)
+    assert "stored pieces belong to a different snapshot" in damage(compacted)
     change(compacted, piece, *intact_row(1, last.offset, last.data))
     assert reload(compacted) == INTACT
 
     entry = 'UPDATE log SET term = ?, payload = ?, crc = ? WHERE "index" = ?'
     payload = encode_payload(b"command")
     change(compacted, entry, 2, *intact_row(8, 2, payload), 8)
-    assert "entry 8 of its log has term 2, but term 1" in damage(compacted)
+    assert "entry 8 has term 2 in the log, but term 1" in damage(compacted)
 
     for payload in (b"", b"?future", b"M{}"):
         change(data_dir, entry, 3, *intact_row(21, 3, payload), 21)
-        assert damage(data_dir).startswith("in entry 21, the ")
+        assert damage(data_dir).startswith("in entry 21, ")
 
 
 @pytest.mark.parametrize("configuration", [b"N", b"Ccommand", b"?future", b"M{}"])
@@ -240,7 +254,7 @@ def test_lost_snapshot_is_detected_from_the_start_of_the_log(compacted: Path) ->
     change(compacted, "DELETE FROM snapshot")
     row = (*NO_SNAPSHOT, checksum(*NO_SNAPSHOT))
     change(compacted, "INSERT INTO snapshot VALUES (?, ?, ?, ?, ?, ?, ?)", *row)
-    assert "entry 1 of its log is missing" in damage(compacted)
+    assert "log entry 1 is missing" in damage(compacted)
 
 
 def test_damage_to_an_incomplete_snapshot_is_ignored(compacted: Path) -> None:
@@ -260,9 +274,9 @@ def test_damage_to_an_incomplete_snapshot_is_ignored(compacted: Path) -> None:
 @pytest.mark.parametrize(
     ("version", "sql", "remedy"),
     [
-        (1, "DROP TABLE snapshot", "start hraftd 0.1.0 once, which upgrades it"),
-        (3, "DROP TABLE snapshot", "start hraftd 0.1.0 once, which upgrades it"),
-        (5, "ALTER TABLE meta ADD COLUMN x", "start the hraftd that wrote it"),
+        (1, "DROP TABLE snapshot", "run hraftd 0.1.0 once to upgrade it"),
+        (3, "DROP TABLE snapshot", "run hraftd 0.1.0 once to upgrade it"),
+        (5, "ALTER TABLE meta ADD COLUMN x", "run the version of hraftd that wrote it"),
     ],
 )
 def test_other_format_version_is_refused_and_left_unchanged(
@@ -273,6 +287,7 @@ def test_other_format_version_is_refused_and_left_unchanged(
     change(data_dir, sql)
     before = (data_dir / FILE).read_bytes()
     sentence = refusal(data_dir)
-    assert f"has format version {version}, but this hraftd reads only 4;" in sentence
+    assert f"has format version {version}, but this version of hraftd" in sentence
+    assert "supports only format 4;" in sentence
     assert f"{remedy}, or use another directory" in sentence
     assert (data_dir / FILE).read_bytes() == before
