@@ -41,14 +41,16 @@ def check_backup(options: Namespace, screen: Screen) -> None:
     """Raise :exc:`CommandError` if the destination cannot be used for a backup."""
     if options.file == "-":
         if sys.stdout is None:
-            raise CommandError(USAGE, "the standard output is closed; name a file")
+            raise CommandError(USAGE, "standard output is closed; specify a file")
         if screen.is_terminal:
             raise CommandError(
-                USAGE, "cannot write a backup to a terminal; name a file"
+                USAGE, "cannot write a backup to a terminal; specify a file"
             )
         if options.json:
             raise CommandError(
-                USAGE, "--json and the backup cannot share stdout; name a file"
+                USAGE,
+                "cannot write both the backup and --json output to stdout; "
+                "specify a file",
             )
         return
     path = Path(options.file)
@@ -57,24 +59,28 @@ def check_backup(options: Namespace, screen: Screen) -> None:
         # Renaming the temporary file would replace a device or a pipe with a file.
         is_possible = is_file(path) if is_taken else is_dir(path.absolute().parent)
     except OSError as error:
-        raise CommandError(
-            FAILED, f"{path} cannot be written: {error.strerror}"
-        ) from error
+        raise CommandError(FAILED, f"cannot write {path}: {error.strerror}") from error
     if not is_possible:
-        raise CommandError(FAILED, f"{path} cannot be used as a file; name another")
+        raise CommandError(
+            FAILED, f"{path} cannot be used as a backup file; choose another path"
+        )
     if is_taken and not options.force:
-        raise CommandError(FAILED, f"{path} exists; name another file, or use --force")
+        raise CommandError(
+            FAILED, f"{path} already exists; choose another file, or use --force"
+        )
 
 
 def check_restore(options: Namespace, screen: Screen) -> None:
     """Check the backup and ask for confirmation, or raise :exc:`CommandError`."""
     if options.file == "-":
         if sys.stdin is None:
-            raise CommandError(USAGE, "there is no standard input to read; name a file")
+            raise CommandError(USAGE, "standard input is closed; specify a file")
         if sys.stdin.isatty():
-            raise CommandError(USAGE, "cannot restore from a terminal; name a file")
+            raise CommandError(USAGE, "cannot restore from a terminal; specify a file")
         if not options.yes:
-            raise CommandError(USAGE, "with a backup on the standard input, use --yes")
+            raise CommandError(
+                USAGE, "--yes is required when restoring from standard input"
+            )
         given = cast("BufferedReader", sys.stdin.buffer)
         _check_header("the standard input", given.peek()[:_HEADER_BYTES])
         return
@@ -83,11 +89,11 @@ def check_restore(options: Namespace, screen: Screen) -> None:
             _check_header(options.file, file.read(_HEADER_BYTES))
     except OSError as error:
         raise CommandError(
-            FAILED, f"{options.file}: {error.strerror}; name a backup"
+            FAILED, f"{options.file}: {error.strerror}; specify a backup file"
         ) from error
     if not options.yes and not screen.is_agreed(
-        f"This replaces all keys at {', '.join(options.endpoint)} with those of "
-        f"{options.file}. "
+        f"This will replace all keys at {', '.join(options.endpoint)} with the "
+        f"contents of {options.file}. "
     ):
         raise CommandError(FAILED, "nothing was changed; use --yes to skip the prompt")
 
@@ -101,13 +107,13 @@ def _check_header(name: str, header: bytes) -> None:
             # The first read from a pipe may be short. Leave the check to the node.
             return
         case _ if header.startswith(_GZIP):
-            reason = "is compressed; unpack it first"
+            reason = "is compressed; decompress it first"
         case _ if header.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE)) or (
             header.startswith(_BACKUP) and b"\r\n" in header
         ):
             reason = (
-                "was corrupted by a program that treated it as text, as PowerShell's > "
-                "does; write a backup with: hraftd backup FILE"
+                "was corrupted by a program that treated it as text, such as "
+                "PowerShell's > redirection; create backups with: hraftd backup FILE"
             )
         case _ if not header.startswith(_BACKUP):
             reason = "is not a hraftd backup"

@@ -44,7 +44,7 @@ def ending_quietly() -> Iterator[None]:
 
 
 def leave_unwritten() -> None:
-    """Discard the buffered output, which Python would try to write at exit."""
+    """Discard buffered output, so that Python does not try to flush it at exit."""
     with suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 

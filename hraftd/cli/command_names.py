@@ -17,28 +17,28 @@ if TYPE_CHECKING:
 
 COMMANDS = {
     "get": "show the value of a key",
-    "set": "set a key to a value, optionally under a condition",
+    "set": "set a key to a value, optionally with a condition",
     "delete": "delete a key, or all keys with a prefix",
-    "ttl": "show how long a key will live, or change that",
+    "ttl": "show or change the time to live (TTL) of a key",
     "list": "list keys and their values",
-    "watch": "show changes as they happen, or run a command after them",
+    "watch": "stream changes, or run a command when keys change",
     "lock": "run a command while holding a lock",
     "run": "run a command with keys as environment variables",
     "import": "set keys from a JSON, TOML, YAML or .env file",
-    "export": "write the keys with a prefix as JSON",
+    "export": "export the keys under a prefix as JSON",
     "status": "show the state of every member",
     "nodes": "list the members, as seen by one node",
     "remove": "remove a member; stop its process first",
     "transfer": "transfer leadership to another member",
-    "backup": "write all keys to a file",
+    "backup": "back up all keys to a file",
     "restore": "replace all keys with the contents of a backup",
     "shell": "run commands interactively or from the standard input",
     "dev": "run a local cluster for development and experiments",
     "secure": "create the directory for a secure cluster",
     "user": "add or change a user of a secure cluster",
-    "recover": "give a stopped node new members after a majority was lost",
-    "completion": "write a shell completion script",
-    "manual": "write the manual page",
+    "recover": "reset a stopped node's membership after losing a majority",
+    "completion": "generate a shell completion script",
+    "manual": "generate the manual page",
 }
 
 #: Commands that change something.
@@ -98,8 +98,8 @@ def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """
     Split the arguments into the options before the command, and the rest.
 
-    The rest is a command with its arguments, unless this is a node's command line,
-    which may also start with ``--secure``.
+    The rest is normally a command and its arguments. The exception is a command line
+    that runs a node, which may also start with ``--secure``.
     """
     position = 0
     while position < len(arguments):
@@ -111,7 +111,7 @@ def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 def option_of_commands(before: Sequence[str]) -> str | None:
-    """Return the first of these options that only commands accept, if any."""
+    """Return the first option that is valid only with a command, if any."""
     options = [word.partition("=")[0] for word in before]
     return next(
         (one for one in options if one in _GLOBAL_OPTIONS and one != "--secure"), None
@@ -140,12 +140,12 @@ def about_unknown(word: str) -> str:
     if (command := meant_by(word)) is not None:
         hint = f"did you mean {command}?"
     elif word.lower() in _RUN:
-        hint = "hraftd without a command runs a node."
+        hint = "to run a node, omit the command."
     else:
-        hint = "hraftd --help lists the commands."
+        hint = "see hraftd --help for a list of commands."
     return (
         f"unknown command {word!r}; {hint} To run a node with a new data directory of "
-        f"that name, type {quoted(f'./{word}')}"
+        f"that name, use {quoted(f'./{word}')}"
     )
 
 

@@ -41,7 +41,7 @@ def add_options(parser: ArgumentParser) -> None:
     ports.add_argument(
         "--free-ports",
         action="store_true",
-        help="use the first free ports at 11000, 11010, 11020 and so on",
+        help="use the first free port range, trying 11000, 11010, 11020 and so on",
     )
     parser.add_argument(
         "--data-dir",
@@ -67,14 +67,14 @@ def add_options(parser: ArgumentParser) -> None:
         "--puzzle",
         type=_up_to(PUZZLES),
         metavar="N",
-        help="instead of running nodes, replay a simulation in which the servers broke "
-        f"a rule of Raft, and work out which rule; there are {PUZZLES} puzzles",
+        help="instead of running nodes, replay a simulation in which the servers "
+        f"violate a Raft rule, and work out which one; there are {PUZZLES} puzzles",
     )
     parser.add_argument(
         "--no-browser",
         dest="browser",
         action="store_false",
-        help="only print the address of the page, and do not open it in a browser",
+        help="print the page's URL without opening a browser",
     )
     parser.add_argument(
         "--json",
@@ -89,7 +89,9 @@ def _up_to(maximum: int) -> Callable[[str], int]:
 
     def read(text: str) -> int:
         if not re.fullmatch("[0-9]{1,5}", text) or not 1 <= int(text) <= maximum:
-            raise ArgumentTypeError(f"expected 1 to {maximum}, not {text!r}")
+            raise ArgumentTypeError(
+                f"expected an integer from 1 to {maximum}, not {text!r}"
+            )
         return int(text)
 
     return read

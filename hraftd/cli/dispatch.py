@@ -1,5 +1,5 @@
 """
-Runs one command, from its options to its exit status.
+Runs a single command, given its parsed options, and determines its exit status.
 
 A command runs in two phases. :func:`prepare` does everything that may block, such as
 prompting the user or reading a file or the standard input. :func:`perform` then does
@@ -88,7 +88,7 @@ def prepare(name: str, options: Namespace, screen: Screen) -> None:
 def new_client(
     options: Namespace, reactor: IReactorTime, agent: IAgent | None = None
 ) -> Client:
-    """Return a client for the options; raise :exc:`CommandError` if invalid."""
+    """Create a client; raise :exc:`CommandError` if the options are invalid."""
     try:
         return Client(
             options.endpoint,
@@ -111,7 +111,7 @@ async def perform(
     reactor: IReactorTime,
     agent: IAgent | None = None,
 ) -> int:
-    """Run the command with its own client, or raise :exc:`CommandError`."""
+    """Run a command with a new client; raise :exc:`CommandError` if it fails."""
     client = new_client(options, reactor, agent)
     try:
         return await ask(client, name, options, screen, reactor)
@@ -133,7 +133,10 @@ async def ask(
     is_long = name in _LONG or getattr(options, "wait", None)
     if not is_long and screen.err.isatty():
         endpoints = ", ".join(options.endpoint)
-        text = f"no response yet from {endpoints}; trying for {options.timeout:g} s"
+        text = (
+            f"no response yet from {endpoints}; retrying for up to "
+            f"{options.timeout:g} s"
+        )
         waiting = reactor.callLater(SILENCE, screen.error, text)
     try:
         return await _action(name, options)(client, options, screen)
@@ -168,20 +171,21 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
             options, "if_absent", False
         ):
             return NOT_MET, (
-                f"nothing was done: {options.key!r} already exists, with index {index}"
+                f"nothing was changed: {options.key!r} already exists, with index "
+                f"{index}"
             )
         case PreconditionFailed(found=VersionedValue(index=index)):
             return NOT_MET, (
-                f"nothing was done: {options.key!r} has the index {index}; read it "
+                f"nothing was changed: {options.key!r} is at index {index}; read it "
                 f"again, and retry with --if-index {index}"
             )
         case PreconditionFailed():
-            return NOT_MET, f"nothing was done: there is no key {options.key!r}"
+            return NOT_MET, f"nothing was changed: key {options.key!r} not found"
         case OutcomeUnknown():
             return UNKNOWN, f"{text}; check the current state before you retry"
         case Unavailable() if "does not speak TLS" in str(error):
             return FAILED, (
-                "the cluster is not secure; leave out --secure and https://, and unset "
+                "the cluster does not use TLS; omit --secure and https://, and unset "
                 "HRAFTD_SECURE, HRAFTD_CA and HRAFTD_USER"
             )
         case Unavailable() if text.endswith("--help"):
@@ -193,7 +197,7 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
                 f"{text}; try again, or choose other nodes with --endpoint",
             )
         case Refused(status=400) if "speaks TLS" in str(error):
-            return FAILED, f"the cluster is secure; {_HOW_TO_AUTHENTICATE}"
+            return FAILED, f"the cluster requires TLS; {_HOW_TO_AUTHENTICATE}"
         case Refused(status=401):
             return FAILED, _unknown_user(options)
         case Refused(status=403):
@@ -204,21 +208,21 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
 
 #: Advice on how to authenticate.
 _HOW_TO_AUTHENTICATE = (
-    "use --secure DIR if you have its directory, or else set HRAFTD_CA=ca.pem and "
-    "HRAFTD_USER=NAME:PASSWORD"
+    "use --secure DIR if you have the cluster's secure directory, or set "
+    "HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD"
 )
 
 
 def _unknown_user(options: Namespace) -> str:
     if options.secure is not None:
         return (
-            f"the cluster rejects the password in {options.secure}; copy the "
+            f"the cluster rejected the password in {options.secure}; copy the "
             "directory from one of its nodes"
         )
     if options.user is None:
-        return f"the cluster requires a login; {_HOW_TO_AUTHENTICATE}"
+        return f"the cluster requires authentication; {_HOW_TO_AUTHENTICATE}"
     name = options.user.partition(":")[0]
     return (
-        f"the cluster has no user {name} with this password; to create a new "
-        "password, run hraftd user on the cluster's directory"
+        f"unknown user {name} or wrong password; to create a new password, run hraftd "
+        "user on the cluster's secure directory"
     )

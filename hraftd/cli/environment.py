@@ -1,7 +1,8 @@
 """
-Fills in a command's options from the variables of :mod:`hraftd.common.environment`.
+Fills in a command's options from environment variables.
 
-An option on the command line takes precedence over its variable.
+The variables are defined in :mod:`hraftd.common.environment`. An option on the command
+line takes precedence over its variable.
 """
 
 from __future__ import annotations
@@ -34,7 +35,9 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
     try:
         return list(parse_addresses(environment[variable], https=True))
     except ValueError as error:
-        raise CommandError(USAGE, f"{variable} in the environment: {error}") from error
+        raise CommandError(
+            USAGE, f"invalid environment variable {variable}: {error}"
+        ) from error
 
 
 def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
@@ -49,9 +52,11 @@ def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
         other = USER if options.user else CA
         raise CommandError(
             USAGE,
-            f"{SECURE} in the environment selects the administrator, and {other} "
-            "another user; unset one of them",
+            f"the environment variables {SECURE} and {other} select different users; "
+            "unset one of them",
         )
     if options.user is not None and ":" not in options.user:
         # Do not echo the value: it may be a bare password.
-        raise CommandError(USAGE, f"{USER} in the environment is not NAME:PASSWORD")
+        raise CommandError(
+            USAGE, f"the environment variable {USER} must have the form NAME:PASSWORD"
+        )

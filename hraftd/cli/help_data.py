@@ -1,5 +1,5 @@
 """
-What ``--help`` says about each command, as data for the manual page and completions.
+Each command's ``--help`` text as data, for the manual page and shell completions.
 
 The manual page is written by :mod:`hraftd.cli.manual`, and the completions by
 :mod:`hraftd.cli.completion`. The command line of a node is described by
@@ -49,7 +49,7 @@ class Parameter:
 
 @frozen
 class Command:
-    """The help of one command."""
+    """The help data for one command."""
 
     #: Empty for the command line of a node.
     name: str
@@ -70,7 +70,7 @@ class Command:
 
 
 def commands() -> Iterator[Command]:
-    """Yield the help of each command, in the order of ``COMMANDS``."""
+    """Yield the help data for each command, in the order of ``COMMANDS``."""
     for name, about in COMMANDS.items():
         parser: Any = new_parser(name)
         # There is no public way to ask a parser for its options.

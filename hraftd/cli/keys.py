@@ -42,24 +42,27 @@ def read_value(text: str, stdin: BinaryIO | None = None) -> str:
     if text != "-":
         return text
     if stdin is None and sys.stdin is None:
-        raise CommandError(USAGE, "there is no standard input to read a value from")
+        raise CommandError(USAGE, "cannot read the value: standard input is closed")
     limit = Limits().max_body_bytes
     data = (stdin or sys.stdin.buffer).read(limit + 1)
     if len(data) > limit:
         raise CommandError(
-            FAILED, f"the value exceeds {limit} bytes, which no node accepts"
+            FAILED, f"the value exceeds the maximum size of {limit} bytes"
         )
     try:
         return data.decode()
     except UnicodeDecodeError:
         if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             raise CommandError(
-                FAILED, "the value is UTF-16, as Windows writes it; save it as UTF-8"
+                FAILED,
+                "the value is encoded as UTF-16, which is common on Windows; "
+                "save it as UTF-8",
             ) from None
         # cmd.exe encodes piped text in the code page of its window.
-        how = "type chcp 65001 first, or " if sys.platform == "win32" else ""
+        how = "run chcp 65001 first, or " if sys.platform == "win32" else ""
         raise CommandError(
-            FAILED, f"the value is not UTF-8; {how}encode it, for example with base64"
+            FAILED,
+            f"the value is not valid UTF-8; {how}encode it, for example with base64",
         ) from None
 
 
@@ -71,7 +74,7 @@ async def get(client: Client, options: Namespace, screen: Screen) -> int:
         found = await client.get(options.key, level=options.level)
     if found is None:
         after = f" after {options.wait:g} s" if options.wait else ""
-        raise CommandError(NOT_MET, f"there is no key {options.key!r}{after}")
+        raise CommandError(NOT_MET, f"key {options.key!r} not found{after}")
     if options.json:
         screen.json({"key": options.key, **asdict(found)})
     elif options.raw:
@@ -85,7 +88,7 @@ async def get(client: Client, options: Namespace, screen: Screen) -> int:
 
 async def _wait_for_key(client: Client, options: Namespace) -> VersionedValue | None:
     """
-    Read a key until it exists or the time is up.
+    Poll a key until it exists or the wait times out.
 
     Polling needs no special cases for a cluster that is still starting, or for a node
     that is replaced meanwhile.
@@ -132,7 +135,7 @@ async def delete(client: Client, options: Namespace, screen: Screen) -> int:
     elif done.deleted:
         _print_index(done.index, options, screen)
     if not done.deleted:
-        raise CommandError(NOT_MET, f"there was no key {options.key!r}")
+        raise CommandError(NOT_MET, f"key {options.key!r} not found")
     return DONE
 
 
@@ -154,7 +157,7 @@ async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
         seconds = None if options.time == inf else options.time
         exists = await client.expire(options.key, seconds)
     if not exists:
-        raise CommandError(NOT_MET, f"there is no key {options.key!r}")
+        raise CommandError(NOT_MET, f"key {options.key!r} not found")
     if options.json:
         screen.json({"key": options.key, "ttl": seconds})
     else:
@@ -163,7 +166,7 @@ async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 def format_ttl(seconds: float | None) -> str:
-    """Return a TTL in whole seconds, rounded up, such as ``1h30m`` or ``59m58s``."""
+    """Format a TTL, rounded up to whole seconds, such as ``1h30m`` or ``59m58s``."""
     if seconds is None:
         return "none"
     left, text = ceil(seconds), ""

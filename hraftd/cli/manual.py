@@ -43,7 +43,8 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
     """
     Yield the lines of the page.
 
-    :param commands: all commands, starting with the command line of a node.
+    :param commands: the help data of every command; the first item describes running a
+        node.
     """
     node, *others = commands
     # Date the page by the modification time of the code.
@@ -58,7 +59,7 @@ def page(commands: Sequence[Command], version: str) -> Iterator[str]:
     yield ".SH DESCRIPTION"
     yield from _paragraph(node.text)
     yield ".PP"
-    yield "With one of the commands below, it runs that instead. A new data directory"
+    yield "If one of the commands below is given, it runs instead. A new data directory"
     yield "that is named like a command must be written as a path, as in ./get."
     yield ".SH OPTIONS OF A NODE"
     for option in node.options:

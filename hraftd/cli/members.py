@@ -70,15 +70,15 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
-    """Return advice for a cluster without a leader, if the node has given none."""
+    """Return advice for a leaderless cluster, for when the node provides none."""
     voters = [member for member in members if member["suffrage"] == "voter"]
     answering = sum(member["reachable"] for member in voters)
     needed = len(voters) // 2 + 1
     if answering >= needed or not voters:
         return "there is no leader; if this persists, check the members' logs"
     return (
-        f"there is no leader: {answering} of {len(voters)} voters can be reached, and "
-        f"{needed} are needed; start more members"
+        f"there is no leader: {answering} of {len(voters)} voters can be reached, but "
+        f"{needed} are required; start more members"
     )
 
 
@@ -118,7 +118,7 @@ async def _query(
     else:
         error = "its HTTP address is not known"
     if status is not None and (found := status["me"]["id"]) != one["id"]:
-        status, error = None, f"another node, {found}, responds at its address"
+        status, error = None, f"a different node, {found}, is running at its address"
     return {
         **{name: one[name] for name in ("id", "http", "suffrage")},
         "reachable": status is not None,
@@ -128,7 +128,7 @@ async def _query(
 
 
 def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
-    """Return the leader's status; if several claim to lead, the highest term wins."""
+    """Return the leader's status; if there are several, the highest term wins."""
     leading = [
         own
         for member in members
@@ -166,7 +166,7 @@ def _show(
     tolerated = leader and leader.get("failures_tolerated")
     more = "" if tolerated is None else f"; can lose {tolerated or 'no'} more"
     screen.line(
-        f"{named or 'nobody'} leads, term {term}; {answering} members answer{more}"
+        f"Leader: {named or 'none'}, term {term}; {answering} members reachable{more}"
     )
     rows: list[tuple[object, ...]] = []
     for member in members:
@@ -210,14 +210,15 @@ def _show(
                 if (own := one["status"]) and own["leader"] and own["term"] == term
             ]
             screen.line(
-                f"{named} leads according to {', '.join(by)}; its own status is missing"
+                f"{named} is the leader according to {', '.join(by)}, but its own "
+                "status is unavailable"
             )
 
 
 def _slow_parts(
     members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
 ) -> list[str]:
-    """Return a line per slow disk or link, preferring the leader's report of a disk."""
+    """Describe each slow disk or link, preferring the leader's report for disks."""
     lines: dict[tuple[str, ...], str] = {}
     for own in filter(None, (*(member["status"] for member in members), leader)):
         for slow in own.get("slow", ()):
@@ -227,7 +228,7 @@ def _slow_parts(
 
 
 def _troubles(members: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the problems of individual members, and any mismatch in their users."""
+    """Return each member's problems, and any mismatch between their users files."""
     lines = []
     members_by_users: dict[str, list[str]] = {}
     for member in members:
@@ -261,11 +262,11 @@ def _why_none_may_fail(leader: Mapping[str, Any]) -> str:
     if silent:
         why = f"the leader has not heard from {', '.join(silent)}"
     elif len(voters) > 2:
-        why = "not all voters keep up with the log"
+        why = "some voters are lagging behind the leader"
     else:
         plural = "" if len(voters) == 1 else "s"
         why = f"the cluster has only {len(voters)} voter{plural}"
-    return f"it can lose no more, since {why}"
+    return f"no further failures can be tolerated, because {why}"
 
 
 def _ago(milliseconds: int) -> str:
@@ -301,8 +302,8 @@ async def remove(client: Client, options: Namespace, screen: Screen) -> int:
         screen.json({"id": options.id, "index": index})
     else:
         screen.line(
-            f"{options.id} is no longer a member; stop it if it is still running, as a "
-            "restart with --join would add it again"
+            f"{options.id} is no longer a member; stop it if it is still running, "
+            "because restarting it with --join would add it again"
         )
     return DONE
 
@@ -313,7 +314,7 @@ async def transfer(client: Client, options: Namespace, screen: Screen) -> int:
     if options.json:
         screen.json({"leader": leader and leader.id})
     elif leader is None:
-        screen.line("done; hraftd status shows who leads now")
+        screen.line("done; run hraftd status to see the new leader")
     else:
-        screen.line(f"{leader.id} leads, term {leader.term}")
+        screen.line(f"Leader: {leader.id}, term {leader.term}")
     return DONE

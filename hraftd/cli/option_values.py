@@ -32,7 +32,7 @@ def _read(parse: Callable[[str], _T], text: str) -> _T:
 
 
 def endpoints(text: str) -> list[str]:
-    """Read a comma-separated list of HTTP addresses."""
+    """Parse a comma-separated list of HTTP addresses."""
     # Imported here because it loads Twisted, which ``--help`` does not need.
     from hraftd.common.addresses import parse_addresses
 
@@ -40,52 +40,52 @@ def endpoints(text: str) -> list[str]:
 
 
 def seconds(text: str) -> float:
-    """Read a duration above 0."""
+    """Parse a positive duration."""
     read = float(_read(parse_duration, text))
     if not read:
-        raise ArgumentTypeError(f"{text!r} is not a time above 0")
+        raise ArgumentTypeError(f"{text!r} is not a positive duration")
     return read
 
 
 def seconds_or_zero(text: str) -> float:
-    """Read a duration."""
+    """Parse a duration, which may be zero."""
     return float(_read(parse_duration, text))
 
 
 def new_ttl(text: str) -> float:
-    """Read a duration above 0, or ``none``, which is returned as infinity."""
+    """Parse a positive duration, or ``none``, which is returned as infinity."""
     return inf if text.lower() == "none" else seconds(text)
 
 
 def count(text: str) -> int:
-    """Read a number above 0."""
+    """Parse a positive integer."""
     number = _read(parse_whole, text)
     if not number:
-        raise ArgumentTypeError(f"{text!r} is not a number above 0")
+        raise ArgumentTypeError(f"{text!r} is not a positive integer")
     return number
 
 
 def index(text: str) -> int:
-    """Read a log index, with or without double quotes."""
+    """Parse a log index, with or without double quotes."""
     # Users copy an index from a response, or from an ETag along with its quotes.
     if not re.fullmatch('[0-9]{1,18}|"[0-9]{1,18}"', text.strip()):
-        raise ArgumentTypeError(f"{text!r} is not an index, as hraftd shows it")
+        raise ArgumentTypeError(f"{text!r} is not a valid index")
     return int(text.strip().strip('"'))
 
 
 def path(text: str) -> Path:
-    """Read a path that is not empty, and expand a leading ``~``."""
+    """Parse a non-empty path, and expand a leading ``~``."""
     if not text:
         # Probably an unset variable in a script.
-        raise ArgumentTypeError("it is empty")
+        raise ArgumentTypeError("the path must not be empty")
     return Path(expanduser(text))
 
 
 def text(text: str) -> str:
-    """Read a string that is valid UTF-8."""
+    """Check that an argument is valid UTF-8, and return it."""
     try:
         text.encode()
     except UnicodeEncodeError:
         # Python represents undecodable bytes in the command line as surrogates.
-        raise ArgumentTypeError("it is not UTF-8") from None
+        raise ArgumentTypeError("the text is not valid UTF-8") from None
     return text

@@ -67,7 +67,7 @@ class NotWritten(OSError):
 @contextmanager
 def writing() -> Iterator[None]:
     """
-    Convert errors from writing to the standard output.
+    Translate errors raised while writing to standard output.
 
     :raises NotWritten: if the output cannot be written.
     :raises BrokenPipeError: if the reader has closed the pipe.
@@ -187,7 +187,7 @@ class Screen:
         has_head: bool = True,
     ) -> None:
         """
-        Write a table. On a terminal, its last column is cut off where the line ends.
+        Write a table. On a terminal, the last column is truncated to fit.
 
         :param columns: the headings. A column whose heading starts with ``>`` is
             right-aligned. If the first heading is empty, rows with text in that column

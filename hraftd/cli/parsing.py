@@ -1,5 +1,5 @@
 """
-The options of each command, and its help.
+The argument parser and help text for each command.
 
 The options of a node are in :mod:`hraftd.cli.node_options`.
 """
@@ -88,7 +88,7 @@ _OTHER_EPILOGS = {
 
 
 class _Parser(ArgumentParser):
-    """A parser that reports a wrong command line in one line."""
+    """An argument parser that reports usage errors in a single line."""
 
     def error(self, message: str) -> NoReturn:
         raise CommandError(USAGE, f"{message} (see {self.prog} --help)")
@@ -125,20 +125,19 @@ def _client_options(parser: ArgumentParser, json: str | None) -> None:
     about = "timeout of each request, such as 500ms, 10s or 1m [10s]"
     _option(parser, "--timeout", "TIME", seconds, about, default=10.0)
     about = (
-        "the directory of a secure cluster, which makes you its administrator "
-        "[HRAFTD_SECURE]"
+        "act as the administrator, using this secure cluster directory [HRAFTD_SECURE]"
     )
     _option(parser, "--secure", "DIR", str, about)
     _flag(parser, "--json", about=f"write JSON: {json}" if json else SUPPRESS)
 
 
 def _if_index(parser: Any) -> None:
-    about = "only if the key still has this index"
+    about = "proceed only if the key still has this index"
     _option(parser, "--if-index", "INDEX", index, about)
 
 
 def _level(parser: ArgumentParser, default: str | None = None) -> None:
-    about = "read level, which sets how fresh the result is; none needs no leader"
+    about = "read consistency level; the level none works without a leader"
     parser.add_argument(
         "--level",
         choices=READ_LEVELS,
@@ -149,7 +148,7 @@ def _level(parser: ArgumentParser, default: str | None = None) -> None:
 
 def _get(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
-    _flag(parser, "--raw", about="write the value without a newline after it")
+    _flag(parser, "--raw", about="do not print a trailing newline")
     about = "wait up to this long for the key to exist, even while the cluster is down"
     _option(parser, "--wait", "TIME", seconds_or_zero, about)
     _level(parser)
@@ -159,18 +158,18 @@ def _get(parser: ArgumentParser) -> None:
 def _set(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
     about = (
-        "the value, or - to read it from the standard input. Write -- before a value "
+        "the value, or - to read it from the standard input. Put -- before a value "
         "that begins with a dash"
     )
     _argument(parser, "VALUE", about)
     about = "remove the key after this time, such as 500ms, 30s, 10m, 12h or 7d"
     expiry = parser.add_mutually_exclusive_group()
     _option(expiry, "--ttl", "TIME", seconds, about)
-    about = "leave the TTL as it is; without this or --ttl, the key becomes permanent"
+    about = "keep the current TTL; without this or --ttl, the key becomes permanent"
     _flag(expiry, "--keep-ttl", about=about)
     condition = parser.add_mutually_exclusive_group()
     _if_index(condition)
-    _flag(condition, "--if-absent", about="set it only if it does not exist")
+    _flag(condition, "--if-absent", about="set the key only if it does not exist")
     _client_options(parser, '{"index"}')
 
 
@@ -185,8 +184,8 @@ def _delete(parser: ArgumentParser) -> None:
 def _ttl(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
     about = (
-        "let the key expire this long from now, such as 30s or 1h, or none to make it "
-        "permanent. The value and the index do not change"
+        "the new TTL, such as 30s or 1h, or none to make the key permanent. The "
+        "value and the index do not change"
     )
     _argument(parser, "TIME", about, new_ttl, nargs="?")
     _level(parser)
@@ -197,7 +196,7 @@ def _list(parser: ArgumentParser) -> None:
     _argument(parser, "PREFIX", nargs="?", default="")
     _option(parser, "--after", "KEY", text, "list only keys after this one")
     _option(parser, "--limit", "N", count, "list at most this many keys [all]")
-    _flag(parser, "--keys", about="list only the keys, one on each line")
+    _flag(parser, "--keys", about="list only the keys, one per line")
     about = "list only the keys, each followed by a null character, for xargs -0"
     _flag(parser, "--null", "-0", about=about)
     about = "add a TTL column; automatic on a terminal if any key has a TTL"
@@ -212,12 +211,16 @@ def _watch(parser: ArgumentParser) -> None:
     about = "start with the first change after this index [now]"
     _option(parser, "--after", "INDEX", index, about)
     _debounce(parser)
-    _program(parser, "run this after each burst of changes, one run at a time", "?")
+    _program(
+        parser,
+        "the command to run after each burst of changes; runs never overlap",
+        "?",
+    )
     _client_options(parser, '{"event", "key", "value", "index"} on each line')
 
 
 def _program(parser: ArgumentParser, about: str, nargs: str | None = None) -> None:
-    """Add the options for running a program, which is itself parsed separately."""
+    """Add the options for running a program; its own arguments are parsed elsewhere."""
     about = f"{about}; it is started without a shell"
     action = parser.add_argument("command", metavar=PROGRAM, nargs=nargs, help=about)
     action.required = False
@@ -232,16 +235,20 @@ def _debounce(parser: ArgumentParser) -> None:
 
 def _lock(parser: ArgumentParser) -> None:
     _argument(parser, "NAME", "the key of the lock")
-    about = "how long the lock outlives a holder that has died or is cut off [15s]"
+    about = "how long the lock lasts after its holder dies or is disconnected [15s]"
     _option(parser, "--ttl", "TIME", seconds, about, default=15.0)
     about = "give up if the lock is not free within this time; 0 tries once [no limit]"
     _option(parser, "--wait", "TIME", seconds_or_zero, about)
-    _program(parser, "the command, which gets HRAFTD_FENCING_TOKEN and HRAFTD_LOCK")
+    _program(
+        parser, "the command to run, with HRAFTD_FENCING_TOKEN and HRAFTD_LOCK set"
+    )
     _client_options(parser, None)
 
 
 def _run(parser: ArgumentParser) -> None:
-    about = "the keys to use; with app/, the key app/db/host becomes DB_HOST"
+    about = (
+        "the prefix of the keys to load; with app/, the key app/db/host becomes DB_HOST"
+    )
     _option(parser, "--env", "PREFIX", text, about, action="append", required=True)
     _flag(parser, "--restart", about="restart the command when a variable changes")
     about = "let a key set this protected variable, such as PATH; may be repeated"
@@ -263,13 +270,15 @@ def _export(parser: ArgumentParser) -> None:
 
 def _remove(parser: ArgumentParser) -> None:
     _argument(parser, "ID")
-    about = "remove it even if too few responding voters remain for a majority"
+    about = (
+        "remove the member even if the remaining reachable voters are not a majority"
+    )
     _flag(parser, "--force", about=about)
     _client_options(parser, '{"id", "index"}')
 
 
 def _transfer(parser: ArgumentParser) -> None:
-    _argument(parser, "ID", "new leader [the most up to date]", nargs="?")
+    _argument(parser, "ID", "the new leader [the most up-to-date member]", nargs="?")
     _client_options(parser, '{"leader"}')
 
 
@@ -282,7 +291,7 @@ def _backup(parser: ArgumentParser) -> None:
 
 def _restore(parser: ArgumentParser) -> None:
     _argument(parser, "FILE", "the file, or - for the standard input", str)
-    _flag(parser, "--yes", about="do not ask first")
+    _flag(parser, "--yes", about="do not ask for confirmation")
     _client_options(parser, '{"index", "keys"}')
 
 
@@ -292,7 +301,7 @@ def _shell(parser: ArgumentParser) -> None:
         "read from a file or a pipe"
     )
     _flag(parser, "--keep-going", about=about)
-    _client_options(parser, "as each command does")
+    _client_options(parser, "for all commands in the shell")
 
 
 def _dev(parser: ArgumentParser) -> None:
@@ -329,8 +338,8 @@ def _user(parser: ArgumentParser) -> None:
             f"--{deed}", dest="deed", action="store_const", const=deed, help=about
         )
     about = (
-        'write JSON: {"name", "password"}, and with --list, for each password, '
-        '{"name", "rights", "sha256"}'
+        'write JSON: {"name", "password"}; with --list, '
+        '{"name", "rights", "sha256"} for each password'
     )
     _flag(parser, "--json", about=about)
 
@@ -343,7 +352,7 @@ def _recover(parser: ArgumentParser) -> None:
         "...]; http and voter are optional"
     )
     _argument(parser, "MEMBERS_FILE", about, path)
-    _flag(parser, "--yes", about="do not ask first")
+    _flag(parser, "--yes", about="do not ask for confirmation")
     about = "continue even if the other members have a leader"
     _flag(parser, "--despite-leader", about=about)
     parser.add_argument("--version", action="version", version=version_line())
@@ -364,7 +373,7 @@ _OPTIONS: dict[str, Callable[[ArgumentParser], None]] = {
     "run": _run,
     "import": _import,
     "export": _export,
-    "status": partial(_client_options, json="everything that each member reports"),
+    "status": partial(_client_options, json="the full status of each member"),
     "nodes": partial(_client_options, json="a list of the members"),
     "remove": _remove,
     "transfer": _transfer,
@@ -384,7 +393,8 @@ def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
     """
     Reject options that start with a typographic dash instead of hyphens.
 
-    They would be mistaken for a key or a value. After ``--`` they are allowed as such.
+    They would otherwise be mistaken for a key or a value. After ``--`` they are
+    accepted as keys and values.
     """
     options = re.findall(r"--[a-z-]+", parser.format_usage())
     for argument in arguments:
@@ -392,7 +402,10 @@ def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
             return
         meant = meant_option(argument)
         if meant is not None and meant.partition("=")[0] in options:
-            parser.error(f"the dash of {argument!r} is not a hyphen; type {meant}")
+            parser.error(
+                f"{argument!r} starts with a typographic dash instead of a hyphen; "
+                f"use {meant}"
+            )
 
 
 def new_parser(name: str) -> ArgumentParser:
@@ -421,16 +434,20 @@ def _parse_with_program(
     end = arguments.index("--") if "--" in arguments else len(arguments)
     own, program = arguments[:end], list(arguments[end + 1 :])
     if name == "run" and not own and not program:
-        parser.error("expected --env PREFIX -- COMMAND; a node runs without a command")
+        parser.error(
+            "expected --env PREFIX -- COMMAND; to run a node, omit the word run"
+        )
     options, unknown = parser.parse_known_intermixed_args(own)
     if options.command is not None:
-        parser.error(f"unexpected {options.command!r}; write -- before a command")
+        parser.error(
+            f"unexpected argument {options.command!r}; put -- before the command"
+        )
     if unknown:
         parser.error(f"unrecognized arguments: {' '.join(unknown)}")
     if name == "watch" and options.prefix is None:
         # Here, -- only protects a prefix that begins with a dash.
         if len(program) > 1:
-            parser.error("a command needs a prefix before --; use '' for all keys")
+            parser.error("a prefix is required before --; use '' for all keys")
         options = _parse(parser, arguments)
         options.prefix, program = options.prefix or "", []
     if program[:1] == [""] or (not program and name != "watch"):
@@ -444,7 +461,7 @@ def _parse_with_program(
 
 
 def runs_program(options: Namespace) -> bool:
-    """Return whether these are the options of a command that runs a program."""
+    """Return whether the parsed command runs another program."""
     return bool(getattr(options, "command", None))
 
 

@@ -1,5 +1,5 @@
 """
-Runs one command as a process: the reactor, Ctrl-C and the exit status.
+Runs a command as the main program: handles the reactor, Ctrl-C and the exit status.
 
 Twisted is slow to import, so it is imported only for commands that contact a cluster.
 """
@@ -58,7 +58,7 @@ def run_command(
         return stop.status
     except NotWritten as error:
         leave_unwritten()
-        reason = f"the output cannot be written: {error.strerror}"
+        reason = f"cannot write the output: {error.strerror}"
         if name in CHANGES:
             screen.error(f"hraftd {name}: the command succeeded, but {reason}")
             return UNKNOWN

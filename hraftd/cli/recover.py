@@ -75,8 +75,12 @@ def recover(options: Namespace, screen: Screen) -> int:
         raise CommandError(FAILED, str(error)) from error
     others = [server.id for server in members.servers if server.id != node.id]
     screen.line(
-        f"{node.id} is recovered"
-        + (f"; recover {', '.join(others)} too, then start all." if others else ".")
+        f"{node.id} has been recovered"
+        + (
+            f"; also recover {', '.join(others)}, then start all nodes."
+            if others
+            else "."
+        )
     )
     return DONE
 
@@ -93,7 +97,7 @@ def _check_leaderless(node: StoppedNode) -> None:
 
 
 def _is_ready(server: Server) -> bool:
-    """Probe a member's ``/readyz``, which needs no login even if it is secure."""
+    """Probe a member's ``/readyz`` endpoint, which never requires authentication."""
     address = parse_address(server.http)
     # The request contains no secrets, so the certificate need not be verified.
     unverified = ssl.create_default_context()
@@ -117,9 +121,9 @@ def _is_ready(server: Server) -> bool:
 
 def _plan(node: StoppedNode, members: Configuration) -> Iterator[str]:
     yield (
-        f"{node.id}, of cluster {node.cluster_id}, has a log that ends at entry "
-        f"{node.last_index} of term {node.last_term}; with all of its entries there "
-        f"are {len(node.store)} keys."
+        f"The log of {node.id} (cluster {node.cluster_id}) ends at entry "
+        f"{node.last_index} of term {node.last_term}; applying all of its entries "
+        f"gives {len(node.store)} keys."
     )
     yield "Its current members are:"
     yield from _lines(node.configuration)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def all_commands() -> tuple[Command, ...]:
-    """Return the help of every command, starting with a node's command line."""
+    """Return the help data for running a node, followed by that of each command."""
     node = Command(
         "",
         "replicated key-value store: runs a node, or acts as a client",

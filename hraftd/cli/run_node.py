@@ -42,7 +42,7 @@ def _only_hraftd(options: Any) -> list[tuple[str, None, Callable[[], Options], s
 
 
 def stop_node() -> None:
-    """Stop the node of this process; may be called in any thread."""
+    """Stop the node running in this process. Safe to call from any thread."""
     from twisted.internet import reactor
 
     cast("ReactorBase", reactor).callFromThread(reactor.stop)

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 #: What each file is for.
 _FILES = {
-    "ca.pem": "for clients, to verify the nodes",
-    "ca.key": "for nodes, secret: it signs their certificates",
-    "admin.password": "for nodes, secret: it gives full access",
+    "ca.pem": "lets clients verify the nodes",
+    "ca.key": "secret, for nodes only: signs their certificates",
+    "admin.password": "secret, for nodes only: grants full access",
     "users": "the other users and their rights",
 }
 
@@ -51,18 +51,22 @@ def _secure(options: Namespace, screen: Screen) -> int:
         screen.line(f"{directory / name!s:<{width}}  {_FILES[name]}")
     if screen.is_terminal:
         option = quoted("--secure", str(directory))
-        screen.line(f"Copy {directory} to every node, and start each with {option}")
+        screen.line(
+            f"Copy {directory} to every node, and start each node with {option}"
+        )
     return DONE
 
 
 def _user(options: Namespace, screen: Screen) -> int:
-    """List, change or remove users, or add one and show its password this once."""
+    """List, change, remove or add users. A new password is shown only once."""
     directory, name = options.dir, options.name
     see = "see hraftd user --help"
     if options.deed != "list" and not name:
-        raise CommandError(USAGE, f"the NAME of a user is missing ({see})")
+        raise CommandError(USAGE, f"missing user NAME ({see})")
     if options.deed in ("list", "remove", "remove-old") and options.right:
-        raise CommandError(USAGE, f"--{options.deed} takes no rights ({see})")
+        raise CommandError(
+            USAGE, f"--{options.deed} does not accept a list of rights ({see})"
+        )
     try:
         match options.deed:
             case "list":
@@ -91,19 +95,19 @@ def _add(directory: Path, options: Namespace, screen: Screen) -> None:
     if options.json:
         screen.json({"name": name, "password": password})
     elif password is None:
-        screen.line("done; anonymous requests have these rights")
+        screen.line("done; anonymous requests now have these rights")
     else:
         screen.line(f"{name}:{password}")
         if before:
             rights = dict.fromkeys(right for each in before for right in each.rights)
             command = f"hraftd user {options.dir}"
             screen.error(
-                f"{name} had a password before, which still works, and has its own "
+                f"{name} already had a password, which still works and has its own "
                 f"rights ({screen.readable(' '.join(rights)) or 'none'}). To remove "
-                f"it, type: {command} --remove-old {name}"
+                f"it, run: {command} --remove-old {name}"
             )
             screen.error(
-                f"To change the rights of all passwords, type: {command} --set-rights "
+                f"To change the rights of all passwords, run: {command} --set-rights "
                 f"{name} RIGHT..."
             )
         if screen.err.isatty():

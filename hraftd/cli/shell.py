@@ -74,7 +74,7 @@ class _Shell:
                     line = f"hraftd {name}: {stop.line}" if stop.line else ""
                     raise CommandError(stop.status, line) from None
             case [name, *_] if name in COMMANDS:
-                raise CommandError(USAGE, f"{name} works only outside of this shell")
+                raise CommandError(USAGE, f"{name} is not available in this shell")
             case [name, *_]:
                 meant = meant_by(name)
                 hint = "try help" if meant is None else f"did you mean {meant}?"
@@ -90,7 +90,7 @@ class _Shell:
         if runs_program(options):
             # The program would compete with this shell for its input and its signals.
             raise CommandError(
-                USAGE, "running a command works only outside of this shell"
+                USAGE, "running external programs is not supported in this shell"
             )
         prepare(name, options, self.screen)
         client = self._client_for(options)
@@ -138,7 +138,7 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
         try:
             text = line.decode("utf-8-sig" if number == 1 else "utf-8")
         except UnicodeDecodeError:
-            raise CommandError(FAILED, f"line {number} is not UTF-8") from None
+            raise CommandError(FAILED, f"line {number} is not valid UTF-8") from None
         words = lines.add(text)
         if words is not None:
             yield number, words
@@ -147,7 +147,7 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
 
 
 def run_shell(options: Namespace, screen: Screen) -> int:
-    """Run all commands; in a script, raise at the first one that fails."""
+    """Run the shell; when reading a script, raise at the first failing command."""
     given = ["--endpoint", ",".join(options.endpoint), "--timeout", options.timeout]
     if options.secure is not None:
         given += ["--secure", options.secure]
@@ -206,7 +206,7 @@ def _prompt(shell: _Shell) -> int:
 
 
 def _complete() -> None:
-    """Let the Tab key complete commands and their options."""
+    """Enable tab completion for commands and their options."""
     import readline
 
     def complete(text: str, state: int) -> str | None:

@@ -157,7 +157,7 @@ def makeService(options: Options) -> IService:
 
 def _log_lines(options: Options) -> LogLines | None:
     """
-    Return the log observer that the options call for.
+    Return the log observer selected by the options.
 
     :return: ``None`` without ``twistd``, or if its user has chosen an observer.
     :raises Exit: if the log cannot be opened.
@@ -168,7 +168,7 @@ def _log_lines(options: Options) -> LogLines | None:
     try:
         return LogLines(LogWriter(output_for(twistd)), options.log_level.name)
     except (OSError, ValueError) as error:
-        raise Exit(f"hraftd: cannot log: {error}") from error
+        raise Exit(f"hraftd: cannot open the log: {error}") from error
 
 
 def _exit_with_failure() -> None:

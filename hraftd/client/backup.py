@@ -1,5 +1,5 @@
 """
-Backups and restores: streams of any length.
+Streams backups from a node, and uploads them for a restore.
 
 A backup is never held in memory as a whole. There is no overall timeout, but a transfer
 fails if it stalls for too long. The client does not inspect a backup's contents.
@@ -62,8 +62,8 @@ async def back_up(
     """
     Read a backup from a node.
 
-    :param write: called with each piece.
-    :param seconds: the timeout for each piece.
+    :param write: called with each chunk.
+    :param seconds: the timeout for each chunk.
     :return: the size in bytes.
     :raises Unavailable: if the backup is cut short. The data written so far is
         unusable.
@@ -94,11 +94,11 @@ async def restore(
     session: Session, address: str, read: Read, seconds: float
 ) -> Restored:
     """
-    Replace all keys and values with those of a backup.
+    Replace all keys and values with the contents of a backup.
 
     :param address: the address of any node.
-    :param read: returns the backup, piece by piece.
-    :param seconds: the timeout for each piece, and for the response.
+    :param read: returns the backup, one chunk at a time.
+    :param seconds: the timeout for each chunk, and for the response.
     :raises OutcomeUnknown: if the whole backup was sent but no response arrived.
     :raises Unavailable: if the backup was not sent completely; nothing was changed.
     :raises Refused: if the data is not a valid backup.
@@ -122,14 +122,18 @@ async def restore(
             upload.failure.raiseException()
         if isinstance(error, CancelledError) and not upload.is_stuck:
             raise
-        reason = "no progress for too long" if upload.is_stuck else str(error)
+        reason = "the upload stalled and timed out" if upload.is_stuck else str(error)
         if upload.is_complete:
-            raise OutcomeUnknown(f"it may or may not be restored: {reason}") from error
-        raise Unavailable(f"not restored: {reason}") from error
+            raise OutcomeUnknown(
+                f"the backup may or may not have been restored: {reason}"
+            ) from error
+        raise Unavailable(f"the backup was not restored: {reason}") from error
     finally:
         upload.over()
     if reply.status in (500, 504):
-        raise OutcomeUnknown(f"it may or may not be restored: {reply.sentence}")
+        raise OutcomeUnknown(
+            f"the backup may or may not have been restored: {reply.sentence}"
+        )
     _raise_for_status(address, reply)
 
 
@@ -143,11 +147,11 @@ def _raise_for_status(address: str, reply: Reply) -> NoReturn:
 @implementer(IBodyProducer)
 class BackupUpload:
     """
-    The body of a request, read from the program while it is sent.
+    A restore request's body, streamed from the application's ``read`` function.
 
     :ivar is_complete: whether the end of the body may have been sent. While it is
         false, the restore has certainly not happened.
-    :ivar is_stuck: whether there was no progress for too long.
+    :ivar is_stuck: whether the upload stalled and timed out.
     :ivar failure: the error of the program's ``read``, if there was one.
     """
 
@@ -155,9 +159,9 @@ class BackupUpload:
 
     def __init__(self, reactor: IReactorTime, read: Read, seconds: float) -> None:
         """
-        Prepare to read.
+        Prepare to upload a backup.
 
-        :param seconds: the timeout for each piece, and for the response.
+        :param seconds: the timeout for each chunk, and for the response.
         """
         self._read = read
         self._sending: Deferred[None] | None = None

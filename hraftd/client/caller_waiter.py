@@ -1,5 +1,5 @@
 """
-What the blocking client and the asyncio client share when they make a request.
+Request-handling code shared by the blocking and asyncio clients.
 
 The request runs in the caller's thread, outside the reactor. So closing the client
 cannot cancel it like a Deferred. Instead :class:`CallerWaiter` shuts down the sockets
@@ -59,7 +59,7 @@ class CallerWaiter(ABC):
             raise error.with_traceback(None) from None
 
     def interrupt(self) -> None:
-        """End all waits for sockets, now and in future: the client is being closed."""
+        """Abort all current and future socket waits, because the client is closing."""
         with self._lock:
             self._is_interrupted = True
             for sock in self._sockets.copy():

@@ -1,8 +1,8 @@
 """
 The Twisted client, on which the blocking and asyncio clients are built.
 
-Most methods are in :mod:`hraftd.client.keys` and :mod:`hraftd.client.cluster`. How a
-request is retried is in :mod:`hraftd.client.retry`.
+Most methods are in :mod:`hraftd.client.keys` and :mod:`hraftd.client.cluster`. The
+retry logic is in :mod:`hraftd.client.retry`.
 """
 
 from __future__ import annotations
@@ -74,25 +74,26 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         """
         Create a client. Nothing is sent until the first request.
 
-        :param endpoints: the HTTP addresses of some nodes, ``host:port``, the nearest
-            first. A single one is enough while that node runs and reaches the others:
-            the client learns from any node which one leads. For a secure cluster write
-            ``https://host:port``, or give one of the last three arguments.
-        :param reactor: for connections and time; by default the global one.
-        :param timeout: seconds for each request, all retries included.
-        :param level: how fresh reads are unless a call says otherwise: ``none``,
-            ``local``, ``weak``, ``lease``, ``linearizable``, ``strong`` or ``auto``. By
-            default the node decides.
+        :param endpoints: the HTTP addresses (``host:port``) of one or more nodes,
+            nearest first. One is enough as long as that node is running and can reach
+            the others, because any node can tell the client which is the leader. For a
+            secure cluster, use ``https://host:port`` or pass one of the last three
+            arguments.
+        :param reactor: used for connections and timers; defaults to the global reactor.
+        :param timeout: the timeout for each request in seconds, including all retries.
+        :param level: the default read consistency level: ``none``, ``local``, ``weak``,
+            ``lease``, ``linearizable``, ``strong`` or ``auto``. If omitted, the node
+            decides.
         :param agent: an agent to make the HTTP requests, with its own TLS trust
             settings. By default the client makes them itself, which is faster.
         :param wait_for_nodes: whether a request keeps trying, up to its timeout, while
             nothing listens at any of the addresses, as when all nodes are restarting.
             Otherwise it fails immediately.
-        :param ca: the file ``ca.pem`` of a secure cluster, read again when it changes.
-            Without it, the client trusts the authorities of the system.
+        :param ca: the path of a secure cluster's ``ca.pem``, which is reloaded when it
+            changes. Without it, the client trusts the system's certificate authorities.
         :param user: ``NAME:PASSWORD``.
-        :param secure: the whole directory of a secure cluster, in place of ``ca`` and
-            ``user``. It makes the client an administrator.
+        :param secure: a secure cluster's directory, instead of ``ca`` and ``user``. The
+            client then authenticates as the administrator.
         :raises ValueError: if an argument is invalid.
         """
         if reactor is None:
@@ -136,7 +137,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         Return a lock, to be acquired with ``async with``.
 
         :param name: the key that represents the lock.
-        :param ttl: seconds after which the lock is free if its holder has died.
+        :param ttl: seconds until the lock is released if its holder dies.
         :param holder: a name for the holder, shown to programs that wait for the lock.
         :param wait: seconds after which acquiring the lock fails, with
             :exc:`~hraftd.client.errors.NotAcquired` if others hold it; 0 tries once,
@@ -160,8 +161,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         Return a candidate for an election; ``async with`` waits until it wins.
 
         :param name: the key that represents the election.
-        :param candidate: the name of this candidate, shown to others while it leads.
-        :param ttl: seconds after which another candidate can lead if the leader has
-            died.
+        :param candidate: this candidate's name, shown to others while it is the leader.
+        :param ttl: seconds until another candidate can take over if the leader dies.
         """
         return Election(self, name, ttl, candidate, wait=None)

@@ -1,5 +1,5 @@
 """
-Elections: one of several candidates leads, and every program can find out which.
+Leader election among application processes, observable by any client.
 
 An election is a lock (:mod:`hraftd.client.locks`) whose key names the holder. It has
 nothing to do with how the cluster elects its own leader.

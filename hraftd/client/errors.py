@@ -43,7 +43,7 @@ class HraftdError(Exception):
         """
         Support pickling, so that process pools can pass errors between processes.
 
-        Without this Python would call ``__init__`` with the text alone.
+        Without this, unpickling would call ``__init__`` with only the message.
         """
         return _without_init, (type(self), *self.args), self.__dict__
 
@@ -70,7 +70,7 @@ class PreconditionFailed(Failed):
 
 class Refused(Failed):
     """
-    The cluster has understood the request and refuses it. Retrying does not help.
+    The cluster understood the request but rejected it. Retrying will not help.
 
     :ivar status: the HTTP status code.
     """
@@ -85,7 +85,7 @@ class NotAuthenticated(Refused):
 
 
 class NotAllowed(Refused):
-    """The user may not do that."""
+    """The user does not have permission for this request."""
 
 
 def refusal(text: str, status: int) -> Refused:
@@ -111,10 +111,10 @@ class Unavailable(Failed):
 
 class Compacted(Failed):
     """
-    A watch cannot continue: the cluster no longer has the changes after its last one.
+    A watch cannot continue, because the changes it needs have been discarded.
 
-    Read all keys again and start a new watch from there, or have the watch do that
-    (``resync``).
+    Read all keys again and start a new watch from there, or pass ``resync`` to have the
+    watch do so automatically.
 
     :ivar first: the index of the first entry whose changes the node still has; ``None``
         if the node did not report it.
@@ -126,7 +126,7 @@ class Compacted(Failed):
 
 
 class NotAcquired(Failed):
-    """Others have held the lock for longer than this program was willing to wait."""
+    """The wait for a lock timed out, because another program held it."""
 
 
 class Closed(Failed):
@@ -134,11 +134,11 @@ class Closed(Failed):
 
 
 class LockLost(HraftdError):
-    """A lock, or a leadership, has been lost, or may have been."""
+    """A lock or leadership has been lost, or may have been lost."""
 
 
 class OutcomeUnknown(HraftdError):
-    """A write, or a change of the cluster, may or may not have happened."""
+    """A write or a cluster change may or may not have taken effect."""
 
 
 # Names from earlier releases; docs/reference.rst lists them.

@@ -35,11 +35,11 @@ class ExclusiveCoroutines:
         [Callable[_P, Awaitable[_T]]], Callable[_P, Coroutine[Any, Any, _T | None]]
     ]:
         """
-        Return a decorator: the function runs only while this program holds a lock.
+        Return a decorator that runs a function only while holding a lock.
 
-        The arguments are those of :meth:`lock`. If others hold it for longer than
-        ``wait``, a call does nothing and returns ``None``. If the lock is lost, the
-        call is cancelled, as by the lock's ``guard``.
+        The arguments are the same as for :meth:`lock`. If the lock cannot be acquired
+        within ``wait`` seconds, the call does nothing and returns ``None``. If the lock
+        is lost, the call is cancelled, as with the lock's ``guard`` method.
         """
         new_lock = _lock_of(self, name, ttl, holder=holder, wait=wait)
 
@@ -74,18 +74,18 @@ class ExclusiveFunctions:
         wait: Duration | None = None,
     ) -> Callable[[Callable[_P, _T]], Callable[_P, _T | None]]:
         """
-        Return a decorator: the function runs only while this program holds a lock.
+        Return a decorator that runs a function only while holding a lock.
 
-        The arguments are those of :meth:`lock`. If others hold it for longer than
-        ``wait``, a call does nothing and returns ``None``.
+        The arguments are the same as for :meth:`lock`. If the lock cannot be acquired
+        within ``wait`` seconds, the call does nothing and returns ``None``.
         """
         new_lock = _lock_of(self, name, ttl, holder=holder, wait=wait)
 
         def decorate(function: Callable[_P, _T]) -> Callable[_P, _T | None]:
             if iscoroutinefunction(function):
                 raise TypeError(
-                    f"{function} is a coroutine function, which needs the client of "
-                    "hraftd.client.aio"
+                    f"{function} is a coroutine function; use "
+                    "hraftd.client.aio.Client instead"
                 )
 
             @wraps(function)
@@ -107,7 +107,7 @@ class ExclusiveFunctions:
 def _lock_of(
     client: Any, name: str, ttl: Duration, **options: Any
 ) -> Callable[[], Any]:
-    """Return a function that makes a lock for each call."""
+    """Return a factory that creates a new lock object for each call."""
     new_lock = partial(client.lock, name, ttl, **options)
     # Create one lock now, so that invalid arguments fail immediately.
     new_lock()

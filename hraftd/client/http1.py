@@ -42,12 +42,13 @@ _TOO_LONG = "the response is too long"
 
 def encode_request(request: Request, host: str, authorization: bytes | None) -> bytes:
     """
-    Return the bytes of a request.
+    Serialize a request to bytes.
 
     It does not ask for compression, because a proxy that compresses a response weakens
     its ``ETag``, which is the version of a key.
 
-    :raises ValueError: if its target or a header would break out of its line.
+    :raises ValueError: if the target or a header contains a character that HTTP does
+        not allow, such as a line break.
     """
     target = request.target
     lines = [f"{request.method} {target} HTTP/1.1", f"Host: {host}"]
@@ -59,7 +60,7 @@ def encode_request(request: Request, host: str, authorization: bytes | None) -> 
     if authorization is not None:
         lines.append(f"Authorization: {authorization.decode('ascii')}")
     if not (_TARGET.fullmatch(target) and "".join(lines).isprintable()):
-        raise ValueError("the request has a character that HTTP does not allow")
+        raise ValueError("the request contains a character that is not allowed in HTTP")
     return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
 
 
@@ -93,7 +94,7 @@ class ResponseParser:
 
     def feed(self, data: bytes) -> Response | None:
         """
-        Add bytes from the connection; no bytes mean that it was closed.
+        Feed bytes from the connection; empty bytes mean that it was closed.
 
         :return: the response once it is complete, and ``None`` until then. Do not call
             this again after a response or an error.
@@ -138,14 +139,14 @@ class ResponseParser:
         return Response(status, headers, body, keep_alive)
 
     def _check_protocol(self) -> _Parsing[None]:
-        """Fail at the first wrong byte: another protocol may never end the head."""
+        """Fail as soon as the data cannot be HTTP, without waiting for the headers."""
         while not self._buffer.startswith(b"HTTP/"):
             if not b"HTTP/".startswith(self._buffer):
                 raise NotHttp(bytes(self._buffer.splitlines()[0]))
             yield
 
     def _body(self, status: int, headers: dict[str, str]) -> _Parsing[bytearray]:
-        """Read a body, whose end is found as RFC 9112, section 6.3 describes."""
+        """Read the body, determining its length as in RFC 9112, section 6.3."""
         if status in (204, 304):
             return bytearray()
         if "transfer-encoding" in headers:
@@ -164,7 +165,10 @@ class ResponseParser:
         while size := _parse_chunk_size((yield from self._read_line())):
             body += yield from self._read(size, self._max_body_bytes - len(body))
             if (yield from self._read_line()):
-                raise InvalidResponse("the response has a chunk of the wrong size")
+                raise InvalidResponse(
+                    "the response contains a chunk that does not match its declared "
+                    "size"
+                )
         # Skip the trailers.
         while (yield from self._read_line()):
             pass
@@ -219,10 +223,10 @@ def _parse_headers(lines: list[str]) -> dict[str, str]:
 
 
 def _parse_content_length(header: str) -> int:
-    """Return the length. A proxy may repeat it, but all copies must agree."""
+    """Parse ``Content-Length``. A proxy may repeat it, but all values must agree."""
     length, *copies = header.split(", ")
     if not _CONTENT_LENGTH.fullmatch(length) or copies.count(length) < len(copies):
-        raise InvalidResponse("the response has an invalid length")
+        raise InvalidResponse("the response has an invalid Content-Length")
     return int(length)
 
 
@@ -234,7 +238,7 @@ def _parse_chunk_size(line: str) -> int:
 
 
 def _allows_reuse(minor_version: int, headers: dict[str, str]) -> bool:
-    """Return whether a response's head lets the connection carry another request."""
+    """Return whether the response headers allow the connection to be reused."""
     if "transfer-encoding" in headers and "content-length" in headers:
         # The sender and a proxy may disagree about where this response ends.
         return False
@@ -242,7 +246,7 @@ def _allows_reuse(minor_version: int, headers: dict[str, str]) -> bool:
 
 
 def _decompress(body: bytearray, encoding: str, limit: int) -> bytearray:
-    """Undo gzip, which some proxies apply unasked. Other encodings are left alone."""
+    """Decompress gzip, which some proxies add unrequested; ignore other encodings."""
     if encoding.lower() != "gzip":
         return body
     decompressor = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)

@@ -1,5 +1,5 @@
 """
-Renews the keys of locks and presences, and removes them when a block exits.
+Renews the keys behind ``lock`` and ``present``, and removes them afterwards.
 
 A lock is released even if a timeout or Ctrl-C interrupts the wait for the release.
 Otherwise it would keep other programs out for its whole TTL.
@@ -66,7 +66,7 @@ async def renew(
 
 
 def shield(pending: Deferred[_T]) -> Deferred[_T]:
-    """Return a Deferred with ``pending``'s result; cancelling it spares ``pending``."""
+    """Wrap ``pending`` in a Deferred that can be cancelled without affecting it."""
     waiting: Deferred[_T] = Deferred()
     pending.addBoth(waiting.callback)
     return waiting

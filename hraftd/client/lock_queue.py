@@ -5,9 +5,10 @@ Each waiter has a key of its own, its *queue entry*, whose name records when it 
 The first waiter watches the lock, and every other waiter watches the entry ahead of its
 own, so a release wakes one program rather than all of them.
 
-The queue only saves requests. A lock belongs to the program that creates its key, and
-each waiter tries to create it whenever it renews its entry. So neither a dead waiter
-nor a silent watch keeps a free lock from the others.
+The queue is only an optimization that reduces requests. A lock belongs to the program
+that creates its key, and each waiter tries to create that key whenever it renews its
+entry. A dead waiter or a stalled watch therefore cannot stop the others from acquiring
+a free lock.
 """
 
 from __future__ import annotations

@@ -82,7 +82,7 @@ _TOO_LATE = "it was not renewed in time, and may have expired"
 
 
 def holder_in(value: str) -> str:
-    """Return the name of the holder, given the value of the key."""
+    """Extract the holder's name from the value of a lock's key."""
     return value.partition(" ")[2]
 
 
@@ -90,8 +90,7 @@ class Lock:
     """
     A lock; returned by ``Client.lock``.
 
-    Use it as an asynchronous context manager. After its block has ended it can be used
-    again.
+    Use it as an asynchronous context manager. It can be reused after the block exits.
 
     :ivar name: its key.
     :ivar token: the fencing token; grows from holder to holder. ``None`` before the
@@ -109,7 +108,7 @@ class Lock:
         holder: str,
         wait: Duration | None,
     ) -> None:
-        """Prepare a lock; the arguments are those of ``Client.lock``."""
+        """Prepare a lock; the arguments are the same as for ``Client.lock``."""
         in_path(name)
         utf8(holder, "a holder")
         self._client = client
@@ -131,7 +130,7 @@ class Lock:
         self._index = 0
         self._valid_until = 0.0
         #: Why the lock is not held; ``None`` while no loss has been detected.
-        self._reason: str | None = "not taken yet"
+        self._reason: str | None = "it has not been acquired yet"
         self._was_lost = False
         self._renewing: Deferred[None] | None = None
         self._poll_timer: IDelayedCall | None = None
@@ -153,7 +152,8 @@ class Lock:
         """
         if self._is_in_use:
             raise RuntimeError(
-                f"this lock object for {self.name!r} is in use; create another one"
+                f"this lock object for {self.name!r} is already in use; create "
+                "another one"
             )
         self._is_in_use = True
         try:
@@ -163,7 +163,7 @@ class Lock:
             raise
         if self._was_lost:
             self._was_lost = False
-            _log.info("the lock %r is held again", self.name)
+            _log.info("the lock %r was reacquired", self.name)
         self._renewing = Deferred.fromCoroutine(self._renew_periodically())
         self._renewing.addErrback(self._renewal_ended)
         self._poll()
@@ -259,7 +259,10 @@ class Lock:
         losses: list[LockLost] = []
 
         def ended(error: LockLost | None) -> None:
-            text = f"the lock {self.name!r} was released in the meantime"
+            text = (
+                f"the lock {self.name!r} was released while the guarded work was "
+                "running"
+            )
             losses.append(error or LockLost(text))
             running.cancel()
 
@@ -272,7 +275,7 @@ class Lock:
         return running.addBoth(done)
 
     def _seconds_left(self) -> float:
-        """Return how long the lock is certainly held without another renewal."""
+        """Return how long the lock is guaranteed to be held if it is not renewed."""
         return self._valid_until - self._seconds() if self._reason is None else 0.0
 
     def _loss(self) -> LockLost | None:
@@ -287,11 +290,11 @@ class Lock:
     def _lose(self, reason: str) -> None:
         self._stop_renewing()
         self._was_lost = True
-        _log.warning("the lock %r is lost: %s", self.name, reason)
+        _log.warning("the lock %r was lost: %s", self.name, reason)
         self._end(reason, LockLost(f"the lock {self.name!r} is not held: {reason}"))
 
     def _end(self, reason: str, loss: LockLost | None) -> None:
-        """Remember why the lock is not held any more, and fire ``lost``."""
+        """Record why the lock is no longer held, and fire ``lost``."""
         self._reason = reason
         waiters, self._loss_waiters = self._loss_waiters, []
         for waiter in waiters:
@@ -369,7 +372,7 @@ class Lock:
 
     def _record_renewal(self, index: int, began: float) -> None:
         """
-        Record that the key was set.
+        Record that the lock's key was created or renewed.
 
         :param began: when the request was sent. The key was set later, so it cannot
             expire earlier than is assumed here.
@@ -397,7 +400,7 @@ class Lock:
         )
 
     def _poll(self) -> None:
-        """Report the loss once the key may have expired, even during a renewal."""
+        """Mark the lock as lost once its key may have expired, even mid-renewal."""
         left = self._valid_until - self._seconds()
         if left > 0:
             # Timers stop while the machine is suspended, so poll the clock.
@@ -442,7 +445,7 @@ class Lock:
             renewing.cancel()
 
     def _renewal_ended(self, failure: Failure) -> None:
-        """Handle the end of the renewals."""
+        """Mark the lock as lost when the renewal loop fails."""
         if self._renewing is None:
             failure.trap(CancelledError)
             return
@@ -451,6 +454,6 @@ class Lock:
         if failure.check(CancelledError) is not None:
             reason = "the client was closed"
         if failure.check(LockLost) is None:
-            reason = f"it is not renewed any more: {reason}"
+            reason = f"renewal has stopped: {reason}"
         self._lose(reason)
         failure.trap(HraftdError, CancelledError)

@@ -1,4 +1,4 @@
-"""Mirrors: local copies of keys, which follow their changes."""
+"""Mirrors: local copies of keys that are kept up to date automatically."""
 
 from __future__ import annotations
 
@@ -26,10 +26,12 @@ OnChange: TypeAlias = Callable[[Any], object]
 CALLBACK_FAILED = "Unhandled error in a mirror's on_change"
 MIRROR_FAILED = "A mirror has stopped following changes"
 
-_NOT_STARTED = "a mirror has keys only after start(), or inside its with block"
+_NOT_STARTED = (
+    "the mirror has not been started; call start(), or use it in a with block"
+)
 _FORKED = (
-    "this mirror was started before the process was forked, and follows changes only "
-    "in the parent; start another one"
+    "this mirror was started in the parent process and is not updated after a fork; "
+    "start a new one"
 )
 
 #: Seconds for which a forked process waits for fresh keys before it uses its parent's.
@@ -40,7 +42,7 @@ _log = Logger()
 
 class Mirrored(Mapping[str, str]):
     """
-    Keys and their values, read without asking a node.
+    A local mapping of keys to values, read without contacting a node.
 
     Once the mirror can no longer follow changes, reads raise the error that stopped it.
     """
@@ -59,11 +61,11 @@ class Mirrored(Mapping[str, str]):
         return len(self._now())
 
     def items(self) -> ItemsView[str, str]:
-        """Return all keys with their values, as they are now."""
+        """Return a snapshot of all keys and their values."""
         return self._now().items()
 
     def values(self) -> ValuesView[str]:
-        """Return all values, as they are now."""
+        """Return a snapshot of all values."""
         return self._now().values()
 
 
@@ -132,7 +134,7 @@ class Mirror(Mirrored):
         return self._inherited is not None
 
     async def fill(self) -> None:
-        """Load the current keys, unless that has been done."""
+        """Load the current keys, unless they are already loaded."""
         async with self._filling:
             self._check_not_ended()
             if self._pid is None:
@@ -211,7 +213,7 @@ class Mirror(Mirrored):
         return values != before
 
     async def _notify(self, on_change: OnChange) -> None:
-        """Call ``on_change``, and report its error as Twisted reports any other."""
+        """Call ``on_change``, and log any exception as an unhandled error."""
         try:
             if isawaitable(result := on_change(self)):
                 await result

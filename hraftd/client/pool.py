@@ -31,7 +31,7 @@ _Idle: TypeAlias = "deque[tuple[Connection, float]]"
 
 
 class ConnectionPool:
-    """Keeps connections between requests. Any thread may use it, except to close it."""
+    """A pool of idle connections. All methods except ``close`` are thread-safe."""
 
     def __init__(self, reactor: Any) -> None:
         """Start empty. The reactor runs the timer that closes expired connections."""
@@ -55,7 +55,7 @@ class ConnectionPool:
         return None
 
     def put(self, address: str, connection: Connection) -> None:
-        """Keep a connection for another request, or close it if enough are kept."""
+        """Return a connection to the pool, or close it if the pool is full."""
         idle = self._idle.setdefault(address, deque())
         if len(idle) >= MAX_IDLE:
             connection.close()

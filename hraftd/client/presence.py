@@ -85,7 +85,7 @@ class Presence:
                     # It has expired, after an outage for example.
                     delay = 0
                 elif not has_warned:
-                    _log.warning("another program has changed %r", self._key)
+                    _log.warning("the key %r was changed by another program", self._key)
                     has_warned = True
             except Closed:
                 raise

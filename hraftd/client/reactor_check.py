@@ -1,5 +1,5 @@
 """
-Warns a program whose requests are never sent because it runs no reactor.
+Warns when requests are never sent because the program does not run a reactor.
 
 A program may make requests before it starts the reactor, as ``task.react`` does. So a
 forgotten reactor can only be detected when the program exits.
@@ -16,8 +16,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
 _ADVICE = (
-    "a program without one uses hraftd.client.blocking, or with asyncio "
-    "hraftd.client.aio"
+    "without a reactor, use hraftd.client.blocking, or hraftd.client.aio for asyncio"
 )
 
 #: Requests without a response, and the line of the program that made each.
@@ -28,7 +27,7 @@ def is_running(reactor: Any) -> bool:
     """
     Return whether the reactor is already running.
 
-    :raises RuntimeError: if asyncio runs in its place.
+    :raises RuntimeError: if an asyncio event loop is running instead.
     """
     # A test clock has no such attribute.
     if getattr(reactor, "running", True):
@@ -39,7 +38,7 @@ def is_running(reactor: Any) -> bool:
         from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 
         if not isinstance(reactor, AsyncioSelectorReactor):
-            raise RuntimeError(f"Twisted's reactor does not run here; {_ADVICE}")
+            raise RuntimeError(f"Twisted's reactor is not running; {_ADVICE}")
     return False
 
 
@@ -59,7 +58,7 @@ def warn_if_never_sent(reactor: Any, pending: Deferred[Any]) -> None:
 
 
 def _calling_line() -> tuple[str, int]:
-    """Return the file and the line of the program that uses the client."""
+    """Return the file name and line number of the calling application code."""
     frame = sys._getframe()
     while frame.f_back is not None:
         package = frame.f_globals.get("__name__", "").rpartition(".")[0]

@@ -1,5 +1,5 @@
 """
-A request as a value: method, path, query, headers and body.
+The ``Request`` value object: method, path, query, headers and body.
 
 :class:`RequestKind` says whether the request can be retried when its response is lost.
 """
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class RequestKind(Enum):
-    """What a request does, and so whether it can be retried."""
+    """The kind of a request, which determines whether it can be retried."""
 
     #: Any node can answer it. Changes nothing, so it can be retried. Sent to the
     #: nearest node.

@@ -107,7 +107,7 @@ _REASONS = 8
 
 @frozen
 class Call(Generic[_T]):
-    """A call of a client's method that makes a single request."""
+    """A client method call that consists of a single request."""
 
     request: Request
     #: Turns a reply with an expected status into the result.
@@ -141,7 +141,7 @@ def backoff(rounds: int) -> float:
 
 
 class RetryingRequest(Generic[_T]):
-    """One request, and what its attempts have shown so far."""
+    """A request that is retried across nodes, and the results of its attempts."""
 
     def __init__(self, session: Session, call: Call[_T], waiter: Waiter) -> None:
         """
@@ -208,7 +208,7 @@ class RetryingRequest(Generic[_T]):
             await self._waiter.run_in_reactor(sleep)
 
     def _is_hopeless(self, address: str) -> bool:
-        """Return whether retrying a node cannot help."""
+        """Return whether it is pointless to retry a node."""
         error = self._unreached.get(address)
         if error is None:
             return False
@@ -225,7 +225,7 @@ class RetryingRequest(Generic[_T]):
         try:
             return await self._attempt(address)
         except _RedirectToLeader as outcome:
-            self._record(address, f"not the leader, which is {outcome.leader}")
+            self._record(address, f"not the leader (the leader is {outcome.leader})")
         except _RetryLater as outcome:
             self._retry_after = outcome.seconds
         self._give_up()
@@ -310,7 +310,9 @@ class RetryingRequest(Generic[_T]):
                 leader = named_leader(reply)
                 endpoints.has_answered(address)
                 endpoints.does_not_lead(address)
-                self._record(address, f"not the leader, which is {leader or 'unknown'}")
+                self._record(
+                    address, f"not the leader (the leader is {leader or 'unknown'})"
+                )
                 if leader is not None and leader not in self._unreached:
                     endpoints.leads(leader)
                 raise _RedirectToLeader(leader)
@@ -348,7 +350,7 @@ class RetryingRequest(Generic[_T]):
         raise _RetryLater
 
     def _record(self, address: str, reason: str) -> None:
-        """Remember why a node did not answer the request."""
+        """Record why a node failed to handle the request."""
         self._reasons.pop(address, None)
         self._reasons[address] = reason
         if len(self._reasons) > _REASONS:
@@ -356,7 +358,7 @@ class RetryingRequest(Generic[_T]):
 
     def _give_up(self, reason: str | None = None) -> NoReturn:
         """
-        Give up.
+        Stop retrying, and raise an error that lists why the attempts failed.
 
         :raises OutcomeUnknown: if the request may have taken effect.
         :raises Unavailable: if it certainly did not.
@@ -364,7 +366,9 @@ class RetryingRequest(Generic[_T]):
         reasons = "; ".join(f"{node}: {why}" for node, why in self._reasons.items())
         text = ": ".join(filter(None, (reason, reasons)))
         if self._unknown_since is not None:
-            raise OutcomeUnknown(f"it may or may not have happened: {text}")
+            raise OutcomeUnknown(
+                f"the request may or may not have taken effect: {text}"
+            )
         raise Unavailable(text or "timed out before trying any node", self._retry_after)
 
 
@@ -372,7 +376,7 @@ class Session:
     """
     The state that a client's requests share. No request outlives its session.
 
-    :ivar seconds: a steady clock, in seconds, that never jumps.
+    :ivar seconds: a monotonic clock, in seconds.
     :ivar timeout: the default timeout for a request, in seconds.
     :ivar waiter: for requests that are made in the reactor's thread.
     :ivar watches: the watches to close along with the client.
@@ -391,7 +395,7 @@ class Session:
         """
         Create a session that reaches these nodes over these connections.
 
-        :param level: how fresh reads are, unless a call says otherwise.
+        :param level: the default read consistency level.
         :param wait_for_nodes: whether to keep retrying while no node runs at any of the
             addresses.
         """
@@ -436,11 +440,11 @@ class Session:
         self.connections.move_on(address)
 
     def level_of(self, level: str | None) -> str | None:
-        """Return the read level for a call, given its argument."""
+        """Return the given read level, or the client's default."""
         return self._level if level is None else checked_level(level)
 
     def timeout_of(self, timeout: Duration | None) -> float:
-        """Return the timeout in seconds for a call, given its argument."""
+        """Return the given timeout in seconds, or the client's default."""
         return self.timeout if timeout is None else checked_timeout(timeout)
 
     def send(self, call: Call[_T]) -> Deferred[_T]:

@@ -48,7 +48,7 @@ _FAILURES = (NoResponse, TruncatedResponse, InvalidResponse, SSLError, Connectio
 
 class SocketTransport:
     """
-    Sends requests over connections that belong to no event loop.
+    Sends requests over connections that are not tied to an event loop.
 
     :ivar pool: its idle connections.
     """
@@ -61,7 +61,7 @@ class SocketTransport:
         max_answer_bytes: int,
     ) -> None:
         """
-        Start without connections.
+        Initialize with no open connections.
 
         :param connect: opens a connection to an address, in the reactor's thread.
         :param access: the TLS settings and credentials for a secure cluster.
@@ -154,6 +154,11 @@ class SocketTransport:
             raise classify(error, is_unsent=False) from None
 
     def _write(self, connection: Connection, request: Request) -> None:
-        """Queue a request here, so that no suspended frame holds the password."""
+        """
+        Queue a request for sending.
+
+        This is a separate function so that no suspended coroutine frame holds the
+        password.
+        """
         authorization = None if self._access is None else self._access().authorization
         connection.write(encode_request(request, connection.host, authorization))

@@ -1,5 +1,5 @@
 """
-A TCP connection that belongs to no event loop.
+A TCP connection that is not tied to an event loop.
 
 Its socket never blocks. Each request brings a :class:`~hraftd.client.waiters.Waiter`,
 so one connection can serve a thread, then an asyncio task, then the reactor. Only one
@@ -34,7 +34,7 @@ _LONGEST_WAIT = 60.0
 
 
 async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
-    """Connect through a TCP endpoint, and take the socket away from its reactor."""
+    """Connect through a TCP endpoint, and detach the socket from its reactor."""
     protocol: Any = await endpoint.connect(Factory.forProtocol(Protocol))
     transport = protocol.transport
     transport.stopReading()
@@ -63,7 +63,7 @@ class Connection:
         """
         Take ownership of a socket.
 
-        :param seconds: the clock of all deadlines.
+        :param seconds: the clock against which deadlines are measured.
         """
         self._socket = sock
         self._seconds = seconds
@@ -81,7 +81,7 @@ class Connection:
         self.close()
 
     def is_idle(self) -> bool:
-        """Return whether it is still open, with nothing left to send or to read."""
+        """Return whether the connection is open, with nothing left to send or read."""
         if self._unsent:
             return False
         return self._read() is None
@@ -110,7 +110,7 @@ class Connection:
         raise DeadlinePassed
 
     def _send(self) -> bool:
-        """Send what the socket accepts now, and return whether there is more."""
+        """Send as much queued data as possible, and return whether any remains."""
         if not (self._unsent and self._can_send):
             return False
         try:
@@ -151,6 +151,6 @@ class Connection:
 
 
 def _raise_if_foreign(error: OSError) -> None:
-    """Pass on an error from a signal handler, such as the TimeoutError of an alarm."""
+    """Re-raise an error that came from a signal handler, such as an alarm timeout."""
     if error.errno is None:
         raise error

@@ -25,7 +25,7 @@ _KINDS = ("set", "delete", "expire")
 
 @frozen
 class Event:
-    """A change of a key."""
+    """A change to a key."""
 
     #: ``set``, ``delete``, ``expire`` or ``resync``. After ``resync``, discard all
     #: keys: the current ones follow.
@@ -39,7 +39,7 @@ class Event:
 
 
 class EventStreamParser:
-    """Parses a stream that arrives in pieces of any size."""
+    """Parses an event stream that arrives in chunks of any size."""
 
     def __init__(self) -> None:
         self._rest = bytearray()
@@ -53,7 +53,7 @@ class EventStreamParser:
 
     def receive(self, piece: bytes) -> Iterator[tuple[tuple[Event, ...], int]]:
         """
-        Add a piece of the stream, and yield what it completes.
+        Feed a chunk of the stream, and yield the changes that are now complete.
 
         :return: pairs of one entry's changes, possibly none, and the index up to which
             all changes have arrived.
@@ -84,7 +84,7 @@ class EventStreamParser:
         try:
             name, _, value = line.decode("utf-8").partition(":")
         except UnicodeDecodeError:
-            raise InvalidResponse("an event is not UTF-8") from None
+            raise InvalidResponse("an event is not valid UTF-8") from None
         value = value.removeprefix(" ")
         if name == "data" and name in self._fields:
             value = f"{self._fields[name]}\n{value}"
@@ -110,5 +110,5 @@ class EventStreamParser:
         if position is None:
             return None
         if not (position.isascii() and position.isdigit()):
-            raise InvalidResponse("the id of an event is not an index")
+            raise InvalidResponse("an event's id is not a valid index")
         return int(position)

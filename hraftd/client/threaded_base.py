@@ -1,5 +1,5 @@
 """
-The base classes of the clients for programs that run no reactor.
+Base classes for the clients that work without a reactor in the application.
 
 These clients are :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`. Each has a
 :class:`hraftd.client.Client` in the thread of :mod:`hraftd.client.background`, which
@@ -49,7 +49,7 @@ _Made = TypeVar("_Made")
 
 @frozen
 class _Backend:
-    """The parts of a client that belong to one process; replaced after a fork."""
+    """A client's per-process state, which is replaced after a fork."""
 
     background: Background
     client: Client
@@ -75,7 +75,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         """
         Create a client. Nothing is sent until the first request.
 
-        The arguments are those of :class:`hraftd.client.Client`.
+        The arguments are the same as for :class:`hraftd.client.Client`.
 
         :raises ValueError: if an argument is invalid.
         """
@@ -180,7 +180,7 @@ def makes(
     like: Callable[..., Any] | None = None,
 ) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
     """
-    Wrap a method of the Twisted client so that its result is wrapped too.
+    Wrap a method of the Twisted client, adapting the object that it returns.
 
     :param kind: called with the background thread and the method's result.
     :param like: the method to copy the signature and docstring from, if not ``method``.
@@ -198,7 +198,7 @@ def makes_mirror(
     method: Callable[Concatenate[Any, _P], Mirror],
     kind: Callable[[Callable[[], Mirror]], _T],
 ) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
-    """Like :func:`makes`, for a mirror, which calls the method again after a fork."""
+    """Like :func:`makes`, but for mirrors, which are recreated after a fork."""
 
     def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         return kind(lambda: method(self._twisted(), *args, **kwargs))
@@ -207,7 +207,7 @@ def makes_mirror(
 
 
 class BaseWatch:
-    """What the watches of both clients have in common."""
+    """The base class for blocking and asyncio watches."""
 
     def __init__(self, background: Background, watch: Watch) -> None:
         self._background = background
@@ -216,7 +216,7 @@ class BaseWatch:
     @property
     def index(self) -> int | None:
         """
-        All changes up to this index have been returned; ``None`` while not known.
+        The index up to which all changes have been returned; ``None`` if unknown.
 
         A program that stores it, along with :attr:`cluster`, can later resume with
         ``after``.
@@ -229,7 +229,7 @@ class BaseWatch:
         return self._watch.cluster
 
     def __del__(self) -> None:
-        """Close the connection of a watch that the program has dropped."""
+        """Close the connection when the watch is garbage collected."""
         self._close()
 
     def _take(self) -> Event | None:
@@ -242,7 +242,7 @@ class BaseWatch:
 
 @define
 class LocalMirror:
-    """The parts of a mirror that belong to one process."""
+    """A mirror's per-process state."""
 
     background: Background
     mirror: Mirror
@@ -256,14 +256,14 @@ class LocalMirror:
     successors: dict[Background, LocalMirror] = field(factory=dict)
 
     def is_shutdown(self, error: BaseException) -> bool:
-        """Return whether an error only says that the mirror or the program ended."""
+        """Return whether an error is due to closing the mirror or exiting."""
         is_exiting = isinstance(error, Closed) and not self.background.is_usable
         return is_exiting or self.mirror.is_shutdown(error)
 
 
 class BaseMirror(Mirrored):
     """
-    What the mirrors of both clients have in common.
+    The base class for blocking and asyncio mirrors.
 
     After a fork, the first read restarts the mirror in the new process. A fork hook
     would miss uWSGI, and would start threads in children that only run another program.
@@ -274,7 +274,7 @@ class BaseMirror(Mirrored):
         self._latest = LocalMirror(background(), new_mirror())
 
     def _local(self) -> LocalMirror:
-        """Return the parts for this process."""
+        """Return the mirror's state for the current process."""
         local = self._latest
         if local.background.leave_to_parent():
             mirror = self._new_mirror()
@@ -298,11 +298,11 @@ class BaseMirror(Mirrored):
 
     @abstractmethod
     def _follow(self, local: LocalMirror) -> None:
-        """Start to follow the changes of a filled mirror, and set ``is_started``."""
+        """Start following changes once the keys are loaded, and set ``is_started``."""
 
 
 class BaseKept:
-    """A lock or a presence, which is kept alive while a block runs."""
+    """The base class for keys that are kept alive during a block, such as locks."""
 
     def __init__(self, background: Background, kept: Any) -> None:
         self._background = background
@@ -310,7 +310,7 @@ class BaseKept:
 
 
 class BaseLock(BaseKept):
-    """What the locks of both clients have in common."""
+    """The base class for blocking and asyncio locks."""
 
     _kept: Lock
 
@@ -322,9 +322,10 @@ class BaseLock(BaseKept):
     @property
     def token(self) -> int:
         """
-        The fencing token, which grows from holder to holder.
+        The fencing token, which increases with each new holder.
 
-        ``None`` before the lock is first acquired, though type checkers do not know it.
+        It is ``None`` before the lock is first acquired, although its type annotation
+        does not say so.
         """
         return self._kept.token
 

@@ -1,4 +1,4 @@
-"""TLS on a connection that belongs to no event loop; only secure clients import it."""
+"""TLS connections that are not tied to an event loop; used only by secure clients."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class TlsConnection(Connection):
 
     async def handshake(self, waiter: Waiter, deadline: float) -> None:
         """
-        Verify the node, and agree on keys.
+        Perform the TLS handshake, verifying the node's certificate.
 
         :raises ssl.SSLError: if the node is not trusted, or does not speak TLS.
         :raises DeadlinePassed: if it takes too long.
@@ -100,7 +100,7 @@ class TlsConnection(Connection):
                 return b""
 
     async def _exchange_records(self, waiter: Waiter, deadline: float) -> bytes:
-        """Send the pending records; feed what arrives next to TLS, and return it."""
+        """Send pending TLS records, then receive data, feed it to TLS and return it."""
         super().write(self._outgoing.read())
         records = await super().receive(waiter, deadline)
         self._incoming.write(records)

@@ -28,21 +28,21 @@ if TYPE_CHECKING:
 
 @frozen
 class Exists:
-    """The key exists."""
+    """A condition that holds if the key exists."""
 
     key: str
 
 
 @frozen
 class Absent:
-    """There is no such key."""
+    """A condition that holds if the key does not exist."""
 
     key: str
 
 
 @frozen
 class HasValue:
-    """The key has this value."""
+    """A condition that holds if the key has this value."""
 
     key: str
     value: str
@@ -50,7 +50,7 @@ class HasValue:
 
 @frozen
 class ChangedAt:
-    """The last change of the key has this index: it has not been changed since."""
+    """A condition that holds if the key was last changed at this index."""
 
     key: str
     index: int
@@ -137,7 +137,7 @@ def _condition(condition: Condition) -> dict[str, object]:
         case ChangedAt(key, index):
             expected = {"index": index}
         case _:
-            raise TypeError(f"{condition!r} is not a condition")
+            raise TypeError(f"{condition!r} is not a valid transaction condition")
     utf8(key, "a key")
     return {"key": key, **expected}
 
@@ -155,7 +155,7 @@ def _operation(operation: Operation) -> dict[str, object]:
         case Get(key):
             encoded = {"get": key}
         case _:
-            raise TypeError(f"{operation!r} is not an operation")
+            raise TypeError(f"{operation!r} is not a valid transaction operation")
     utf8(key, "a key")
     return encoded
 
@@ -163,7 +163,7 @@ def _operation(operation: Operation) -> dict[str, object]:
 def ran(
     reply: Reply, then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> TransactionResult:
-    """Read the response to a transaction."""
+    """Parse the response to a transaction."""
     branch: str = read(reply.content.get("ran"), Literal["then", "else"])  # type: ignore
     operations = then if branch == "then" else otherwise
     raw_results = read(reply.content.get("results"), list[dict[str, Any]])

@@ -1,5 +1,5 @@
 """
-How a request to one node can fail, whichever transport carries it.
+The ways in which a request to one node can fail, with either transport.
 
 For a write, the difference between the two outcomes matters: after :exc:`NotSent` the
 node has certainly not received the request, and after :exc:`ResponseLost` it may have.
@@ -66,7 +66,7 @@ class DeadlinePassed(Exception):
 
 def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
-    Return the outcome of a request that was not answered within that many seconds.
+    Return the error for a request that timed out after ``seconds``.
 
     :param is_unsent: whether the node has certainly not received it.
     """
@@ -78,7 +78,7 @@ def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
 
 def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
-    Return the outcome of a request that has failed.
+    Return the ``NotSent`` or ``ResponseLost`` error for a failed request.
 
     :param is_unsent: whether the node has certainly not received it.
     """
@@ -113,17 +113,17 @@ def _describe(cause: BaseException) -> str:
             return str(cause)
         case NotHttp():
             greeting = cause.greeting[:40].decode("ascii", "backslashreplace")
-            return f"a program other than hraftd listens there, and says {greeting!r}"
+            return f"the server is not hraftd; it sent {greeting!r}"
         case NoResponse():
             return (
-                "it closed the connection without responding; this may be a node's "
-                "Raft port, or an HTTPS server"
+                "the server closed the connection without responding; this may be a "
+                "node's Raft port, or an HTTPS server"
             )
         case (
             TruncatedResponse()
             | twisted_errors.ConnectionDone()
             | twisted_errors.ConnectionLost()
         ):
-            return "the connection was lost before the end of the response"
+            return "the connection was lost before the response was complete"
         case _:
             return f"no response: {str(cause) or type(cause).__name__}"

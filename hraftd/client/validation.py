@@ -25,7 +25,7 @@ def utf8(value: object, what: str) -> bytes:
     Encode a string as UTF-8; ``what`` names the argument in errors.
 
     :raises TypeError: if it is not a string.
-    :raises ValueError: if it has half of a surrogate pair.
+    :raises ValueError: if it contains an unpaired surrogate.
     """
     if not isinstance(value, str):
         raise TypeError(f"{what} must be a string, not {type(value).__name__}")
@@ -33,7 +33,7 @@ def utf8(value: object, what: str) -> bytes:
         return value.encode("utf-8")
     except UnicodeEncodeError:
         raise ValueError(
-            f"{what} has half of a surrogate pair, which is not a character"
+            f"{what} contains an unpaired surrogate, which is invalid Unicode"
         ) from None
 
 
@@ -57,7 +57,7 @@ def checked_level(level: str | None) -> str | None:
     """
     if level is not None and level not in READ_LEVELS:
         raise ValueError(
-            f"{level!r} is not a read level; use one of {', '.join(READ_LEVELS)}"
+            f"invalid read level {level!r}; use one of {', '.join(READ_LEVELS)}"
         )
     return level
 
@@ -75,8 +75,8 @@ def in_seconds(duration: Duration) -> float:
         return duration.total_seconds()
     if not isinstance(duration, Real):
         raise TypeError(
-            "a duration is a number of seconds, a timedelta or a string such as '30m', "
-            f"not {type(duration).__name__}"
+            "a duration must be a number of seconds, a timedelta or a string such as "
+            f"'30m', not {type(duration).__name__}"
         )
     return duration
 
@@ -100,7 +100,7 @@ def checked_ttl(ttl: Duration) -> float:
     """
     Return a TTL in seconds, rounded to milliseconds.
 
-    :raises ValueError: if no node accepts it.
+    :raises ValueError: if it is outside the range that nodes accept.
     """
     rounded = round(in_seconds(ttl), 3)
     if not 0 < rounded <= MAX_TTL_SECONDS:
@@ -110,7 +110,7 @@ def checked_ttl(ttl: Duration) -> float:
 
 def ttl_options(ttl: Duration | None, *, keep_ttl: bool) -> dict[str, float]:
     """
-    Return the TTL options of a set, under their names in the HTTP API.
+    Return the TTL options for setting a key, named as in the HTTP API.
 
     :raises ValueError: if both ``ttl`` and ``keep_ttl`` are given.
     """
@@ -130,14 +130,14 @@ def renewable(ttl: Duration) -> float:
     seconds = checked_ttl(ttl)
     if seconds < _SHORTEST_RENEWABLE:
         raise ValueError(
-            f"a TTL that is renewed must be at least {_SHORTEST_RENEWABLE:g}"
-            f" s, not {seconds:g} s"
+            "the TTL of an automatically renewed key must be at least "
+            f"{_SHORTEST_RENEWABLE:g} s, not {seconds:g} s"
         )
     return seconds
 
 
 def query(**parameters: str | float | None) -> dict[str, str]:
-    """Return the parameters of a query, without those that are ``None``."""
+    """Return query parameters, omitting those that are ``None``."""
     encoded_parameters: dict[str, str] = {}
     for name, value in parameters.items():
         if isinstance(value, float):

@@ -1,9 +1,10 @@
 """
-How a request waits: the only part of it that differs between the three clients.
+Waiters: how a request waits for I/O in each of the three clients.
 
-A request is one coroutine (:mod:`hraftd.client.retry`) that awaits nothing but its
-:class:`Waiter`. Twisted's waiter is here. Those of the other clients are in
-:mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`.
+A request is a single coroutine (:mod:`hraftd.client.retry`) that awaits only its
+:class:`Waiter`, so the waiter is the only part that differs between clients. This
+module has the waiter for Twisted; the others are in :mod:`hraftd.client.blocking` and
+:mod:`hraftd.client.aio`.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ class Waiter(Protocol):
         """
 
     def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> Awaitable[_T]:
-        """Run a rare step in the reactor's thread: a new connection, or a backoff."""
+        """Run an infrequent step, such as connecting or backing off, on the reactor."""
 
 
 class ReactorWaiter:
-    """The waiter of requests that are made in the reactor's own thread."""
+    """The waiter for requests that are made in the reactor's own thread."""
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
@@ -99,7 +100,7 @@ class _SocketWait:
         self._wake()
 
     def connectionLost(self, reason: Failure) -> None:
-        """Fail the wait: the reactor is stopping, or has given up on the socket."""
+        """Fail the wait, because the reactor is stopping or has dropped the socket."""
         if not self.ended.called:
             self._unregister()
             self.ended.errback(reason)

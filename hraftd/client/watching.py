@@ -1,12 +1,12 @@
 """
-Watching keys across failures of nodes.
+Watches keys, failing over between nodes.
 
-A :class:`Watch` works only while the program awaits a change: then it connects to a
-node and reads. If the connection is lost, or silent for too long, it asks the next node
-for the changes after the last one received. No node may have them any more, because too
-much has changed meanwhile or because the nodes belong to another cluster. The watch
-then ends with :exc:`~hraftd.client.errors.Compacted` or, with ``resync``, lists all
-current keys and continues from there.
+A :class:`Watch` connects to a node and reads only while the program is awaiting a
+change. If the connection is lost or idle for too long, it asks the next node for the
+changes after the last one received. Those changes may no longer be available on any
+node, because too much has changed in the meantime or because the nodes belong to
+another cluster. The watch then fails with :exc:`~hraftd.client.errors.Compacted` or,
+with ``resync``, lists all current keys and continues from there.
 """
 
 from __future__ import annotations
@@ -81,8 +81,8 @@ class Watch:
     """
     An asynchronous iterator over changes; returned by ``Client.watch``.
 
-    Use it as an asynchronous context manager: then it starts when the block begins, and
-    closes its connection when the block ends.
+    Use it as an asynchronous context manager, so that it starts when the block is
+    entered and closes its connection when the block exits.
 
     Changes that arrive together are buffered, and :meth:`take` returns them one by one
     in any thread. So only waiting for more changes has to cross threads.
@@ -100,15 +100,15 @@ class Watch:
         reconnect_timeout: Duration | None,
     ) -> None:
         """
-        Prepare to watch; the other arguments are those of ``Client.watch``.
+        Prepare to watch; the other arguments are the same as for ``Client.watch``.
 
         :param list_keys: the client's method ``list``.
         """
         utf8(prefix, "a prefix")
         if cluster is not None:
-            utf8(cluster, "the id of a cluster")
+            utf8(cluster, "the cluster id")
         if after is not None and (isinstance(after, bool) or after < 0):
-            raise ValueError(f"after must be the index of a change, not {after!r}")
+            raise ValueError(f"'after' must be a valid index, not {after!r}")
         self._session = session
         self._list_keys = list_keys
         self._prefix = prefix
@@ -145,7 +145,7 @@ class Watch:
     @property
     def index(self) -> int | None:
         """
-        All changes up to this index have been returned; ``None`` while not known.
+        The index up to which all changes have been returned; ``None`` if unknown.
 
         That includes all changes of a transaction. A program that stores it, along with
         :attr:`cluster`, can later resume with ``after``.
@@ -174,7 +174,7 @@ class Watch:
         return self
 
     def __del__(self) -> None:
-        """Close the connection of a watch that the program has dropped."""
+        """Close the connection when the watch is garbage collected."""
         self._disconnect()
 
     async def __aexit__(self, kind: object, *_: object) -> None:
@@ -187,7 +187,7 @@ class Watch:
         """
         Wait for the next change. Cancelling the wait closes the connection.
 
-        After that the iteration can still be continued, without a gap.
+        Iteration can then continue without missing a change.
         """
         event = self.take()
         return self._one_at_a_time(self._next()) if event is None else succeed(event)
@@ -221,7 +221,7 @@ class Watch:
     def _one_at_a_time(self, work: Coroutine[Deferred[Any], Any, Any]) -> Deferred[Any]:
         if self._pending is not None:
             work.close()
-            raise RuntimeError("another task is waiting for this watch already")
+            raise RuntimeError("another task is already waiting on this watch")
         self._session.watches.add(self)
         pending = self._session.start(work)
         if not pending.called:
@@ -273,7 +273,7 @@ class Watch:
         try:
             piece = await connections.next_piece(self._body, SILENT_SECONDS)
             if not piece:
-                raise InvalidResponse("the stream has ended")
+                raise InvalidResponse("the event stream ended unexpectedly")
             arrived.extend(changes.receive(piece))
         except Compacted:
             if not arrived:
@@ -299,7 +299,7 @@ class Watch:
             self._buffer(events, index)
 
     def _buffer(self, events: Sequence[Event], index: int) -> None:
-        """Buffer changes for the program, completing the stream up to an index."""
+        """Buffer changes, and record that all changes up to ``index`` have arrived."""
         reached = _Cursor(index, self._cluster)
         if events:
             self._events.extend((event, None) for event in events[:-1])
@@ -354,7 +354,7 @@ class Watch:
         :raises Compacted: if those changes are no longer available.
         """
         self._disconnect()
-        reasons = {"": "the connection broke again"} if self._rounds else {}
+        reasons = {"": "the connection was lost again"} if self._rounds else {}
         while True:
             if reasons:
                 texts = (f"{name}: {text}" for name, text in reasons.items())
@@ -390,7 +390,7 @@ class Watch:
 
     async def _wait(self, reason: str) -> None:
         """
-        Back off before the next round through all nodes.
+        Back off before trying all nodes again.
 
         :raises Unavailable: if the last success was too long ago.
         """

@@ -22,7 +22,7 @@ USER = "HRAFTD_USER"
 #: What commands and ``Client.from_env`` read, and what each variable is for.
 CLIENT_VARIABLES = {
     ENDPOINTS: "comma-separated HTTP addresses of members, in place of --endpoint",
-    ENDPOINT: f"the same, if {ENDPOINTS} is not set",
+    ENDPOINT: f"an alias for {ENDPOINTS}, used if that is not set",
     SECURE: "the directory of a secure cluster, in place of --secure",
     CA: "the ca.pem file of a secure cluster, for clients without its directory",
     USER: "the credentials for a secure cluster, as NAME:PASSWORD",
@@ -33,7 +33,7 @@ LOCK = "HRAFTD_LOCK"
 
 #: What ``hraftd lock`` sets for its command, and what each variable holds.
 LOCK_VARIABLES = {
-    FENCING_TOKEN: "set by hraftd lock: a number that grows with each new holder",
+    FENCING_TOKEN: "set by hraftd lock: a number that increases with each new holder",
     LOCK: "set by hraftd lock: the name of the lock",
 }
 
@@ -60,7 +60,7 @@ _MEANT = {
 
 
 def is_known(name: str) -> bool:
-    """Return whether hraftd, its systemd unit or a container platform uses a name."""
+    """Return whether a variable is used by hraftd, its systemd unit or a container."""
     return (
         name in CLIENT_VARIABLES
         or name in LOCK_VARIABLES
@@ -70,7 +70,7 @@ def is_known(name: str) -> bool:
 
 
 def endpoints_variable(environment: Mapping[str, str]) -> str | None:
-    """Return the name of the variable that has the cluster's addresses, if any does."""
+    """Return the name of the variable that holds the cluster's addresses, if set."""
     return next((name for name in (ENDPOINTS, ENDPOINT) if environment.get(name)), None)
 
 
@@ -93,9 +93,12 @@ def client_warnings(
         # number.
         is_address = name == HADDR or (name == "HRAFTD_PORT" and value.isdecimal())
         if not is_known(name) or (is_address and uses_default):
-            yield f"{name} in the environment is ignored{_suggestion(name)}"
+            yield f"the environment variable {name} is ignored{_suggestion(name)}"
         elif name == ENDPOINT and value != environment[variable or name]:
-            yield f"{name} in the environment is ignored, because {ENDPOINTS} is set"
+            yield (
+                f"the environment variable {name} is ignored, because {ENDPOINTS} is "
+                "set"
+            )
 
 
 def _suggestion(name: str) -> str:

@@ -1,5 +1,5 @@
 """
-Limits how often callers' mistakes are logged.
+Rate-limits log messages about misbehaving clients and peers.
 
 Any program can connect to the Raft port, over and over. An operator should see its
 mistakes in the log, but they must not fill the disk. So each *topic*, a caller and a
@@ -29,7 +29,7 @@ MAX_TOPICS = 256
 
 @define
 class _Topic:
-    """One kind of mistake of one caller."""
+    """The rate-limit state for one kind of error from one caller."""
 
     #: How many lines may be logged now, and when that allowance last increased.
     lines: int
@@ -42,7 +42,7 @@ class _Topic:
 
 @define(eq=False)
 class LogThrottle:
-    """Logs a bounded number of lines a minute, and counts the others."""
+    """Logs a limited number of lines per minute, and counts the suppressed ones."""
 
     _clock: IReactorTime
     #: Seconds between two lines about one topic, after its first few.
@@ -54,7 +54,7 @@ class LogThrottle:
         self, who: str, kind: str, write: Callable[[str], object], *, first: int = 5
     ) -> None:
         """
-        Log a line, unless the limit of its topic is reached.
+        Log a line, unless the limit for this caller and kind of error is reached.
 
         :param who: the caller: its host, and its id if it was accepted.
         :param kind: the kind of mistake, in words that the caller cannot choose.
@@ -69,7 +69,7 @@ class LogThrottle:
             return
         topic.lines -= 1
         suppressed, topic.suppressed = topic.suppressed, 0
-        write(f" ({suppressed} more like it were not logged)" if suppressed else "")
+        write(f" ({suppressed} similar messages suppressed)" if suppressed else "")
 
     def _topic(self, who: str, kind: str, first: int) -> _Topic:
         now = self._clock.seconds()

@@ -13,7 +13,7 @@ from enum import Enum
 
 
 class ReadLevel(Enum):
-    """Which writes a read may miss."""
+    """The consistency level of a read, which determines how stale it may be."""
 
     #: May miss any write: the node returns what it knows, even right after starting.
     NONE = "none"
@@ -77,7 +77,8 @@ def parse_duration(text: str) -> Decimal:
         return sum((int(count) * _UNITS[unit] for count, unit in counts), Decimal(0))
     if parsed is None:
         raise ValueError(
-            f"{quote_briefly(text)} is not a duration, such as 500ms, 30s or 10m"
+            f"{quote_briefly(text)} is not a valid duration; expected a value such as "
+            "500ms, 30s or 10m"
         )
     return Decimal(parsed[1]) * _UNITS[parsed[2]]
 
@@ -92,13 +93,15 @@ def parse_truth(text: str) -> bool:
     """
     word = text.strip().lower()
     if word not in _YES | _NO:
-        raise ValueError(f"{quote_briefly(text)} is neither true nor false")
+        raise ValueError(
+            f"{quote_briefly(text)} is not a valid boolean; expected true or false"
+        )
     return word in _YES
 
 
 def parse_whole(text: str) -> int:
     """
-    Parse a non-negative integer; programs may write 17 as ``17.0`` or ``1.7E1``.
+    Parse a non-negative integer, also accepting forms like ``17.0`` or ``1.7E1``.
 
     :raises ValueError: if the text is not such a number.
     """

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 class Periodic(Service):
     """
-    Calls a function when it starts, and again ``seconds`` after each call has finished.
+    Calls a function on startup, and again ``seconds`` after each call finishes.
 
     The function may return a Deferred. Its errors are logged, and the calls continue.
     """

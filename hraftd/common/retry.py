@@ -1,4 +1,4 @@
-"""Retries an operation for a few seconds, typically through an election."""
+"""Retries an operation for a few seconds, typically until an election is over."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Retrier:
     def insist(
         self, attempt: Callable[[], Deferred[_T]], *worth_another: type[Exception]
     ) -> Deferred[_T]:
-        """Call :meth:`call`; this is its name in earlier releases."""
+        """Delegate to :meth:`call`; this name is kept for backward compatibility."""
         return self.call(attempt, *worth_another)
 
     # These are methods because two closures that call each other would leave a

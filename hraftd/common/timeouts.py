@@ -74,7 +74,7 @@ class Waiting(Protocol):
 
 class TimeoutQueue:
     """
-    One timeout for each of many requests, and one timer for all of them.
+    Tracks the timeouts of many requests with a single timer.
 
     Thousands of requests may wait at a time, and starting and cancelling a timer for
     each would cost too much. Since all have the same timeout, the oldest request
@@ -129,7 +129,7 @@ class TimeoutQueue:
 
 
 class _Pending:
-    """A Deferred that is waited for until a deadline."""
+    """A pending Deferred with a deadline."""
 
     __slots__ = ("_deadline", "_on_timeout", "_pending", "outcome")
 

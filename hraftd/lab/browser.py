@@ -34,7 +34,7 @@ def can_be_seen(environment: Mapping[str, str], *, is_terminal: bool) -> bool:
 
 
 def open_browser(address: str) -> None:
-    """Open an address, and do not wait for the browser."""
+    """Open a URL in the browser, without waiting for it."""
     threading.Thread(target=webbrowser.open, args=[address], daemon=True).start()
 
 
@@ -45,8 +45,8 @@ def play(number: int, screen: Screen, in_browser: bool) -> int:
     program = [sys.executable, "-P", "-m", "hraftd.simulator.puzzles", str(number)]
     subprocess.run([*program, name], env=python_environment(), check=True)
     address = Path(name).as_uri()
-    screen.line("Which rule of Raft did these servers break?")
-    screen.line(f"This page is kept until you delete it: {address}")
+    screen.line("Which Raft rule did these servers violate?")
+    screen.line(f"The page is saved here until you delete it: {address}")
     if in_browser:
         webbrowser.open(address)
     return 0

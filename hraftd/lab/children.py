@@ -1,5 +1,5 @@
 """
-Nodes as child processes, and their log lines.
+Runs nodes as child processes, and collects their log lines.
 
 Each child is in its own process group, so Ctrl-C reaches only the parent. The parent
 then stops the children by closing their standard input (see
@@ -75,7 +75,7 @@ class Line:
 
 
 class Events:
-    """The lines of all children, in order."""
+    """A queue of the log lines from all child processes, in order of arrival."""
 
     def __init__(self) -> None:
         self._queue: Queue[Line] = Queue()
@@ -91,9 +91,9 @@ class Events:
         self._queue.put(Line(name, text))
 
     def ended(self, name: str, status: int) -> None:
-        """Add the last line of a child, which is never dropped."""
+        """Add a line that reports a child's exit; it is never dropped."""
         how = f"by signal {-status}" if status < 0 else f"with status {status}"
-        self._queue.put(Line(name, f"has ended, {how}", is_last=True))
+        self._queue.put(Line(name, f"exited {how}", is_last=True))
 
     def take(self, seconds: float) -> Iterator[Line]:
         """
@@ -184,7 +184,7 @@ class Child:
 
     def order(self, **wanted: object) -> None:
         """
-        Tell the node to change a wire, its disk or its speed.
+        Tell the node to change a simulated connection, its disk or its speed.
 
         :param wanted: either the ``other`` end of a wire and its new ``state``, or the
             new state of the ``disk``, or the slow-motion factor ``times``.
@@ -265,7 +265,7 @@ class Nodes:
 
     def start(self, place: NodePlan) -> None:
         """
-        Start a node, with the data that it had before.
+        Start a node, keeping any data from its previous run.
 
         :raises OSError: if the system cannot start a process.
         """

@@ -50,7 +50,7 @@ _COLOURS = ("cyan", "yellow", "magenta", "green", "blue", "red")
 _SIGNALS = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")
 
 _INTRODUCTION = """
-A cluster of {count} is ready, and {leader.id} leads it:
+A cluster of {count} is ready, and {leader.id} is the leader:
 
 {nodes}
 
@@ -156,7 +156,7 @@ class DevCluster:
     def open_page(self, in_browser: bool) -> None:
         """Print the address of the page, before anything else."""
         self._page = PageServer(self.nodes, self.wanted.slow)
-        self._line("Watch the cluster, and try to break it, in a browser:")
+        self._line("Open this page to watch the cluster and try to break it:")
         self._line("")
         self._line(f"    {self._page.address}")
         self._line("")
@@ -184,10 +184,10 @@ class DevCluster:
             if is_ready:
                 if not self.nodes.running and not self.nodes.killed:
                     raise CommandError(
-                        FAILED, "all nodes have ended; start hraftd dev again"
+                        FAILED, "all nodes have exited; run hraftd dev again"
                     )
             elif ended:
-                why = f"{ended[0]} has ended; its last lines above say why"
+                why = f"{ended[0]} has exited; see its log lines above"
                 raise CommandError(FAILED, why)
             elif (leader := self._leader()) is not None:
                 is_ready = True
@@ -195,7 +195,8 @@ class DevCluster:
                 self._introduce(leader)
             elif time.monotonic() > ready_by:
                 why = (
-                    f"no cluster after {_READY_TIMEOUT:g} seconds; see the lines above"
+                    f"the nodes did not form a cluster within {_READY_TIMEOUT:g} "
+                    "seconds; see the log lines above"
                 )
                 raise CommandError(FAILED, why)
         return DONE
@@ -210,7 +211,9 @@ class DevCluster:
         self._page.stop()
         signal_count = len(self.signals)
         self._line(
-            "stopping; Ctrl-C again kills the nodes" if signal_count else "stopping"
+            "stopping; press Ctrl-C again to kill the nodes"
+            if signal_count
+            else "stopping"
         )
         for child in self.nodes.children.values():
             child.stop()
@@ -239,7 +242,7 @@ class DevCluster:
     # Output.
 
     def _line(self, text: str, name: str = "") -> None:
-        """Print a line, with the name of the node that has logged it."""
+        """Print a line, prefixed with the name of the node that logged it."""
         prefix = name and f"{name} | "
         try:
             if self.wanted.json:
@@ -255,7 +258,7 @@ class DevCluster:
                 raise
 
     def _show_lines(self) -> list[str]:
-        """Print what the nodes have logged, and return which of them have ended."""
+        """Print the nodes' log lines, and return the nodes that have exited."""
         ended = []
         for line in self.nodes.events.take(_POLL_SECONDS):
             self._line(line.text, line.name)
@@ -264,7 +267,7 @@ class DevCluster:
         return ended
 
     def _introduce(self, leader: NodePlan) -> None:
-        """Print the nodes, and what to try with them."""
+        """Print the list of nodes, and some example commands to try."""
         if self.wanted.json:
             self.screen.json(self._document(leader))
             return
@@ -295,7 +298,9 @@ class DevCluster:
             hraftd=as_typed(),
             start=quoted(*nodes.arguments(leader)),
             directory=nodes.directory,
-            how_long=", and stays there" if nodes.is_kept else " until it stops",
+            how_long=", and is kept after it stops"
+            if nodes.is_kept
+            else " until it stops",
         )
         for line in text.splitlines():
             self._line(line)

@@ -90,7 +90,7 @@ class EventMerger:
                 return report
 
     def _as_sent(self, arrived: Moment) -> Moment:
-        """Return the sender's report of an arrived message, and when it was sent."""
+        """Return the sender's report for a received message, and its send time."""
         sent = self._sent[arrived["from"], arrived["to"]]
         same = ("what", "term", "words")
         for position, one in enumerate(sent):

@@ -2,7 +2,7 @@
 The laboratory: the cluster state that the page shows, and the faults it can inject.
 
 The nodes report their own activity. This module adds events for changes to processes,
-wires and disks.
+disks and the simulated connections ("wires") between nodes.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ class Laboratory:
     def change_speed(self, times: object) -> None:
         """Set the slow-motion factor of all nodes."""
         if type(times) is not int or not 1 <= times <= SLOWEST:
-            raise LabError(f"the slow-motion factor must be from 1 to {SLOWEST}")
+            raise LabError(f"the slow-motion factor must be between 1 and {SLOWEST}")
         self.times = times
         for place in self.nodes.places:
             self._order(place.id, times=times)
@@ -145,7 +145,7 @@ class Laboratory:
         for place in self.nodes.places:
             if place.id == name:
                 return place
-        raise LabError(f"no node is called {name!r}")
+        raise LabError(f"unknown node {name!r}")
 
     def anybody(self) -> NodePlan:
         """Return the leader with the highest term, or else any running node."""
@@ -178,20 +178,20 @@ class Laboratory:
                         if one == place.id:
                             self._order(one, other=other, state=wire)
                 case _:
-                    raise LabError('a process is "up", "still" or "down"')
+                    raise LabError('the process state must be "up", "still" or "down"')
         except (NotImplementedError, OSError) as error:
             raise LabError(f"{place.id}: {error}") from error
 
     def change_wires(self, node: object, others: object, state: object) -> None:
-        """Cut, slow down or restore the wires between a node and other nodes."""
+        """Cut, slow down or restore a node's simulated connections to other nodes."""
         place = self.place(node)
         if state not in _WIRES:
-            raise LabError('a wire is "whole", "slow" or "cut"')
+            raise LabError('the connection state must be "whole", "slow" or "cut"')
         if not isinstance(others, list):
-            raise LabError('"others" is a list of nodes')
+            raise LabError('"others" must be a list of node ids')
         ends = [self.place(other).id for other in others]
         if place.id in ends:
-            raise LabError(f"there is no wire from {place.id} to itself")
+            raise LabError(f"{place.id} has no connection to itself")
         changed = [
             other
             for other in ends
@@ -208,7 +208,7 @@ class Laboratory:
         """Make a node's disk ``slow``, ``hung`` or ``healthy``."""
         place = self.place(node)
         if state not in _DISKS:
-            raise LabError('a disk is "healthy", "slow" or "hung"')
+            raise LabError('the disk state must be "healthy", "slow" or "hung"')
         if state != self._disk_of(place.id):
             self._order(place.id, disk=state)
             self._disks[place.id] = str(state)

@@ -25,7 +25,7 @@ _STOP_TIMEOUT = 5.0
 
 
 class PageServer:
-    """Serves the page at an address that contains a secret."""
+    """Serves the page at a URL that contains a secret token."""
 
     def __init__(self, nodes: Nodes, times: int) -> None:
         """

@@ -40,7 +40,7 @@ SECURITY = "secure"
 
 @frozen
 class Plan:
-    """A cluster: the number of nodes, and the HTTP port of the first."""
+    """A cluster's layout: the number of nodes, and the first node's HTTP port."""
 
     nodes: int = field(
         default=3, validator=and_(instance_of(int), ge(1), le(MAX_NODES))
@@ -155,11 +155,12 @@ def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan
         if not is_free(port):
             raise CommandError(
                 FAILED,
-                f"port {port} is taken; stop what listens there, or use --free-ports "
-                "or another --port"
+                f"port {port} is already in use; stop the process that is using it, "
+                "or use --free-ports or another --port"
                 if saved is None
-                else f"port {port} is taken, and the nodes in {wanted.data_dir} know "
-                "each other by it; stop what listens there, or use another --data-dir",
+                else f"port {port} is already in use, but the cluster in "
+                f"{wanted.data_dir} requires it; stop the process that is using "
+                "it, or use another --data-dir",
             )
     if wanted.data_dir is not None and saved is None:
         _write_plan(wanted.data_dir, plan)
@@ -178,7 +179,7 @@ def _first_free(plan: Plan, is_free: Callable[[int], bool]) -> Plan:
         if all(is_free(each) for each in _ports(plan)):
             return plan
     raise CommandError(
-        FAILED, f"there are no free ports from {_PORT} on; use another --port"
+        FAILED, f"no free ports found at or above {_PORT}; use another --port"
     )
 
 
@@ -190,8 +191,8 @@ def _check_agrees(wanted: DevOptions, saved: Plan) -> None:
         if requested not in (None, actual):
             raise CommandError(
                 USAGE,
-                f"{wanted.data_dir} holds a cluster with {option} {actual}; leave the "
-                "option out, or use another --data-dir",
+                f"{wanted.data_dir} contains a cluster created with {option} "
+                f"{actual}; omit the option, or use another --data-dir",
             )
 
 
@@ -203,7 +204,7 @@ def _read_plan(directory: Path) -> Plan | None:
         if is_dir(directory) and any(directory.iterdir()):
             raise CommandError(
                 FAILED,
-                f"{directory} is not empty, and was not made by hraftd dev; use an "
+                f"{directory} is not empty and was not created by hraftd dev; use an "
                 "empty or a new --data-dir",
             ) from None
         return None
@@ -214,8 +215,8 @@ def _read_plan(directory: Path) -> Plan | None:
     except (RecursionError, TypeError, ValueError) as error:
         raise CommandError(
             FAILED,
-            f"{directory / NOTE} is damaged; rewrite it with the node count and first "
-            f'port that this cluster had, as in {{"nodes": 3, "port": {_PORT}}}',
+            f"{directory / NOTE} is corrupt; rewrite it with the cluster's node count "
+            f'and first port, as in {{"nodes": 3, "port": {_PORT}}}',
         ) from error
 
 

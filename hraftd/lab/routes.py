@@ -1,5 +1,5 @@
 """
-The HTTP interface of the laboratory, for its page.
+The HTTP API behind the ``hraftd dev`` page.
 
 ===========================  ===========================================================
 ``GET /`` and ``/page/...``  the page and its files
@@ -94,7 +94,9 @@ class Guard(Resource):
             return refuse(request, 403, "requests from other sites are not allowed")
         secret, *request.postpath = request.postpath
         if not compare_digest(secret, self._secret):
-            reason = "open the whole address that hraftd dev has printed"
+            reason = (
+                "missing or invalid secret; open the full URL that hraftd dev printed"
+            )
             return refuse(request, 403, reason)
         request.prepath.append(secret)
         for name, value in (
@@ -109,7 +111,7 @@ class Guard(Resource):
 
 @implementer(IPushProducer)
 class _Stream:
-    """The events for one open page."""
+    """The event stream to one open browser page."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
@@ -139,7 +141,7 @@ class _Stream:
 
 
 class Routes:
-    """The routes of a laboratory."""
+    """The HTTP routes for the ``hraftd dev`` page."""
 
     app = new_app()
 
@@ -196,7 +198,7 @@ class Routes:
         return b"".join(map(_event, past))
 
     def begin(self) -> None:
-        """Show the cluster, which is ready now."""
+        """Start showing the cluster, now that it is ready."""
         self.is_ready = True
         self._broadcast(self._past())
 
@@ -228,7 +230,7 @@ class Routes:
 
     @app.route("/<any(process, wires, disk, speed):what>", methods=["POST"])
     def change(self, request: Request, what: str) -> bytes:
-        """Change the cluster as the object in the body says."""
+        """Apply the cluster change described by the JSON request body."""
         if not self.is_ready:
             raise Refusal(503, "the cluster is not ready yet")
         change = getattr(self._laboratory, f"change_{what}")
@@ -238,7 +240,11 @@ class Routes:
         except (RecursionError, ValueError):
             arguments = None
         if not isinstance(arguments, dict) or set(arguments) != set(names):
-            raise Refusal(400, f"the body has to be an object with {', '.join(names)}")
+            raise Refusal(
+                400,
+                "the request body must be a JSON object with the fields "
+                f"{', '.join(names)}",
+            )
         try:
             change(**arguments)
         except LabError as error:
@@ -288,5 +294,5 @@ class Routes:
 def _body(request: Request) -> bytes:
     read: bytes = request.content.read(_BODY_BYTES + 1)
     if len(read) > _BODY_BYTES:
-        raise Refusal(413, f"a body has at most {_BODY_BYTES} bytes")
+        raise Refusal(413, f"the request body must not exceed {_BODY_BYTES} bytes")
     return read

@@ -1,5 +1,5 @@
 """
-The files of the laboratory's page (the stage), and a way to bundle them into one.
+Locates the files of the ``hraftd dev`` page (the stage), and bundles them.
 
 The stage's own files are in ``hraftd/lab/page``, which nodes do not serve. It shares
 some scripts with a node's page. A recording is a single file that opens without a
@@ -31,7 +31,7 @@ _HEAD = re.compile(r"<link .*<script .*?</script>", re.DOTALL)
 
 def as_one_file(content: object) -> str:
     """
-    Return the stage as HTML that needs no other file.
+    Return the page as a self-contained HTML document.
 
     :param content: the recording to play, as JSON-serializable data. ``None`` leaves
         ``null`` as a placeholder.

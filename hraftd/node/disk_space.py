@@ -34,13 +34,14 @@ _TRANSFER_TIMEOUT = 1.0
 
 #: The warning shown in the log and in the status.
 DISK_FULL = (
-    "the disk is full, and the node is using its reserve: enlarge the disk, or delete "
-    "keys and take a snapshot; while it is the leader, keys can only be deleted"
+    "the disk is full and the node is using its reserved space; enlarge the disk, or "
+    "delete keys and take a snapshot. While this node is the leader, keys can only "
+    "be deleted"
 )
 
 _NO_RESERVE = (
-    "the node has no disk reserve, because {reason}; if the disk fills up, the node "
-    "cannot start until you free some space"
+    "the node could not reserve disk space, because {reason}; if the disk fills up, "
+    "the node cannot start until you free some space"
 )
 
 

@@ -1,5 +1,5 @@
 """
-How many connections a node accepts, so that it never runs out of file descriptors.
+Limits a node's connections, so that it never runs out of file descriptors.
 
 Every connection uses a file descriptor, and so do the data files, the log and the links
 to peers. If clients could use up the last descriptor, the disk would appear to fail.
@@ -58,8 +58,8 @@ def connection_limits(reactor: IReactorCore) -> tuple[int | None, int | None]:
     available = limit - RESERVED
     if available < _MINIMUM:
         raise CannotStart(
-            f"a node needs at least {RESERVED + _MINIMUM} file descriptors, but may "
-            f"open only {limit}; raise the limit, with ulimit -n or LimitNOFILE="
+            f"a node needs at least {RESERVED + _MINIMUM} file descriptors, but the "
+            f"limit is {limit}; raise it with ulimit -n or LimitNOFILE="
         )
     peers = max(_MINIMUM // 2, available // 8)
     return available - peers, peers

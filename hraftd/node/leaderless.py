@@ -96,7 +96,9 @@ class LeaderlessDiagnosis(Service):
 
     def _failed(self, failure: Failure) -> None:
         if failure.check(CancelledError) is None:
-            self._log.failure("cannot diagnose the missing leader", failure=failure)
+            self._log.failure(
+                "failed to determine why there is no leader", failure=failure
+            )
 
     async def _diagnose(self) -> None:
         from hraftd.client.connections import Connections
@@ -158,8 +160,8 @@ def conclude(
         now = [one for one in answer.get("members", ()) if isinstance(one, dict)]
         if me in [one.get("id") for one in now]:
             return Leaderless(
-                f"{leader} leads the cluster, but this node cannot hear from it; each "
-                "must be able to reach the other's Raft port",
+                f"{leader} is the leader, but this node is not receiving its "
+                "messages; each node must be able to reach the other's Raft port",
                 others_lead=True,
             )
         return removed(me, [one for one in members if one.id in answers])
@@ -171,9 +173,10 @@ def conclude(
             "persists, check their logs"
         )
     return Leaderless(
-        f"there is no leader, since only {len(voters) - len(silent)} of {len(voters)} "
-        f"voters can be reached (cannot reach {', '.join(silent)}); start the others, "
-        "or repair the network. If the cluster is running at other addresses, or "
-        "without this node, start this node with --join ADDRESS. Only if no other node "
-        "has a leader and the others are permanently lost, see: hraftd recover --help"
+        f"there is no leader, because only {len(voters) - len(silent)} of "
+        f"{len(voters)} voters can be reached (cannot reach {', '.join(silent)}); "
+        "start the other voters, or repair the network. If the cluster is running at "
+        "other addresses, or without this node, start this node with --join ADDRESS. "
+        "As a last resort, if no other node has a leader and the other voters are "
+        "permanently lost, see: hraftd recover --help"
     )

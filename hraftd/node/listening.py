@@ -1,4 +1,4 @@
-"""A port that is open while its service runs."""
+"""A service that keeps a listening port open while it runs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class CannotStart(Exception):
-    """The node cannot run with these settings or this data. The text says why."""
+    """The node cannot start with these settings or this data. The message says why."""
 
 
 class Listener(Service):

@@ -27,7 +27,7 @@ standard_stream_lock = Lock()
 
 
 def write_all(file: IO[bytes], data: bytes) -> None:
-    """Write all of the data to an unbuffered file, and block for as long as needed."""
+    """Write all of the data to an unbuffered file, blocking as long as necessary."""
     while data:
         written = file.write(data)
         if written is None:
@@ -62,7 +62,7 @@ class RotatingFile:
             raise
 
     def rotate(self) -> None:
-        """Begin a new file with the same mode, if the directory can be written."""
+        """Start a new file with the same permissions, if the directory is writable."""
         if not os.access(self._path.parent, os.W_OK) or not exists(self._path):
             return
         mode = stat.S_IMODE(self._path.stat().st_mode)
@@ -109,7 +109,7 @@ class Stream:
         return os.path.samestat(os.fstat(self._file.fileno()), self._path.stat())
 
     def rotate(self) -> None:
-        """Do nothing: the reader decides what is kept."""
+        """Do nothing: a stream cannot be rotated."""
 
     def close(self) -> None:
         if self._file is not None:
@@ -118,7 +118,7 @@ class Stream:
 
 def open_log_file(path: Path, max_bytes: int) -> RotatingFile | Stream:
     """
-    Open whatever is at a path, or create a regular file there.
+    Open the file, pipe or device at a path, creating a file if none exists.
 
     :param max_bytes: the size at which a regular file is rotated.
     :raises OSError: if it cannot be written.

@@ -1,5 +1,5 @@
 """
-What the log of a node looks like, and where it goes.
+The format and destination of a node's log messages.
 
 Each line has the time, the level (unless it is info) and the message. The options of
 ``twistd`` select the destination: the standard output, a file or syslog.
@@ -65,8 +65,8 @@ def output_for(twistd: Mapping[str, Any]) -> LogOutput:
     is_daemon = os.name != "nt" and not (twistd["nodaemon"] or twistd["debug"])
     if name == "-" and is_daemon:
         raise ValueError(
-            "a daemon has no standard output to log to; name a file with --logfile, "
-            "or stay in the foreground with --nodaemon"
+            "a daemon cannot log to standard output; specify a file with --logfile, "
+            "or run in the foreground with --nodaemon"
         )
     if name == "-" or not (name or is_daemon):
         return StreamOutput(sys.stdout)
@@ -80,7 +80,7 @@ def _as_text(line: LogLine) -> str:
 
 
 class StreamOutput(LogOutput):
-    """The log on the standard output."""
+    """Writes the log to standard output."""
 
     def __init__(self, stream: IO[str] | None) -> None:
         """

@@ -44,7 +44,7 @@ RETRY_SECONDS = 1.0
 
 @frozen
 class LogLine:
-    """A line of the log, or several if the text has line breaks."""
+    """One log record, which may span several lines."""
 
     #: The time of day, in seconds since 1970.
     time: float
@@ -60,7 +60,7 @@ class LogOutput:
     name = "the log"
 
     #: The line that replaces dropped lines; it is formatted with their number.
-    missing = "the log could not be written; lines missing here: {}"
+    missing = "the log could not be written; lines dropped here: {}"
 
     #: The maximum number of lines in a batch, and the seconds to wait for a batch to
     #: fill.
@@ -71,10 +71,10 @@ class LogOutput:
         """Write lines, possibly blocking; raise :exc:`ValueError` to reject them."""
 
     def reopen(self) -> None:
-        """Open the log file again under its name, if there is a file."""
+        """Reopen the log file by name, if the destination is a file."""
 
     def rotate(self) -> None:
-        """Rename the log file and begin a new one, if there is a file."""
+        """Rename the log file and start a new one, if the destination is a file."""
 
 
 class LogWriter:
@@ -131,12 +131,12 @@ class LogWriter:
         self._wake()
 
     def never_wait(self) -> None:
-        """Stop making callers wait; call this once the reactor is running."""
+        """Make :meth:`add` non-blocking; call this once the reactor is running."""
         self._callers_wait = False
         self._wake()
 
     def finish(self) -> None:
-        """Wait for the buffered lines, and make :meth:`add` wait from now on."""
+        """Flush the buffer, and make :meth:`add` block until its line is written."""
         self._callers_wait = True
         self._wait_budget = PATIENCE
         self._finishing.set()
@@ -202,7 +202,8 @@ class LogWriter:
             self._drop_excess()
             if not self._is_failing:
                 _log.warn(
-                    "cannot write {name} ({error}); up to {count} lines wait in memory",
+                    "cannot write {name} ({error}); buffering up to {count} lines in "
+                    "memory",
                     name=self._output.name,
                     error=error,
                     count=self._max_lines,
@@ -213,4 +214,4 @@ class LogWriter:
             self.missing += len(lines)
         if self._is_failing:
             self._is_failing = False
-            _log.info("{name} can be written again", name=self._output.name)
+            _log.info("{name} is writable again", name=self._output.name)

@@ -24,7 +24,7 @@ _PROC = "/proc"
 
 
 def remove_if_stale(pid_file: Path) -> None:
-    """Remove a pid file unless ``twistd`` may be running as that process."""
+    """Remove a pid file, unless its process may still be a running ``twistd``."""
     try:
         # A power failure may leave an empty file, or one with zeros.
         content = pid_file.read_bytes().strip(b"\0 \r\n")
@@ -43,7 +43,7 @@ def remove_if_stale(pid_file: Path) -> None:
         )
     else:
         _log.info(
-            "removed the stale pid file {file}: no twistd runs as process {pid}",
+            "removed the stale pid file {file}: process {pid} is not a running twistd",
             file=pid_file,
             pid=content.decode() or "(none)",
         )
@@ -57,7 +57,7 @@ def _is_stale(pid: int) -> bool:
 
 
 def _command_line(pid: int) -> list[str]:
-    """Return the command line of a process; "twistd" if there is no way to find out."""
+    """Return a process's command line, or "twistd" if it cannot be determined."""
     with suppress(OSError):
         return os.fsdecode(Path(_PROC, str(pid), "cmdline").read_bytes()).split("\0")
     try:

@@ -72,7 +72,7 @@ def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
 
 def remember_security(settings: Settings) -> None:
     """
-    Mark a secure node's data directory, so that it cannot start insecure by accident.
+    Mark a secure node's data directory, to prevent an accidental insecure start.
 
     ``--insecure-too`` and ``--insecure`` remove the mark.
 
@@ -93,12 +93,12 @@ def remember_security(settings: Settings) -> None:
         else:
             raise CannotStart(
                 f"{settings.data_dir} belongs to a secure node; start it with "
-                "--secure DIR, or with --insecure if anyone who can reach its ports "
-                "may have full access"
+                "--secure DIR, or with --insecure to give full access to anyone who "
+                "can reach its ports"
             )
         sync_directory(settings.data_dir)
     except OSError as error:
-        raise CannotStart(f"{mark} cannot be changed: {error.strerror}") from error
+        raise CannotStart(f"cannot update {mark}: {error.strerror}") from error
 
 
 def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
@@ -107,8 +107,8 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
         found = [*security.weaknesses]
         if settings.insecure_too:
             found.append(
-                "with --insecure-too, anyone without TLS or without a user has full "
-                "access; start the node without it once everybody uses TLS"
+                "--insecure-too gives full access to clients without TLS or "
+                "credentials; remove this option once all clients and nodes use TLS"
             )
         return found
     reachable = [
@@ -130,7 +130,7 @@ def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
 def reminders(
     clock: IReactorTime, find_weaknesses: Callable[[], list[str]]
 ) -> Periodic:
-    """Return a service that logs the weaknesses at startup and then daily."""
+    """Return a service that logs security warnings at startup and then daily."""
 
     def remind() -> None:
         for what in find_weaknesses():

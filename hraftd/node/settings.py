@@ -1,4 +1,4 @@
-"""What a node needs to know to run."""
+"""The configuration of a node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ VOTES = VotePolicy(dead_after=60.0, forget_after=86_400.0)
 
 @frozen
 class Settings:
-    """The options of a node, checked and complete."""
+    """A node's validated options, with defaults filled in."""
 
     #: The node's id, its advertised addresses, and whether it should be a voter.
     me: Server

@@ -1,5 +1,5 @@
 """
-What a node does with the signals that operators, terminals and supervisors send.
+How a node handles signals from operators, terminals and supervisors.
 
 By default most of these signals would end the process immediately, before a leader
 could transfer its leadership. ``docs/reference.rst`` lists what each signal does.
@@ -36,7 +36,10 @@ def keep_running(writers: Iterable[LogWriter]) -> None:
     """Reopen the logs on SIGHUP, rotate them on SIGUSR1, and ignore SIGTTOU."""
 
     def reopen(number: int, frame: FrameType | None) -> None:
-        _log.info("SIGHUP: reopening the log file, if any; new options need a restart")
+        _log.info(
+            "SIGHUP: reopening the log file, if any; changing options requires a "
+            "restart"
+        )
         for writer in writers:
             writer.reopen()
 
@@ -62,8 +65,9 @@ def ending_at_once() -> Iterator[None]:
     """
     Let SIGINT and SIGTERM end the process at once, until the reactor handles them.
 
-    This is safe because a node that is still starting has promised nothing. Without it,
-    Ctrl-C would show a traceback, and process 1 of a container would ignore SIGTERM.
+    This is safe because a node that is still starting has not acknowledged anything
+    yet. Without it, Ctrl-C would show a traceback, and process 1 of a container would
+    ignore SIGTERM.
     """
 
     def end(number: int, frame: FrameType | None) -> None:
@@ -90,7 +94,7 @@ def ending_at_once() -> Iterator[None]:
 
 def stop_once() -> None:
     """
-    Make every stop signal shut the node down cleanly, and ignore all but the first.
+    Shut down cleanly on the first stop signal, and ignore any later ones.
 
     Call this once the reactor is running, after Twisted has installed its handlers.
     """

@@ -37,7 +37,7 @@ _NOT_INHERITED = ("HRAFTD_", "COV_CORE_", "COVERAGE_")
 
 
 class HostError(Exception):
-    """The host could not be started, has exited, or does not respond."""
+    """The process that hosts test nodes failed to start, exited or is unresponsive."""
 
 
 class _HostProcess:
@@ -84,15 +84,15 @@ class _HostProcess:
         try:
             response = self._responses.get(timeout=_RESPONSE_TIMEOUT)
         except Empty:
-            reason = f"its process did not respond within {_RESPONSE_TIMEOUT:g} s"
+            reason = f"the host process did not respond within {_RESPONSE_TIMEOUT:g} s"
         else:
             if response is not None:
                 return response
-            reason = f"its process exited with status {self._process.wait()}"
+            reason = f"the host process exited with status {self._process.wait()}"
         raise HostError("\n".join([reason, *self._output.copy()]))
 
     def close(self) -> None:
-        """End the process, and wait for it."""
+        """Stop the host process, and wait for it to exit."""
         # Closing the pipe is not enough while a forked child of pytest has it open.
         with suppress(OSError):
             os.write(self._process.stdin.fileno(), b"\n")
@@ -106,7 +106,7 @@ class _HostProcess:
 
 
 class Controller:
-    """Runs one node at a time, and replaces the host if it fails."""
+    """Runs one test node at a time, and restarts the host process if it fails."""
 
     def __init__(self, import_path: Sequence[str]) -> None:
         self._environment = {
@@ -139,12 +139,12 @@ class Controller:
         raise HostError(self._last_error)
 
     def stop_node(self) -> None:
-        """Stop the node. If that fails, the node ends with its host."""
+        """Stop the node. If that fails, stop its host process instead."""
         with suppress(HostError):
             self._request(STOP)
 
     def close(self) -> None:
-        """End the host, if it is running."""
+        """Stop the host process, if it is running."""
         host, self._host = self._host, None
         if host is not None:
             host.close()

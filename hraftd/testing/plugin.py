@@ -63,7 +63,7 @@ def hraftd_endpoint(
 
 @pytest.fixture
 def hraftd_client(hraftd_endpoint: str) -> Iterator[Client]:
-    """Return a blocking client of an empty hraftd store that only this test uses."""
+    """Return a blocking client for an empty hraftd store private to this test."""
     from hraftd.client.blocking import Client
 
     with Client(hraftd_endpoint, wait_for_nodes=False) as client:

@@ -62,7 +62,7 @@ def test_backup_overwrites_only_regular_files_even_with_force(tmp_path: Path) ->
     for place in places:
         refused = shell.run(f"backup {place} --force")
         assert refused.status == FAILED
-        assert "cannot be used as a file" in refused.err
+        assert "cannot be used as a backup file" in refused.err
         assert not place.is_file()
 
 
@@ -180,7 +180,7 @@ def test_restoring_an_invalid_backup_fails_and_keeps_all_keys(
     ("change", "said"),
     [
         (lambda data: b"", "is empty"),
-        (gzip.compress, "is compressed; unpack it first"),
+        (gzip.compress, "is compressed; decompress it first"),
         (lambda data: data.replace(b"\n", b"\r\n"), "hraftd backup FILE"),
         (lambda data: b"\xef\xbb\xbf" + data, "hraftd backup FILE"),
         (lambda data: data.decode("cp437").encode("utf-16"), "hraftd backup FILE"),
@@ -236,4 +236,4 @@ def test_backup_is_readable_only_by_its_owner(tmp_path: Path) -> None:
 def test_backup_to_an_overlong_path_fails_cleanly(tmp_path: Path) -> None:
     ran = Shell().run(f"backup '{tmp_path / ('x' * 300)}'")
     assert ran.status == 1
-    assert "cannot be written" in ran.err
+    assert "cannot write" in ran.err

@@ -65,7 +65,7 @@ def test_export_is_sorted_with_one_key_per_line(shell: Shell) -> None:
     assert shell.run("export app").out == expected
     assert shell.run("export app --json").out.count("\n") == 1
     assert shell.run("export app/b/c:") == Ran(
-        0, "{}\n", "hraftd export: warning: no key begins with 'app/b/c:'\n"
+        0, "{}\n", "hraftd export: warning: no keys found with prefix 'app/b/c:'\n"
     )
     assert shell.run("export").status == USAGE
 
@@ -227,7 +227,7 @@ def test_only_changes_count_towards_the_limit(
     monkeypatch.setattr(changes, "_LIMITS", Limits(max_operations=3))
     refused = load(shell, dict.fromkeys("abcd", 1), "--prefix p/")
     assert refused.status == FAILED
-    assert refused.err.startswith("a.json: an import changes at most 3 keys")
+    assert refused.err.startswith("a.json: a single import can change at most 3 keys")
     assert stored(shell) == {}
     assert load(shell, dict.fromkeys("abc", 1), "--prefix p/").status == 0
     assert load(shell, dict.fromkeys("abcdef", 1), "--prefix p/").status == 0

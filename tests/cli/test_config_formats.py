@@ -243,12 +243,12 @@ BROKEN = [
     ("json", '{\n// why\n"a": 1}', 2, "comments are not allowed"),
     ("json", '{"a": 1}\n{"b": 2}', 2, "Extra data"),
     ("json", '{\n"a": "\\ud800"}', 2, "surrogate"),
-    ("json", '{\n"": "1"}', 2, "needs a --prefix"),
+    ("json", '{\n"": "1"}', 2, "only with --prefix"),
     ("json", '[{"key": "a", "value": "text"}]', 1, "expected a JSON object"),
     ("json", '[{"key": "a", "flags": 0,\n"value": "!"}]', 2, "not base64"),
-    ("json", '[\n{"key": 1, "flags": 0, "value": ""}]', 2, "not a string"),
+    ("json", '[\n{"key": 1, "flags": 0, "value": ""}]', 2, "must be a string"),
     ("json", ETCD + '"count": 3}', 2, "--count-only"),
-    ("json", ETCD + '"kvs": [1]}', 2, "has no key"),
+    ("json", ETCD + '"kvs": [1]}', 2, "is missing its key"),
     ("json", ETCD + '"members": []}', 1, "expected the output of etcdctl get"),
     ("json", '{"a":\n' + "[" * 5000, 2, "nested more than"),
     ("toml", "a = 1\na = 2\n\nb = 3\n", 2, "already exists"),
@@ -277,18 +277,18 @@ CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}]\n" for n in rang
 BROKEN_YAML = [
     ("a: 1\nb: 2\n'a': 3", 3, "'a' is already set on line 1"),
     ("a:\n  b: 1\na/b: 2", 3, "'a/b' is already set on line 2"),
-    ("a: 1\n---\nb: 2", 2, "second YAML document"),
+    ("a: 1\n---\nb: 2", 2, "multiple YAML documents"),
     ("\n- a", 2, "expected a mapping"),
     ("a: 1\nb: c: d", 2, "invalid YAML"),
     ("a:\n\tb: 1", 2, "not tabs"),
-    ("a:\n\xa0\xa0b: 1", 2, "no-break space"),
-    ("```yaml\na: 1\n```", 1, "Markdown fence"),
+    ("a:\n\xa0\xa0b: 1", 2, "non-breaking space"),
+    ("```yaml\na: 1\n```", 1, "Markdown code fence"),
     ("a: üüüü\nb: \x1b\n\n", 2, "U+001B"),
-    ("a: 1\nb: !!binary AAAA", 2, "'!!binary' is not supported"),
-    ("a: !Ref b", 1, "'!Ref' is not supported"),
-    ("a: {{ b }}", 1, "quote {{ templates }}"),
-    ("a: &a\n  b: *a", 2, "inside its own anchor"),
-    ("a:\n  <<: 1", 2, "merge only mappings"),
+    ("a: 1\nb: !!binary AAAA", 2, "unsupported tag '!!binary'"),
+    ("a: !Ref b", 1, "unsupported tag '!Ref'"),
+    ("a: {{ b }}", 1, "put {{ templates }} in quotes"),
+    ("a: &a\n  b: *a", 2, "undefined or recursive"),
+    ("a:\n  <<: 1", 2, "accepts only mappings"),
     ("a:\n  <<: {b: 1}\n  <<: {b: 2}", 3, "'<<' is already set"),
     ("\na: " + "[" * 200, 2, "nested more than"),
     (BOMB, 17, "aliases expand"),
@@ -321,10 +321,10 @@ def test_yaml_error_names_file_and_line(content: str, line: int, reason: str) ->
 
 
 def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "TOML file holds at most" in error("a.toml", "?" * (2 << 20))
-    assert "split the file" in error("a.env", "?\n" * 300_000)
+    assert "TOML file is limited to" in error("a.toml", "?" * (2 << 20))
+    assert "split it" in error("a.env", "?\n" * 300_000)
     monkeypatch.setattr(json_format, "MAX_NODES", 10)
-    assert "split the file" in error("a.json", "[" + "?," * 20)
+    assert "split it" in error("a.json", "[" + "?," * 20)
     monkeypatch.setattr(reading, "MAX_SIZE", 10)
     assert "larger than" in error("a.yaml", "?" * 11)
 

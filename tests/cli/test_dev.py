@@ -110,8 +110,8 @@ def test_commands_suggested_at_startup_work(cluster: tuple[Process, str]) -> Non
     assert '"index"' in answers[0]
     assert answers[1].strip() == answers[2].strip() == '{"greeting": "hello"}'
     assert "greeting" in answers[3]
-    assert "3 of 3 members answer" in answers[4]
-    assert "leads" in answers[4]
+    assert "3 of 3 members reachable" in answers[4]
+    assert "Leader: node" in answers[4]
 
 
 def test_commands_give_the_output_and_exit_status_that_scripts_expect(
@@ -125,7 +125,7 @@ def test_commands_give_the_output_and_exit_status_that_scripts_expect(
     assert (done.returncode, done.stdout, done.stderr) == (0, "first\nsecond\n", "")
     done = run("get", "no/such", *at)
     assert (done.returncode, done.stdout) == (NOT_MET, "")
-    assert done.stderr == "hraftd get: there is no key 'no/such'\n"
+    assert done.stderr == "hraftd get: key 'no/such' not found\n"
     done = run("get", *at)
     assert (done.returncode, done.stdout) == (USAGE, "")
     assert done.stderr.count("\n") == 1
@@ -233,11 +233,11 @@ def test_ctrl_c_stops_all_nodes_cleanly_even_if_one_was_killed(
     assert all(re.search(rf"^{name} \| .*HTTP on", dev.text, re.M) for name in pids)
     assert "\x1b" not in dev.text
     kill(pids["node1"])
-    dev.says("node1 | has ended, ")
+    dev.says("node1 | exited ")
     dev.ctrl_c()
     assert dev.ended() == 0, dev.text
     assert "Traceback" not in dev.text
-    assert dev.text.count("has ended, with status 0") == 2
+    assert dev.text.count("exited with status 0") == 2
     assert not any(map(is_running, pids.values()))
     assert not Path(directory).exists()
 
@@ -265,7 +265,7 @@ def test_second_ctrl_c_kills_a_node_that_does_not_stop(
     pids = pids_of(dev)
     os.kill(pids["node1"], signal.SIGSTOP)
     dev.ctrl_c()
-    dev.says("node0 | has ended")
+    dev.says("node0 | exited")
     assert is_running(pids["node1"])
     asked = time.monotonic()
     dev.ctrl_c()
@@ -367,8 +367,8 @@ def test_port_in_use_is_reported_and_no_node_is_started() -> None:
         done = run("dev", "--port", str(port))
     assert (done.returncode, done.stdout) == (FAILED, "")
     assert done.stderr == (
-        f"hraftd dev: port {port + 1002} is taken; stop what listens there, or use "
-        "--free-ports or another --port\n"
+        f"hraftd dev: port {port + 1002} is already in use; stop the process that is "
+        "using it, or use --free-ports or another --port\n"
     )
 
 
@@ -386,9 +386,9 @@ def test_all_nodes_stop_if_one_fails_to_start(
     dev = start("dev", *kept)
     assert dev.ended() == FAILED
     assert re.search(r"^node1 \| .*hraftd: .*hraftd.sqlite3", dev.text, re.M), dev.text
-    assert "hraftd dev: node1 has ended; its last lines above say why" in dev.text
+    assert "hraftd dev: node1 has exited; see its log lines above" in dev.text
     # The other node may have been told to stop while it was still starting.
-    assert dev.text.count("has ended, ") == 2
+    assert dev.text.count("| exited ") == 2
 
 
 @pytest.mark.skipif(sys.platform != "win32", reason="only Windows has cmd.exe")
@@ -408,7 +408,7 @@ def test_cmd_exe_passes_quotes_and_paths_and_redirects_as_utf8(
     _, row, copied, missing = said.splitlines()
     assert row.split(None, 2)[::2] == ['{"ü":1}', "100% & a^b $x! 日本"]
     assert copied.endswith(f" bytes in {tmp_path / 'a copy'}")
-    assert missing.endswith("there is no key 'nö'")
+    assert missing.endswith("key 'nö' not found")
 
 
 @needs_signals

@@ -58,12 +58,12 @@ def test_json_output_is_one_line_with_all_fields(shell: Shell) -> None:
 
 
 def test_missing_key_exits_with_3_and_prints_nothing_to_stdout(shell: Shell) -> None:
-    assert shell.run("get nothing") == Ran(NOT_MET, "", "there is no key 'nothing'")
+    assert shell.run("get nothing") == Ran(NOT_MET, "", "key 'nothing' not found")
     gone = shell.run("delete nothing")
-    assert gone == Ran(NOT_MET, "", "there was no key 'nothing'")
+    assert gone == Ran(NOT_MET, "", "key 'nothing' not found")
     gone = shell.run("delete nothing --json")
     assert (gone.status, json.loads(gone.out)["deleted"]) == (NOT_MET, False)
-    assert gone.err == "there was no key 'nothing'"
+    assert gone.err == "key 'nothing' not found"
 
 
 def test_failed_condition_exits_with_3_and_reports_the_current_index(
@@ -79,7 +79,7 @@ def test_failed_condition_exits_with_3_and_reports_the_current_index(
     right = shell.run(f"set lock node2 --if-index {index}")
     assert right.status == 0
     gone = shell.run("set nothing x --if-index 5")
-    assert gone == Ran(NOT_MET, "", "nothing was done: there is no key 'nothing'")
+    assert gone == Ran(NOT_MET, "", "nothing was changed: key 'nothing' not found")
 
 
 def test_key_set_with_a_ttl_expires(shell: Shell) -> None:
@@ -95,8 +95,8 @@ def test_value_from_stdin_is_read_verbatim() -> None:
     assert read_value("--", io.BytesIO(b"a")) == "--"
     assert read_value("-", io.BytesIO(bytes(8 << 20))) == "\0" * (8 << 20)
     for data, said in (
-        (b"\xff", "not UTF-8"),
-        ("a".encode("utf-16"), "is UTF-16, as Windows writes it; save it as UTF-8"),
+        (b"\xff", "not valid UTF-8"),
+        ("a".encode("utf-16"), "UTF-16, which is common on Windows; save it as UTF-8"),
         (bytes((8 << 20) + 1), "exceeds"),
     ):
         with pytest.raises(CommandError, match=said) as stopped:
@@ -193,7 +193,7 @@ def test_watch_prints_one_line_per_change_until_ctrl_c(shell: Shell) -> None:
 
 
 def test_slow_request_prints_one_notice_and_only_on_a_terminal() -> None:
-    told = "no response yet from localhost:11000; trying for 8 s\n"
+    told = "no response yet from localhost:11000; retrying for up to 8 s\n"
     shell = Shell(output=Terminal)
     assert "no response yet" not in shell.run("set a b").err
     shell.group.cut("node1", "node2")
@@ -329,7 +329,7 @@ def test_ttl_can_be_shown_changed_and_kept() -> None:
 
 def test_get_waits_for_a_key(shell: Shell) -> None:
     late = shell.run("get ready --wait 1s")
-    assert late == Ran(NOT_MET, "", "there is no key 'ready' after 1 s")
+    assert late == Ran(NOT_MET, "", "key 'ready' not found after 1 s")
     waiting = shell.begin("get ready --wait 60s")
     shell.run("set ready/not yet")
     assert not waiting.deed.called

@@ -43,7 +43,7 @@ def test_status_lists_all_members_and_marks_the_leader() -> None:
     assert (ran.status, ran.err) == (0, "")
     first, second, head, *table = ran.out.splitlines()
     assert re.fullmatch(r"Cluster [0-9a-f-]{36}", first)
-    assert second.startswith("node0 leads, term 2; 3 of 3 members answer")
+    assert second.startswith("Leader: node0, term 2; 3 of 3 members reachable")
     assert " ".join(head.split()) == "ID ROLE HTTP TERM APPLIED LAG CONTACT STATE"
     assert [line[0] for line in table] == ["*", " ", " "]
     rows = rows_of(ran.out)
@@ -62,7 +62,7 @@ def test_status_shows_an_unreachable_member_and_its_lag() -> None:
     shell.run("set a c")
     ran = shell.run("status")
     assert ran.status == 0
-    assert "2 of 3 members answer" in ran.out
+    assert "2 of 3 members reachable" in ran.out
     row = rows_of(ran.out)["node2"]
     assert (row[0], row[-1]) == ("voter", "unreachable")
     assert ran.out.splitlines()[-1].startswith("node2: localhost:11002: ")
@@ -111,7 +111,7 @@ def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:
     before = shell.group.clock.seconds()
     ran = shell.run("status --timeout 30s")
     assert ran.status == 0
-    assert "2 of 3 members answer" in ran.out
+    assert "2 of 3 members reachable" in ran.out
     assert shell.group.clock.seconds() - before < 4
 
 
@@ -142,9 +142,9 @@ def test_status_without_a_leader_prints_the_table_and_exits_with_5() -> None:
     shell.group.ticks(200)
     ran = shell.run("status --endpoint localhost:11002")
     assert ran.status == UNAVAILABLE
-    assert "nobody leads" in ran.out
-    assert "1 of 3 members answer" in ran.out
-    assert "1 of 3 voters can be reached, and 2 are needed; start more" in ran.err
+    assert "Leader: none" in ran.out
+    assert "1 of 3 members reachable" in ran.out
+    assert "1 of 3 voters can be reached, but 2 are required; start" in ran.err
     ran = shell.run("status --json --endpoint localhost:11002")
     assert ran.status == UNAVAILABLE
     assert json.loads(ran.out)["leader"] is None
@@ -155,15 +155,15 @@ def test_status_names_the_leader_even_if_its_http_port_is_unreachable() -> None:
     away = shell.network.sites.pop("localhost:11000")
     ran = shell.run("status --endpoint localhost:11002")
     assert (ran.status, ran.err) == (0, "")
-    assert "node0 leads, term 2; 2 of 3 members answer" in ran.out
-    assert "node0 leads according to node1, node2; its own status is miss" in ran.out
+    assert "Leader: node0, term 2; 2 of 3 members reachable" in ran.out
+    assert "node0 is the leader according to node1, node2, but its own" in ran.out
     assert re.search(r"^\*  node0  leader .* unreachable$", ran.out, re.M)
     document = json.loads(shell.run("status --json --endpoint localhost:11002").out)
     assert (document["leader"], document["term"]) == ("node0", 2)
     # The user may know an address for the leader that the cluster does not.
     shell.network.sites["forwarded:1"] = away
     ran = shell.run("status --endpoint forwarded:1")
-    assert "node0 leads, term 2; 3 of 3 members answer" in ran.out
+    assert "Leader: node0, term 2; 3 of 3 members reachable" in ran.out
     assert "according to" not in ran.out
 
 
@@ -173,7 +173,7 @@ def test_status_says_no_cluster_yet_before_the_node_has_joined() -> None:
     status |= {"cluster": None, "leader": None, "role": "learner", "members": []}
     shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
     site.timeOut = None
-    assert shell.run("status").out.startswith("No cluster yet\nnobody leads")
+    assert shell.run("status").out.startswith("No cluster yet\nLeader: none")
 
 
 def test_status_believes_the_later_term_when_two_nodes_claim_to_lead() -> None:
@@ -191,7 +191,7 @@ def test_status_believes_the_later_term_when_two_nodes_claim_to_lead() -> None:
         *("leader", "leader"),
         "follower",
     ]
-    assert "node1 leads, term 3" in shell.run("status --endpoint localhost:11002").out
+    assert "Leader: node1, term 3" in shell.run("status --endpoint localhost:11002").out
 
 
 @pytest.mark.parametrize(
@@ -202,9 +202,14 @@ def test_status_believes_the_later_term_when_two_nodes_claim_to_lead() -> None:
             0,
             3000,
             "; can lose no more",
-            "since the leader has not heard from node1, node2",
+            "because the leader has not heard from node1, node2",
         ),
-        (0, 25, "; can lose no more", "since not all voters keep up with the log"),
+        (
+            0,
+            25,
+            "; can lose no more",
+            "because some voters are lagging behind the leader",
+        ),
         (None, 25, "", None),
     ],
 )
@@ -222,10 +227,12 @@ def test_status_shows_how_many_more_failures_are_tolerated(
     shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
     site.timeOut = None
     lines = shell.run("status").out.splitlines()
-    assert lines[1] == f"node0 leads, term 2; 3 of 3 members answer{said}"
-    assert [line for line in lines if line.startswith("it can lose no more")] == (
-        [] if why is None else [f"it can lose no more, {why}"]
-    )
+    assert lines[1] == f"Leader: node0, term 2; 3 of 3 members reachable{said}"
+    assert [
+        line
+        for line in lines
+        if line.startswith("no further failures can be tolerated")
+    ] == ([] if why is None else [f"no further failures can be tolerated, {why}"])
     document = json.loads(shell.run("status --json").out)
     assert document["failures_tolerated"] == tolerated
 
@@ -240,7 +247,8 @@ def test_a_member_whose_disk_hangs_is_not_reported_as_silent() -> None:
     shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
     site.timeOut = None
     assert shell.run("status").out.splitlines()[-2:] == [
-        "it can lose no more, since not all voters keep up with the log",
+        "no further failures can be tolerated, because some voters are lagging "
+        "behind the leader",
         "slow disk: it hangs",
     ]
 
@@ -266,7 +274,7 @@ def test_status_uses_the_leaders_member_list_when_a_stale_node_is_asked() -> Non
     shell.join(3)
     ran = shell.run("status --endpoint localhost:11002")
     assert list(rows_of(ran.out)) == ["node0", "node1", "node2", "node3"]
-    assert "4 of 4 members answer" in ran.out
+    assert "4 of 4 members reachable" in ran.out
 
 
 def test_another_node_at_a_members_address_is_not_mistaken_for_it() -> None:
@@ -274,8 +282,8 @@ def test_another_node_at_a_members_address_is_not_mistaken_for_it() -> None:
     sites = shell.network.sites
     sites["localhost:11001"] = sites["localhost:11002"]
     ran = shell.run("status")
-    assert "another node, node2, responds" in ran.out
-    assert "2 of 3 members answer" in ran.out
+    assert "a different node, node2, is running" in ran.out
+    assert "2 of 3 members reachable" in ran.out
 
 
 def test_status_via_a_removed_node_shows_its_former_cluster() -> None:
@@ -283,7 +291,7 @@ def test_status_via_a_removed_node_shows_its_former_cluster() -> None:
     shell = Shell()
     assert shell.run("remove node2").status == 0
     shell.until(lambda: shell.group.servers["node2"].status().role == "removed")
-    assert "2 of 2 members answer" in shell.run("status").out
+    assert "2 of 2 members reachable" in shell.run("status").out
     ran = shell.run("status --endpoint localhost:11002")
     assert (ran.status, list(rows_of(ran.out))[:2]) == (0, ["node0", "node1"])
     assert "node2: this node was removed from the cluster" in ran.out
@@ -295,7 +303,7 @@ def test_status_of_a_node_that_has_not_joined_shows_only_that_node() -> None:
     shell.serve("node3")
     ran = shell.run("status --endpoint localhost:11003")
     assert (ran.status, list(rows_of(ran.out))) == (UNAVAILABLE, ["node3"])
-    assert "1 of 1 members answer" in ran.out
+    assert "1 of 1 members reachable" in ran.out
     document = shell.run("status --json --endpoint localhost:11003")
     assert json.loads(document.out)["members"][0]["role"] == "learner"
 
@@ -332,7 +340,7 @@ def test_remove_works_through_any_node_and_refuses_an_unknown_member() -> None:
 def test_transfer_moves_leadership_with_or_without_a_named_target() -> None:
     shell = Shell()
     ran = shell.run("transfer node1 --endpoint localhost:11002")
-    assert (ran.status, ran.out) == (0, "node1 leads, term 3\n")
+    assert (ran.status, ran.out) == (0, "Leader: node1, term 3\n")
     ran = shell.run("transfer")
     assert ran.status == 0
     shell.group.ticks(20)

@@ -66,8 +66,8 @@ class TestSettings:
 
     def test_expect_sets_the_bootstrap_size_and_requires_join(self) -> None:
         assert settings_of("--expect", "3", "--join", "a:1").expect == 3
-        assert "--expect needs --join" in refusal_of("--expect", "3")
-        assert "'no' is not a number of nodes" in refusal_of(
+        assert "--expect requires --join" in refusal_of("--expect", "3")
+        assert "expected a number of nodes, not 'no'" in refusal_of(
             "--expect", "no", "--join", "a:1"
         )
 
@@ -75,7 +75,7 @@ class TestSettings:
         """They say when a silent member is demoted and removed; 0 means never."""
         settings = settings_of("--dead-after", "5m", "--forget-after", "0")
         assert settings.votes == VotePolicy(300, 0)
-        assert "--dead-after: 10ms is too short; use 0" in refusal_of(
+        assert "--dead-after: 10ms is too short; use at least" in refusal_of(
             "--dead-after", "10ms"
         )
 
@@ -84,9 +84,9 @@ class TestSettings:
         assert settings_of().timing == Timing()
         assert settings_of("--election-timeout", "2s").timing == Timing(80)
         for value, reason in (
-            ("499ms", "lease reads at other nodes rely on at least 500ms"),
+            ("499ms", "lease reads on other nodes require at least 500ms"),
             ("1000", "a number without a unit means seconds"),
-            ("soon", "is not a duration"),
+            ("soon", "is not a valid duration"),
         ):
             assert reason in refusal_of("--election-timeout", value)
 
@@ -124,7 +124,7 @@ class TestSettings:
             "https://example.org",
         )
         assert settings_of().allowed_origins == ()
-        with pytest.raises(SystemExit, match="'localhost' is not the origin"):
+        with pytest.raises(SystemExit, match="invalid origin 'localhost'"):
             settings_of("--allow-origin", "localhost")
 
     def test_trust_proxy_accepts_addresses_and_networks_but_not_names(self) -> None:
@@ -229,52 +229,61 @@ WRONG = [
     (["--id", ""], "--id: '' is not a valid node id"),
     (["--id", "a b"], "--id: 'a b' is not a valid node id"),
     (["--id", "a" * 129], "is not a valid node id; use up to 128"),
-    (["--haddr", ""], "--haddr: '' is not host:port"),
+    (["--haddr", ""], "--haddr: invalid address ''"),
     (
         ["--haddr", "localhost:http"],
-        "--haddr: 'http' in 'localhost:http' is not a port number",
+        "--haddr: 'http' in 'localhost:http' is not a valid port number",
     ),
-    (["--haddr", "0.0.0.0:80"], "name one with --hadv HOST:PORT"),
-    (["--raddr", "[::]:80"], "name one with --radv HOST:PORT"),
-    (["--raddr", ":0"], "name one with --radv HOST:PORT"),
-    (["--raddr", "tcp:80"], "name one with --radv HOST:PORT"),
+    (["--haddr", "0.0.0.0:80"], "reachable address with --hadv HOST:PORT"),
+    (["--raddr", "[::]:80"], "reachable address with --radv HOST:PORT"),
+    (["--raddr", ":0"], "reachable address with --radv HOST:PORT"),
+    (["--raddr", "tcp:80"], "reachable address with --radv HOST:PORT"),
     (["--raddr", "tcp:eighty"], "--raddr: 'eighty'"),
-    (["--haddr", "unix:/run/x"], "name one with --hadv HOST:PORT"),
-    (["--hadv", "0.0.0.0"], "--hadv: '0.0.0.0' is not host:port"),
-    (["--hadv", "db:0"], "--hadv: cannot connect to port 0"),
+    (["--haddr", "unix:/run/x"], "reachable address with --hadv HOST:PORT"),
+    (["--hadv", "0.0.0.0"], "--hadv: invalid address '0.0.0.0'"),
+    (["--hadv", "db:0"], "'db:0': cannot connect to port 0"),
     (
         ["--hadv", "0.0.0.0:80"],
         "--hadv: cannot connect to the wildcard address '0.0.0.0:80'",
     ),
     (["--radv", "[::]:80"], "--radv: cannot connect to the wildcard address '[::]:80'"),
-    (["--haddr", ":1", "--raddr", ":1"], "--haddr and --raddr are both localhost:1"),
-    (["--join", ""], "--join: '' has no address; write host:port"),
-    (["--join", " , "], "--join: ' , ' has no address"),
-    (["--join", "https://a:1"], "--join: a node speaks HTTPS only with --secure DIR"),
-    (["--hadv", "https://a:1"], "--hadv: a node speaks HTTPS only with --secure DIR"),
+    (["--haddr", ":1", "--raddr", ":1"], "must differ, but both are localhost:1"),
+    (["--join", ""], "--join: no address found in ''; expected host:port"),
+    (["--join", " , "], "--join: no address found in ' , '"),
+    (["--join", "https://a:1"], "--join: HTTPS requires --secure DIR"),
+    (["--hadv", "https://a:1"], "--hadv: HTTPS requires --secure DIR"),
     (["--secure", ""], "--secure is empty"),
     (["--insecure-too"], "--insecure-too has no effect without --secure DIR"),
     (["--insecure", "--secure", "x"], "--insecure cannot be combined with --secure"),
     (["--insecure", "--insecure-too"], "combined with --secure or --insecure-to"),
-    (["--on-follower", "proxy"], "'proxy' is not one of: error, redirect, forward"),
-    (["--read-level", "Weak"], "'Weak' is not one of: none, local, weak, lease,"),
+    (["--on-follower", "proxy"], "'proxy'; expected one of: error, redirect, forward"),
+    (["--read-level", "Weak"], "'Weak'; expected one of: none, local, weak, lease,"),
     (["--audit-log", ""], "--audit-log is empty"),
-    (["--log-level", "verbose"], "'verbose' is not one of: debug, info, warn, error"),
-    (["--nonvoter=perhaps"], "--nonvoter: 'perhaps' is neither true nor false"),
-    (["--nonvoter", "false"], "write --nonvoter=false, or ./false for a new data dir"),
+    (
+        ["--log-level", "verbose"],
+        "'verbose'; expected one of: debug, info, warn, error",
+    ),
+    (["--nonvoter=perhaps"], "--nonvoter: 'perhaps' is not a valid boolean"),
+    (["--nonvoter", "false"], "use --nonvoter=false, or ./false for a new data dir"),
     (["--join", "a:1", "b:1"], "with commas, as in --join a:1,b:1"),
     (["--join=a:1", "b:1"], "with commas, as in --join a:1,b:1"),
-    (["\u2013id", "node0"], "the dash of '\u2013id' is not a hyphen; type --id"),
-    (["\u2014\u2014inmem"], "is not a hyphen; type --inmem"),
+    (["\u2013id", "node0"], "'\u2013id' starts with a typographic dash"),
+    (["\u2014\u2014inmem"], "instead of a hyphen; use --inmem"),
     (["ls"], "unknown command 'ls'; did you mean list?"),
-    (["--snapshot-threshold", "0"], "--snapshot-threshold: '0' is not a number"),
-    (["--snapshot-trailing", "0"], "'0' is not a number of entries"),
-    (["--max-key-bytes", "0"], "--max-key-bytes: '0' is not a number of bytes"),
-    (["--max-key-bytes", "-1"], "--max-key-bytes: '-1' is not a number of bytes"),
-    (["--max-value-bytes", "1k"], "--max-value-bytes: '1k' is not a number of bytes"),
-    (["--max-value-bytes", "8388608"], "the 8388608 bytes of a request"),
-    (["./a", "b"], "'b' is one argument too many"),
-    (["./a", "--id", "b"], "'--id' is one argument too many"),
+    (["--snapshot-threshold", "0"], "--snapshot-threshold: expected a number"),
+    (["--snapshot-trailing", "0"], "expected a number of entries, not '0'"),
+    (["--max-key-bytes", "0"], "--max-key-bytes: expected a number of bytes, not '0'"),
+    (
+        ["--max-key-bytes", "-1"],
+        "--max-key-bytes: expected a number of bytes, not '-1'",
+    ),
+    (
+        ["--max-value-bytes", "1k"],
+        "--max-value-bytes: expected a number of bytes, not '1k'",
+    ),
+    (["--max-value-bytes", "8388608"], "request size limit of 8388608 bytes"),
+    (["./a", "b"], "unexpected argument 'b'"),
+    (["./a", "--id", "b"], "unexpected argument '--id'"),
     ([""], "DATA_DIR is empty"),
     # An option of a later version is refused, not silently ignored.
     (["--max-ttl", "5"], "option --max-ttl not recognized"),
@@ -370,7 +379,7 @@ class TestEnvironment:
         self, monkeypatch: pytest.MonkeyPatch, name: str, said: str
     ) -> None:
         monkeypatch.setenv(name, "")
-        with pytest.raises(SystemExit, match=f"{name} in the environment") as ended:
+        with pytest.raises(SystemExit, match=f"environment variable {name}") as ended:
             self.start()
         assert said in str(ended.value)
         assert settings_of() == settings_of(), (
@@ -417,4 +426,6 @@ class TestEnvironment:
             assert events == []
             self.start()
         [event] = events
-        assert formatEvent(event).startswith(f"{name} in the environment is ignored")
+        assert formatEvent(event).startswith(
+            f"the environment variable {name} is ignored"
+        )

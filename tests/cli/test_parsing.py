@@ -100,7 +100,7 @@ def test_endpoints_default_to_the_environment_variable(
     monkeypatch.setenv("HRAFTD_ENDPOINTS", "")
     assert options_of("get k").endpoint == ["localhost:11000"]
     monkeypatch.setenv("HRAFTD_ENDPOINTS", "nowhere")
-    with pytest.raises(CommandError, match=r"^HRAFTD_ENDPOINTS in the env") as stopped:
+    with pytest.raises(CommandError, match=r"^invalid .* HRAFTD_ENDPOINTS") as stopped:
         options_of("get k")
     assert stopped.value.status == USAGE
 
@@ -125,29 +125,29 @@ def test_endpoint_option_and_variable_may_be_singular_or_plural(
         ("get a --end a:1", "unrecognized arguments: --end a:1"),
         ("get a --level soon", "invalid choice: 'soon'"),
         ("get a --endpoint nowhere", "--endpoint"),
-        ("get a --endpoint ,", "',' has no address"),
+        ("get a --endpoint ,", "no address found in ','"),
         ("get a --endpoint a:0", "cannot connect to port 0"),
-        ("get a --timeout 0", "'0' is not a time"),
-        ("get a --timeout nan", "'nan' is not a duration"),
+        ("get a --timeout 0", "'0' is not a positive duration"),
+        ("get a --timeout nan", "'nan' is not a valid duration"),
         ("set a", "required: VALUE"),
-        ("set a b --ttl 1y", "'1y' is not a duration"),
+        ("set a b --ttl 1y", "'1y' is not a valid duration"),
         ("set a b --ttl -1", "--ttl"),
-        ("set a b --if-index x", "'x' is not an index"),
+        ("set a b --if-index x", "'x' is not a valid index"),
         ("set a b --if-index 1 --if-absent", "not allowed with"),
-        ("list --limit 0", "'0' is not a number above 0"),
+        ("list --limit 0", "'0' is not a positive integer"),
         ("watch --after -1", "--after"),
         ("remove", "required: ID"),
-        ("dev --nodes 0", "expected 1 to 9, not '0'"),
-        ("dev --nodes 10", "expected 1 to 9, not '10'"),
-        ("dev --port 65000", "expected 1 to 64000"),
+        ("dev --nodes 0", "expected an integer from 1 to 9, not '0'"),
+        ("dev --nodes 10", "expected an integer from 1 to 9, not '10'"),
+        ("dev --port 65000", "expected an integer from 1 to 64000"),
         ("dev --port 1 --free-ports", "not allowed with"),
         ("dev data", "unrecognized arguments: data"),
         # A key that is not in the system's encoding.
-        ("get \udcff", "it is not UTF-8"),
+        ("get \udcff", "not valid UTF-8"),
         # A typographic dash from a word processor is not mistaken for part of a key.
-        ("list \u2013json", "type --json"),
-        ("get k \u2014endpoint=a:1", "type --endpoint=a:1"),
-        ("get k \u2013-raw", "type --raw"),
+        ("list \u2013json", "use --json"),
+        ("get k \u2014endpoint=a:1", "use --endpoint=a:1"),
+        ("get k \u2013-raw", "use --raw"),
     ],
 )
 def test_invalid_command_line_gives_a_one_line_error_and_status_2(
@@ -242,8 +242,8 @@ def test_client_options_without_a_command_do_not_start_a_node(
         (["put", "k", "v"], "did you mean set?"),
         (["del", "k"], "did you mean delete?"),
         (["recovery"], "did you mean recover?"),
-        (["start"], "hraftd without a command runs a node"),
-        (["node0"], "hraftd --help lists the commands"),
+        (["start"], "to run a node, omit the command"),
+        (["node0"], "see hraftd --help for a list of commands"),
     ],
 )
 def test_unknown_command_gets_a_hint_unless_it_names_a_directory(
@@ -263,7 +263,7 @@ def test_unknown_command_gets_a_hint_unless_it_names_a_directory(
     [line] = capsys.readouterr().err.splitlines()
     assert line.startswith(f"hraftd: unknown command {words[0]!r}; ")
     assert said in line
-    assert line.endswith(f" type ./{words[0]}")
+    assert line.endswith(f" use ./{words[0]}")
     assert list(tmp_path.iterdir()) == []
     (tmp_path / words[0]).mkdir()
     assert run(monkeypatch, words[0]) == f"node: {words[0]}"

@@ -86,8 +86,8 @@ def test_recover_explains_its_plan_and_proceeds_on_yes(
     assert said.err == "Type yes to continue: "
     found, _, rest = said.out.partition(WARNING)
     assert found == (
-        f"{NODE}, of cluster {CLUSTER}, has a log that ends at entry 2 of term 1; with "
-        "all of its entries there are 2 keys.\n"
+        f"The log of {NODE} (cluster {CLUSTER}) ends at entry 2 of term 1; applying "
+        "all of its entries gives 2 keys.\n"
         "Its current members are:\n"
         "  node0: voter, Raft at localhost:12000, HTTP at localhost:11000\n"
         "They will be:\n"
@@ -95,7 +95,9 @@ def test_recover_explains_its_plan_and_proceeds_on_yes(
         "  node1: nonvoter, Raft at new:12001\n"
     )
     assert "indexes will rise by only a billion" in rest
-    assert rest.endswith("\nnode0 is recovered; recover node1 too, then start all.\n")
+    assert rest.endswith(
+        "\nnode0 has been recovered; also recover node1, then start all nodes.\n"
+    )
 
 
 def test_yes_option_skips_the_prompt_but_still_warns(
@@ -108,7 +110,7 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert WARNING in said
     assert "only a billion" not in said
     assert error == ""
-    assert said.endswith("\nnode0 is recovered.\n")
+    assert said.endswith("\nnode0 has been recovered.\n")
 
 
 @pytest.mark.parametrize("is_secure", [False, True])

@@ -94,7 +94,7 @@ def test_adding_a_password_warns_that_it_revokes_no_rights(directory: Path) -> N
     where = str(directory)
     run("user", where, "app", "write")
     again = run("user", where, "app", "read")
-    assert "still works, and has its own rights (write)" in again.err
+    assert "still works and has its own rights (write)" in again.err
     assert f"hraftd user {where} --set-rights app RIGHT..." in again.err
     assert f"hraftd user {where} --remove-old app" in again.err
     for said in ("", "app has only one password; add another first\n"):
@@ -121,7 +121,7 @@ def test_adding_a_password_warns_that_it_revokes_no_rights(directory: Path) -> N
 
 def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     made = run("user", str(directory), ANYONE, "read:public/")
-    assert made.out == "done; anonymous requests have these rights\n"
+    assert made.out == "done; anonymous requests now have these rights\n"
     users = Users.parse(read_directory(directory).text("users"), ())
     assert users.anyone.may_read("public/x")
 
@@ -130,11 +130,11 @@ def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     ("words", "said"),
     [
         (["a b", "read"], "not a valid user name"),
-        (["a", "reed"], "is not a right"),
+        (["a", "reed"], "invalid right"),
         (["admin"], "admin"),
-        (["--remove", "a"], "no user a"),
+        (["--remove", "a"], "unknown user a"),
         (["--remove", "admin"], "admin.password"),
-        (["--set-rights", "a", "read"], "no user a"),
+        (["--set-rights", "a", "read"], "unknown user a"),
     ],
 )
 def test_invalid_user_command_leaves_the_users_file_unchanged(
@@ -204,7 +204,7 @@ def test_secure_directory_gives_admin_access_by_option_or_variable(
 ) -> None:
     assert ask("set", "x", "1", "--secure", str(secure)).status == DONE
     assert ask("get", "x", SECURE=secure).out == "1\n"
-    assert "1 of 1 members answer" in ask("status", SECURE=secure).out
+    assert "1 of 1 members reachable" in ask("status", SECURE=secure).out
     # The option takes precedence over all variables.
     told = {"CA": secure / "ca.pem", "USER": "app:wrong"}
     assert ask("get", "x", "--secure", str(secure), **told).status == DONE
@@ -219,7 +219,7 @@ def test_ca_and_user_variables_give_access_with_that_users_rights(
     for words in (["get", "x"], ["list"], ["remove", "node0"]):
         ran = ask(*words, **told)
         assert (ran.status, ran.out) == (FAILED, "")
-        assert "app may not" in ran.err
+        assert "app is not allowed to" in ran.err
         assert ran.err.endswith("use --secure DIR to act as the administrator")
 
 
@@ -234,10 +234,13 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
     for ran, said in (
         (ask("get", "x"), how),
         (ask("get", "x", CA=ca), how),
-        (ask("get", "x", CA=ca, USER="app:secret"), "no user app with this password"),
-        (ask("get", "x", SECURE=other), f"rejects the password in {other}"),
+        (
+            ask("get", "x", CA=ca, USER="app:secret"),
+            "unknown user app or wrong password",
+        ),
+        (ask("get", "x", SECURE=other), f"rejected the password in {other}"),
         (ask("get", "x", USER="app:secret"), "HRAFTD_CA"),
-        (ask("get", "x", USER="secret"), "HRAFTD_USER in the environment is not"),
+        (ask("get", "x", USER="secret"), "HRAFTD_USER must have the form"),
         (ask("get", "x", CA=ca, SECURE=secure), "unset one of them"),
         (ask("get", "x", CA=tmp_path / "none"), "No such file"),
         (ask("get", "x", SECURE=tmp_path / "none"), "hraftd secure"),
@@ -257,4 +260,4 @@ def test_secure_client_reports_that_the_cluster_is_not_secure(
     finally:
         plain.end()
     assert (ran.status, ran.out) == (FAILED, "")
-    assert ran.err.startswith("the cluster is not secure; leave out --secure")
+    assert ran.err.startswith("the cluster does not use TLS; omit --secure")

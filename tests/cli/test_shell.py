@@ -78,7 +78,7 @@ def test_script_stops_at_the_first_failure_by_default(run: Run) -> None:
     text = "set a 1\nget nothing\nset a 2\nstatsu\n"
     status, out, err = run(text)
     assert (status, len(out)) == (NOT_MET, 1)
-    assert err == ["hraftd shell: line 2: hraftd get: there is no key 'nothing'"]
+    assert err == ["hraftd shell: line 2: hraftd get: key 'nothing' not found"]
     status, out, err = run(text, "--keep-going")
     assert (status, len(out)) == (NOT_MET, 2)
     assert err[1] == "line 4: unknown command 'statsu'; did you mean status?"
@@ -87,10 +87,10 @@ def test_script_stops_at_the_first_failure_by_default(run: Run) -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("set a -\n1", "line 1: hraftd set: there is no standard input"),
+        ("set a -\n1", "line 1: hraftd set: cannot read the value"),
         ("set a '\n1", "the quote opened on line 1 is never closed"),
-        (b"get \xff", "line 1 is not UTF-8"),
-        ("dev", "dev works only outside of this shell"),
+        (b"get \xff", "line 1 is not valid UTF-8"),
+        ("dev", "dev is not available in this shell"),
         ("get a b", "unrecognized arguments: b"),
     ],
 )
@@ -115,9 +115,9 @@ def test_failure_to_write_output_reports_an_unknown_outcome(
     monkeypatch.setattr(Screen, "line", fail)
     monkeypatch.setattr("hraftd.cli.process.leave_unwritten", lambda: None)
     status, _, [line] = run("set a 1\nset b 1\n")
-    assert (status, line[:46]) == (
+    assert (status, line[:47]) == (
         UNKNOWN,
-        "hraftd shell: the output cannot be written: No",
+        "hraftd shell: cannot write the output: No space",
     )
 
 
@@ -127,7 +127,7 @@ def test_an_ignored_variable_causes_one_warning(
     monkeypatch.setenv("HRAFTD_URL", "a:1")
     status, out, [warning] = run("set a 1\nget a\n")
     assert (status, out[1]) == (DONE, "1")
-    assert warning.startswith("hraftd shell: warning: HRAFTD_URL in the environment")
+    assert warning.startswith("hraftd shell: warning: the environment variable")
 
 
 def test_each_line_may_have_its_own_options(run: Run) -> None:
@@ -171,7 +171,7 @@ def test_interactive_shell_continues_after_errors_until_exit(
     assert status == DONE
     assert out[1:3] == ["a", "b"]
     assert err == [
-        "hraftd get: there is no key 'nothing'",
+        "hraftd get: key 'nothing' not found",
         "unknown command 'gett'; did you mean get?",
     ]
     assert prompts[2] == "> "

@@ -148,7 +148,7 @@ def test_partly_sent_restore_definitely_fails() -> None:
     with pytest.raises(Unavailable):
         world.result_of(restore, 1)
     pieces = [b"half", Deferred()]
-    with pytest.raises(Unavailable, match="no progress"):
+    with pytest.raises(Unavailable, match="stalled"):
         world.result_of(world.client.restore(lambda size: pieces.pop(0), timeout=5), 6)
 
     def read(size: int) -> bytes:

@@ -356,7 +356,10 @@ def test_forked_child_can_use_the_client_without_disturbing_the_parent(
         with os.fdopen(read) as file:
             told = file.read()
         os.waitpid(child, 0)
-        forked = "this object was created before the process was forked"
+        forked = (
+            "this object belongs to the parent process and cannot be used "
+            "after a fork; create a new one"
+        )
         assert told == repr(["1", forked, forked])
         assert next(watch).value == "child"
         lock.check()
@@ -461,6 +464,6 @@ except RuntimeError as error:
     print(error)
 """
     printed, warned = run(program)
-    assert printed.startswith("Twisted's reactor does not run here; ")
+    assert printed.startswith("Twisted's reactor is not running; ")
     assert "<string>:6: RuntimeWarning: this request was never sent" in warned
     assert warned.count("never sent") == 1

@@ -136,14 +136,26 @@ def test_ambiguous_framing_prevents_connection_reuse(data: bytes) -> None:
         (b"HTTP/1.1 2000 OK\r\n\r\n", InvalidResponse, "status line"),
         (b"HTTP/1.1 100 Continue\r\n\r\nSSH\r\n\r\n", InvalidResponse, "status line"),
         (OK + b"no colon\r\n" + HELLO, InvalidResponse, "invalid header"),
-        (OK + b"Content-Length: 4\r\n" + HELLO, InvalidResponse, "invalid length"),
-        (OK + b"Content-Length: -1\r\n\r\n", InvalidResponse, "invalid length"),
-        (OK + b"Content-Length: 1_0\r\n\r\n", InvalidResponse, "invalid length"),
-        (OK + b"Content-Length: \xb2\r\n\r\n", InvalidResponse, "invalid length"),
+        (
+            OK + b"Content-Length: 4\r\n" + HELLO,
+            InvalidResponse,
+            "invalid Content-Length",
+        ),
+        (OK + b"Content-Length: -1\r\n\r\n", InvalidResponse, "invalid Content-Length"),
+        (
+            OK + b"Content-Length: 1_0\r\n\r\n",
+            InvalidResponse,
+            "invalid Content-Length",
+        ),
+        (
+            OK + b"Content-Length: \xb2\r\n\r\n",
+            InvalidResponse,
+            "invalid Content-Length",
+        ),
         (OK + b"Transfer-Encoding: br\r\n\r\n", InvalidResponse, "transfer encoding"),
         (CHUNKED + b"-1\r\n", InvalidResponse, "chunk size"),
         (CHUNKED + b"0x1\r\n", InvalidResponse, "chunk size"),
-        (CHUNKED + b"1\r\nab\r\n", InvalidResponse, "wrong size"),
+        (CHUNKED + b"1\r\nab\r\n", InvalidResponse, "declared size"),
         (compressed(b"hello"), InvalidResponse, "not valid gzip"),
         (compressed(GZIP[:-1]), TruncatedResponse, None),
     ],
@@ -236,5 +248,5 @@ def test_requests_are_encoded_with_the_required_headers() -> None:
 )
 def test_nothing_can_be_injected_into_a_request(path: str, value: str) -> None:
     ask = Request(RequestKind.READ, "GET", path, headers={"A": value})
-    with pytest.raises(ValueError, match="HTTP does not allow"):
+    with pytest.raises(ValueError, match="not allowed in HTTP"):
         encode_request(ask, "a:1", None)

@@ -67,7 +67,7 @@ with Client("{address}") as client:
     why = "it was not renewed in time, and may have expired"
     printed, logged = run(program)
     assert printed == f"False\nthe lock 'sleepy' is not held: {why}\nlost\n"
-    assert logged == f"hraftd.client: the lock 'sleepy' is lost: {why}\n"
+    assert logged == f"hraftd.client: the lock 'sleepy' was lost: {why}\n"
 
 
 @no_signals

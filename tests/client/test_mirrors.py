@@ -31,7 +31,7 @@ def test_blocking_mirror_reports_each_change_once_and_follows_a_restore(
     with blocking.Client(address) as client:
         client.set_all({"m/1": "a", "other": "x"})
         mirror = client.mirror("m/", on_change=lambda now: seen.put(dict(now)))
-        with pytest.raises(RuntimeError, match="inside its with block"):
+        with pytest.raises(RuntimeError, match="has not been started"):
             len(mirror)
         with mirror as keys:
             assert keys == {"m/1": "a"}
@@ -299,9 +299,9 @@ def test_failovers_are_logged(caplog: Any) -> None:
     world.result_of(world.client.set("a", "1"))
     texts = [record.getMessage().partition(",")[0] for record in caplog.records]
     assert texts == [
-        f"{A} failed a request",
+        f"request to {A} failed",
         f"{B} is the leader",
-        f"{B} failed a request",
+        f"request to {B} failed",
         f"{A} is responding again",
         f"{A} is the leader",
     ]

@@ -70,7 +70,7 @@ async def test_writes_are_applied_once_while_the_leader_is_killed(
             leader = await deferToThread(leader_among, trio)
             leader.kill()
             await until_more(100)
-            assert f"{leader.http} is not responding" in caplog.text
+            assert f"request to {leader.http} failed" in caplog.text
             await deferToThread(leader.start)
         await until_more(50)
         stopping = True

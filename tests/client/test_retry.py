@@ -284,7 +284,7 @@ def test_transport_does_not_retry_requests_by_itself() -> None:
 @pytest.mark.parametrize(
     ("says", "error", "reason"),
     [
-        (b"SSH-2.0-OpenSSH_9.6\r\n", Unavailable, "and says 'SSH-2.0-OpenSSH_9.6'"),
+        (b"SSH-2.0-OpenSSH_9.6\r\n", Unavailable, "it sent 'SSH-2.0-OpenSSH_9.6'"),
         (
             LOST,
             OutcomeUnknown,

@@ -178,7 +178,7 @@ def test_on_change_reports_changes_that_a_forked_child_missed(
 def test_a_fork_neither_starts_nor_reopens_a_mirror(client: blocking.Client) -> None:
     new, closed = client.mirror("k"), client.mirror("k").start()
     closed.close()
-    assert "only after start()" in in_child(new.items)
+    assert "has not been started" in in_child(new.items)
     assert in_child(closed.items).startswith("Closed(")
 
 
@@ -187,7 +187,7 @@ def test_a_twisted_mirror_fails_clearly_after_a_fork() -> None:
     world = World(A)
     world[A].script.extend([HEAD, page("1")])
     mirror = world.result_of(world.client.mirror("k").start())
-    assert "before the process was forked" in in_child(mirror.items)
+    assert "not updated after a fork" in in_child(mirror.items)
 
 
 def test_a_forked_child_keeps_the_inherited_keys_until_an_outage_ends() -> None:

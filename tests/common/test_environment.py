@@ -25,7 +25,7 @@ def warnings(has_endpoints=False, **environment):
 )
 def test_misnamed_variable_causes_a_warning_with_a_suggestion(name, meant):
     assert warnings(**{name: "11001"}) == [
-        f"{name} in the environment is ignored; did you mean {meant}?"
+        f"the environment variable {name} is ignored; did you mean {meant}?"
     ]
     assert warnings(**{name: ""}) == []
 
@@ -47,5 +47,5 @@ def test_hraftd_endpoints_takes_precedence_over_the_singular():
     both = {"HRAFTD_ENDPOINT": "a:1", "HRAFTD_ENDPOINTS": "b:2"}
     assert endpoints_variable(both) == "HRAFTD_ENDPOINTS"
     [warning] = warnings(**both)
-    assert warning.startswith("HRAFTD_ENDPOINT in the environment is ignored")
+    assert warning.startswith("the environment variable HRAFTD_ENDPOINT is ignored")
     assert not warnings(HRAFTD_ENDPOINT="a:1", HRAFTD_ENDPOINTS="a:1")

@@ -37,8 +37,8 @@ def test_repeated_error_is_logged_once_a_minute_with_a_suppressed_count() -> Non
         log.clock.advance(1)
     lines = log.read()
     assert lines[:5] == ["a x"] * 5
-    assert lines[5] == "a x (55 more like it were not logged)"
-    assert lines[6:] == ["a x (59 more like it were not logged)"] * 8
+    assert lines[5] == "a x (55 similar messages suppressed)"
+    assert lines[6:] == ["a x (59 similar messages suppressed)"] * 8
 
 
 def test_burst_allowance_is_restored_after_a_quiet_period() -> None:
@@ -58,7 +58,7 @@ def test_throttle_interval_can_be_a_whole_day() -> None:
     for _ in range(49):
         log.mistake(first=1)
         log.clock.advance(3600)
-    more = " more like it were not logged)"
+    more = " similar messages suppressed)"
     assert log.read() == ["a x", f"a x (23{more}", f"a x (23{more}"]
 
 
@@ -93,5 +93,5 @@ def test_only_topics_idle_for_a_minute_are_evicted() -> None:
     log.mistake("host0", first=1)
     assert log.read() == [
         *("new0 x", "new1 x", "new2 x"),
-        "host0 x (1 more like it were not logged)",
+        "host0 x (1 similar messages suppressed)",
     ]

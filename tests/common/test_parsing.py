@@ -54,7 +54,7 @@ def test_duration_is_parsed_exactly_and_defaults_to_seconds(
 def test_invalid_duration_error_quotes_the_input_and_gives_an_example(
     text: str,
 ) -> None:
-    with pytest.raises(ValueError, match="is not a duration, such as") as raised:
+    with pytest.raises(ValueError, match="is not a valid duration") as raised:
         parse_duration(text)
     assert repr(text) in str(raised.value)
 
@@ -78,7 +78,7 @@ def test_words_for_false_are_accepted_in_any_case(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["", "2", "maybe", "tru"])
 def test_unknown_or_empty_boolean_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="neither true nor false"):
+    with pytest.raises(ValueError, match="not a valid boolean"):
         parse_truth(text)
 
 

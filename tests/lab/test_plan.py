@@ -62,7 +62,7 @@ def test_node_count_and_base_port_can_be_chosen() -> None:
 def test_any_required_port_that_is_in_use_is_named_in_the_error(taken: int) -> None:
     stop = refusal(DevOptions(), taken)
     assert stop.status == FAILED
-    assert f"port {taken} is taken" in stop.line
+    assert f"port {taken} is already in use" in stop.line
     assert "--free-ports" in stop.line
 
 
@@ -101,9 +101,7 @@ def test_data_directory_remembers_the_node_count_and_ports(tmp_path: Path) -> No
         stop = refusal(other)
         assert stop.status == USAGE
         assert str(directory) in stop.line
-    assert (
-        "know each other by it" in refusal(DevOptions(data_dir=directory), 12010).line
-    )
+    assert "requires it" in refusal(DevOptions(data_dir=directory), 12010).line
 
 
 def test_foreign_or_unreadable_directory_is_refused_and_left_untouched(

@@ -33,7 +33,7 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 def test_node_refuses_to_start_with_too_few_file_descriptors(limits: list[int]) -> None:
     """The error says what to do."""
     limits[:] = [47, 47]
-    with pytest.raises(CannotStart, match="but may open only 47"):
+    with pytest.raises(CannotStart, match="but the limit is 47"):
         connection_limits(REACTOR)
 
 

@@ -260,8 +260,8 @@ class TogetherTests(SynchronousTestCase):
             if event["log_level"] is LogLevel.warn
         ]
         [text] = [text for text in said if text.startswith("c waits for b")]
-        assert "has not heard from it for 15 s: start b again; " in text
-        assert "start b again; " in (servers["c"].status().waits_for or "")
+        assert "has not heard from it for 15 s: restart b; " in text
+        assert "restart b; " in (servers["c"].status().waits_for or "")
         self.start("b")
         self.seconds(10)
         assert len(self.clusters()) == 1
@@ -418,7 +418,7 @@ class NotJoinedTests(Joining):
         self.network.settle(1.0)
         [warning] = self.warnings
         assert f"through {ME.http}" in warning
-        assert f"its leader at {LEADER.http}: connection refused" in warning
+        assert f"the leader at {LEADER.http}: connection refused" in warning
 
     def test_refused_connection_is_logged_as_a_warning(self) -> None:
         assert "connection refused" in self.warned()
@@ -426,9 +426,9 @@ class NotJoinedTests(Joining):
     def test_warning_quotes_the_leaders_refusal_or_gives_advice(self) -> None:
         for outcome, words in (
             (MembershipConflict("node2 is a member, at x:1"), "node2 is a member, at"),
-            (NotLeader(evolve(LEADER, http="")), "name the leader itself"),
+            (NotLeader(evolve(LEADER, http="")), "pass the leader's address"),
             # The leader accepts the join, but no peer ever reaches this node.
-            (42, f"reached it at {NEWCOMER.raft}; is that address right"),
+            (42, f"reached it at {NEWCOMER.raft}; check that this address"),
         ):
             self.events.clear()
             member = self.member()
@@ -465,7 +465,7 @@ class NotJoinedTests(Joining):
         members = self.member(ME), self.member(LEADER)
         members[0].server.outcome = NotLeader(LEADER)
         members[1].server.outcome = NotLeader(ME)
-        assert "naming each other" in self.warned()
+        assert "too many redirects" in self.warned()
 
     def test_warns_if_the_target_is_not_a_hraftd_node(self) -> None:
         for code, body in (
@@ -484,7 +484,7 @@ class NotJoinedTests(Joining):
     def test_truncated_or_endless_response_is_rejected(self) -> None:
         """A truncated response is rejected even if its body could be parsed."""
         for site, words in (
-            (Half(breaks_off=True), "before the end of the response"),
+            (Half(breaks_off=True), "before the response was complete"),
             (Fixed(200, b"x" * (1 << 22)), "too long"),
         ):
             self.events.clear()
@@ -587,7 +587,7 @@ class MovingTests(Joining):
         self.network.sites["127.0.0.1:21002"] = site
         self.joiner("127.0.0.1:21002", me=MOVED)
         [warning] = self.warnings
-        assert "this is the node itself" in warning
+        assert "leads to the node itself" in warning
 
     def test_leader_changes_its_own_addresses(self) -> None:
         """No other node could make the change."""
@@ -703,7 +703,7 @@ class MemberTests(Joining):
         answer.callback(42)
         self.network.settle()
         [asks, joined] = self.joined
-        assert "no leader for 10 s" in asks
+        assert "not heard from a leader for 10 s" in asks
         assert joined.startswith("joined cluster cluster")
 
 
@@ -831,14 +831,14 @@ class OtherMachineTests(Joining):
         ):
             self.events.clear()
             assert self.joins(me, self.AWAY).endswith(
-                f"it is on another machine; start this node with {option} and an "
-                f"address that others can reach, instead of {address}"
+                f"the member is on another machine; set {option} on this node to an "
+                f"address that other nodes can reach, instead of {address}"
             )
 
     def test_node_does_not_join_a_remote_member_with_a_loopback_address(self) -> None:
         """The node could not reach that member afterwards."""
         there = evolve(self.AWAY, raft="localhost:12000")
-        assert "start away with --raddr and an address" in self.joins(self.HERE, there)
+        assert "set --raddr on away to an address" in self.joins(self.HERE, there)
 
     def test_join_proceeds_if_addresses_are_routable_or_on_one_machine(self) -> None:
         assert self.joins(self.HERE, self.AWAY) == ""

@@ -33,13 +33,13 @@ def answer(*members: str, leader: str | None = "node1", commit: int = 9) -> Any:
     [
         ({"node1": answer("node1")}, "was removed from the cluster and"),
         ({"node1": answer("node1")}, "start it with --join localhost:11001"),
-        ({"node2": answer("node0", "node1")}, "node1 leads the cluster, but this node"),
+        ({"node2": answer("node0", "node1")}, "node1 is the leader, but this node"),
         ({"node1": answer("node1", commit=4)}, "a majority of the voters is reachable"),
         (
             {"node1": answer("node1", leader=None)},
             "a majority of the voters is reachable",
         ),
-        ({}, "since only 1 of 3 voters can be reached (cannot reach node1, node2)"),
+        ({}, "because only 1 of 3 voters can be reached (cannot reach node1, node2)"),
     ],
 )
 def test_diagnosis_explains_why_there_is_no_leader(
@@ -49,7 +49,7 @@ def test_diagnosis_explains_why_there_is_no_leader(
     told = conclude("node0", 5, MEMBERS, answers)
     assert reason in told.reason
     assert told.is_removed == ("removed" in reason or "--join" in reason)
-    assert told.others_lead == (told.is_removed or "leads the cluster" in reason)
+    assert told.others_lead == (told.is_removed or "is the leader, but" in reason)
 
 
 class InquiryTests(SynchronousTestCase):
@@ -76,7 +76,7 @@ class InquiryTests(SynchronousTestCase):
         """The diagnosis lasts until the node is a member again."""
         self.group.cut("c")
         self.seconds(PATIENCE + 2)
-        assert "a leads the cluster, but" in (self.c.status().leaderless or "")
+        assert "a is the leader, but" in (self.c.status().leaderless or "")
         told: list[None] = []
         self.inquiry.on_removed = lambda: told.append(None)
         self.a.remove_server("c")

@@ -92,7 +92,7 @@ def test_twistd_options_choose_the_log_destination(
         assert isinstance(output_for({**TWISTD, "nodaemon": 0}), FileOutput)
         assert Path("twistd.log").exists()
         assert isinstance(output_for({**TWISTD, "syslog": 1}), SyslogOutput)
-        with pytest.raises(ValueError, match="no standard output"):
+        with pytest.raises(ValueError, match="cannot log to standard output"):
             output_for({**TWISTD, "nodaemon": 0, "logfile": "-"})
     with pytest.raises(OSError, match="nowhere"):
         output_for({**TWISTD, "logfile": "nowhere/log"})

@@ -360,22 +360,24 @@ class TestOnDisk:
     ) -> None:
         del events[:]
         self.run(evolve(settings, join=("elsewhere:1",)))
-        assert any("node0 is back in cluster" in event for event in events)
+        assert any("node0 resumed as a member" in event for event in events)
         assert not any("is joining" in event for event in events)
         assert any("--join has no effect" in event for event in events)
-        assert not any("knows" in event for event in events)
+        assert not any("on record" in event for event in events)
 
     def test_restart_at_a_new_address_warns_that_peers_use_the_old_one(
         self, settings: Settings, events: list[str]
     ) -> None:
         self.run(evolve(settings, me=MOVED))
-        said = [event for event in events if "knows" in event]
+        said = [event for event in events if "on record" in event]
         assert len(said) == 2
         assert (
-            "node0 by the Raft address localhost:12000, not by localhost:1," in said[0]
+            "Raft address localhost:12000 on record for node0, not localhost:1,"
+            in said[0]
         )
         assert (
-            "node0 by the HTTP address localhost:11000, not by localhost:2," in said[1]
+            "HTTP address localhost:11000 on record for node0, not localhost:2,"
+            in said[1]
         )
         assert all("start with --join to change it" in event for event in said)
         assert not any("changed its addresses" in event for event in events)
@@ -385,13 +387,13 @@ class TestOnDisk:
     ) -> None:
         moved = evolve(settings, me=MOVED, join=("localhost:11000",))
         self.run(moved, until=lambda: any("has changed its" in one for one in events))
-        said = [event for event in events if "knows" in event]
+        said = [event for event in events if "on record" in event]
         assert len(said) == 2
         assert all("will be asked to update it" in event for event in said)
         assert not any("has no effect" in event for event in events)
         del events[:]
         self.run(moved)
-        assert not any("knows" in event for event in events)
+        assert not any("on record" in event for event in events)
         assert any("--join has no effect" in event for event in events)
 
     def test_nonvoter_option_warns_and_does_not_demote_an_existing_voter(
@@ -403,7 +405,7 @@ class TestOnDisk:
     def test_nonvoter_cannot_bootstrap_a_cluster(self, tmp_path: Path) -> None:
         me = evolve(ME, suffrage=Suffrage.NONVOTER)
         node = Node(evolve(SETTINGS, me=me, data_dir=tmp_path), Reactor(), fail)
-        with pytest.raises(CannotStart, match="with --nonvoter it cannot create"):
+        with pytest.raises(CannotStart, match="with --nonvoter cannot create"):
             node.startService()
 
     @pytest.fixture

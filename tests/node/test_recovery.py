@@ -140,29 +140,29 @@ A: dict[str, Any] = {"id": "a", "raft": "a:1"}
 @pytest.mark.parametrize(
     ("document", "why"),
     [
-        (A, "not a JSON list"),
-        (None, "not a JSON list"),
-        ([], "needs a voter"),
-        ([A | {"voter": False}], "needs a voter"),
-        (["a"], "not an object with the strings id and raft"),
-        ([{"id": "a"}], "not an object with the strings id and raft"),
-        ([{"raft": "a:1"}], "not an object with the strings id and raft"),
-        ([{"id": 1, "raft": "a:1"}], "not an object with the strings id and raft"),
-        ([{"id": "a", "raft": None}], "not an object with the strings id and raft"),
-        ([A | {"http": None}, {}], "not an object with the strings id and raft"),
-        ([A | {"http": 1}], "http of a is not a string"),
-        ([A | {"voter": "yes"}], "voter of a is neither"),
+        (A, "expected a JSON list"),
+        (None, "expected a JSON list"),
+        ([], "must be a voter"),
+        ([A | {"voter": False}], "must be a voter"),
+        (["a"], "with the string fields id and raft"),
+        ([{"id": "a"}], "with the string fields id and raft"),
+        ([{"raft": "a:1"}], "with the string fields id and raft"),
+        ([{"id": 1, "raft": "a:1"}], "with the string fields id and raft"),
+        ([{"id": "a", "raft": None}], "with the string fields id and raft"),
+        ([A | {"http": None}, {}], "with the string fields id and raft"),
+        ([A | {"http": 1}], "http field of a must be a string"),
+        ([A | {"voter": "yes"}], "voter field of a must be true or false"),
         ([A | {"suffrage": "voter"}], "a has the unknown field 'suffrage'"),
         ([A | {"id": "a/b"}], "'a/b' is not a valid node id"),
-        ([A | {"raft": "a"}], "address of a: 'a' is not host:port"),
+        ([A | {"raft": "a"}], "address of a: invalid address 'a'"),
         (
             [A | {"http": "[::]:1"}],
             "address of a: cannot connect to the wildcard address",
         ),
-        ([A | {"http": "a:1"}], "a:1 is both raft and http of a"),
+        ([A | {"http": "a:1"}], "a uses a:1 as both its raft and its http address"),
         ([A, A | {"raft": "b:1"}], "a is listed twice"),
-        ([A, A | {"id": "b"}], "a:1 belongs to a and to b"),
-        ([A, {"id": "b", "raft": "b:1", "http": "a:1"}], "a:1 belongs to a and to b"),
+        ([A, A | {"id": "b"}], "a:1 is used by both a and b"),
+        ([A, {"id": "b", "raft": "b:1", "http": "a:1"}], "a:1 is used by both a and b"),
     ],
 )
 def test_invalid_member_list_is_refused_with_the_reason(
@@ -171,7 +171,7 @@ def test_invalid_member_list_is_refused_with_the_reason(
     with pytest.raises(CannotRecover) as refused:
         members_of(tmp_path, document)
     [line] = str(refused.value).splitlines()
-    assert line.startswith(f"{tmp_path / 'members.json'} cannot be used: ")
+    assert line.startswith(f"{tmp_path / 'members.json'} is invalid: ")
     assert why in line
 
 
@@ -181,9 +181,9 @@ def test_invalid_member_list_is_refused_with_the_reason(
         (b"", "is not JSON"),
         (b"[", "is not JSON"),
         (b'[{"id": "a", "raft": "a:1"}] more', "is not JSON"),
-        (b'[{"id": "\xe9", "raft": "a:1"}]', "is not UTF-8; save it as UTF-8"),
-        (b"[" * 200_000, "nested too deeply"),
-        (b'[{"id": "a", "id": "b", "raft": "a:1"}]', "the same field twice"),
+        (b'[{"id": "\xe9", "raft": "a:1"}]', "is not valid UTF-8; save it as UTF-8"),
+        (b"[" * 200_000, "levels deep"),
+        (b'[{"id": "a", "id": "b", "raft": "a:1"}]', "a duplicate field"),
     ],
 )
 def test_members_file_with_malformed_json_is_refused(
@@ -207,9 +207,9 @@ def test_members_file_may_use_windows_encodings(tmp_path: Path, encoding: str) -
 
 def test_unreadable_members_file_is_refused(tmp_path: Path) -> None:
     """The path may be missing, or be a directory."""
-    with pytest.raises(CannotRecover, match="nothing cannot be read: No such file"):
+    with pytest.raises(CannotRecover, match=r"cannot read .*nothing: No such file"):
         read_members(tmp_path / "nothing")
-    with pytest.raises(CannotRecover, match="cannot be read"):
+    with pytest.raises(CannotRecover, match="cannot read"):
         read_members(tmp_path)
 
 
@@ -342,7 +342,7 @@ def test_recovery_creates_nothing_if_there_is_no_data_directory(tmp_path: Path) 
     (tmp_path / "file").write_text("")
     (tmp_path / "empty").mkdir()
     for name in ("missing", "file", "empty"):
-        assert "is not the data directory of a node" in refusal_of(tmp_path / name)
+        assert "is not a node's data directory" in refusal_of(tmp_path / name)
     assert not (tmp_path / "missing").exists()
     assert [*(tmp_path / "empty").iterdir()] == []
 
@@ -351,7 +351,7 @@ def test_recovery_creates_nothing_if_there_is_no_data_directory(tmp_path: Path) 
 def test_unreadable_data_directory_is_refused_with_the_system_error(
     tmp_path: Path,
 ) -> None:
-    assert "cannot be read: File name too long" in refusal_of(tmp_path / ("x" * 300))
+    assert ": File name too long" in refusal_of(tmp_path / ("x" * 300))
 
 
 def test_node_that_never_joined_or_has_no_log_cannot_be_recovered(

@@ -68,7 +68,7 @@ def test_invalid_line_in_the_names_file_is_ignored_with_a_warning(
     (directory / "names").write_text(f"{junk}\n{valid}", "utf-8")
     security = opened(directory)
     [warning] = security.weaknesses
-    assert f"ignoring the line {junk!r} of the file 'names'" in warning
+    assert f"ignoring invalid line {junk!r} in the file 'names'" in warning
     pem = security.current.certificates.of_node.pem
     extensions = x509.load_pem_x509_certificate(pem).extensions
     names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -86,17 +86,17 @@ LINES = {
     "node.pem": {
         "was not issued by the authority in ca.pem": Authority().issue(),
         "expired on ": OWN.issue(days=-1),
-        "needs the DNS name node.hraftd": OWN.issue(["localhost"]),
+        "must include the DNS name node.hraftd": OWN.issue(["localhost"]),
         "both for servers and for clients": OWN.issue(uses=SERVER),
         "both for servers and for clients (": OWN.issue(uses=CLIENT),
-        "does not belong to its certificate": OWN.issue().partition(b"-----BEGIN EC")[0]
+        "does not match its certificate": OWN.issue().partition(b"-----BEGIN EC")[0]
         + b"-----BEGIN EC"
         + OWN.issue().partition(b"-----BEGIN EC")[2],
-        "node.pem holds no private key": OWN.pem,
+        "node.pem does not contain a PEM private key": OWN.pem,
     },
-    "users": {"line 1 of users": b"app\n", "users is not UTF-8": b"\xff"},
+    "users": {"line 1 of the users file": b"app\n", "users is not UTF-8": b"\xff"},
     "admin.password": {"admin.password is missing or empty": b"\n"},
-    "http.pem": {"http.pem holds no certificate": b"x"},
+    "http.pem": {"http.pem does not contain a valid PEM certificate": b"x"},
 }
 
 
@@ -139,9 +139,7 @@ def test_secure_node_does_not_restart_insecurely_unless_told_to(tmp_path: Path) 
         start(**way_back)
     start()
     remember_security(evolve(SETTINGS, **secure))
-    with pytest.raises(
-        CannotStart, match=r"hraftd\.sqlite3-secure cannot be changed: "
-    ):
+    with pytest.raises(CannotStart, match=r"cannot update .*hraftd\.sqlite3-secure: "):
         remember_security(evolve(SETTINGS, data_dir=tmp_path / "gone", **secure))
 
 
@@ -164,10 +162,10 @@ def test_secure_node_reports_weak_or_outdated_credentials(directory: Path) -> No
     """Its ports are not reported as open."""
     assert weak(opened(directory), http_endpoint="tcp:1") == []
     (what,) = weak(opened(directory), insecure_too=True)
-    assert "with --insecure-too, anyone without TLS" in what
+    assert "--insecure-too gives full access" in what
     (directory / "admin.password").write_text("admin\n")
     (what,) = weak(opened(directory))
-    assert "admin.password holds a password that can be guessed" in what
+    assert "admin.password contains a weak password" in what
     (directory / "http.pem").touch(0o600)
     (directory / "http.pem").write_bytes(OWN.issue(days=-1))
     assert any("http.pem expired" in what for what in weak(opened(directory)))
@@ -202,5 +200,5 @@ def test_client_without_tls_gets_advice_and_a_throttled_log_line(
     lines = [str(formatEvent(event)) for event in events]
     assert len(lines) == 5
     assert lines[0] == (
-        "TLS failed with the client at 192.168.1.1: it connected without TLS"
+        "TLS failed with the client at 192.168.1.1: the client connected without TLS"
     )

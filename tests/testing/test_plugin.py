@@ -163,7 +163,7 @@ def test_a_node_that_cannot_start_fails_with_the_reason(tmp_path: Path) -> None:
     (tmp_path / "sqlite3.py").write_text("raise ImportError('no SQLite here')")
     suite = "def test_one(hraftd_client): pass\ndef test_two(hraftd_client): pass"
     output = run(tmp_path, suite, PYTEST + ALONE, **NO_AUTOLOAD)
-    assert "cannot start a hraftd node for this test: its process exited" in output
+    assert "cannot start a hraftd node for this test: the host process exited" in output
     assert "ImportError: no SQLite here" in output
     assert output.splitlines()[-1].startswith("2 errors"), output
 

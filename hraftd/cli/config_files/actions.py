@@ -29,17 +29,18 @@ ATTEMPTS = 5
 
 
 def prepare_import(options: Namespace) -> None:
-    """Read the file into ``options.settings``, before any node is asked."""
+    """Read the file into ``options.settings`` before contacting any node."""
     from hraftd.cli.config_files.reading import location, read_settings
 
     if options.prune and not options.prefix:
-        raise CommandError(USAGE, "--prune needs a --prefix that is not empty")
+        raise CommandError(USAGE, "--prune requires a non-empty --prefix")
     options.settings = read_settings(options.file, options.format, options.prefix)
     if options.prune and not options.settings:
         raise CommandError(
             FAILED,
-            f"{location(options.file)} has no keys, so --prune would delete everything "
-            f"under {options.prefix!r}; use hraftd delete --prefix for that",
+            f"{location(options.file)} contains no keys, so --prune would delete "
+            f"everything under {options.prefix!r}; use hraftd delete --prefix if that "
+            "is intended",
         )
 
 
@@ -58,7 +59,7 @@ async def import_keys(client: Client, options: Namespace, screen: Screen) -> int
         if oversized is None or refusal.status not in (400, 413, 414):
             raise
         raise CommandError(
-            FAILED, f"{oversized}; the node says: {refusal}"
+            FAILED, f"{oversized}; the node responded: {refusal}"
         ) from refusal
     if options.dry_run:
         written = (change.key for change in plan.changes if change.new is not None)
@@ -74,7 +75,7 @@ async def import_keys(client: Client, options: Namespace, screen: Screen) -> int
 
 
 async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
-    """Return the plan, and the index of its transaction if anything was written."""
+    """Import the keys; return the plan and, if anything was written, its index."""
     from hraftd.cli.config_files.changes import make_plan
 
     values = {key: setting.value for key, setting in options.settings.items()}
@@ -94,9 +95,10 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
 
 def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
     """
-    Describe the first setting that exceeds the default limits of a node.
+    Describe the first key or value that exceeds a node's default size limits.
 
-    A node may have higher limits, so the result only explains a refusal or warns.
+    A node may be configured with higher limits, so the result is used only as a
+    warning, or to explain why the node rejected the import.
     """
     from hraftd.cli.config_files.reading import location
     from hraftd.cli.config_files.tree import line_number, quoted
@@ -110,22 +112,22 @@ def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
         ):
             if len(text.encode()) > limit:
                 where = location(options.file, line_number(setting.line))
-                return f"{where}: {what} {quoted(key)} has more than {limit:,} bytes"
+                return f"{where}: {what} {quoted(key)} exceeds {limit:,} bytes"
     return None
 
 
 async def export_keys(client: Client, options: Namespace, screen: Screen) -> int:
-    """Print the keys with a prefix as one JSON object, from a consistent read."""
+    """Print a consistent view of the keys under a prefix as one JSON object."""
     from hraftd.cli.config_files.consistent_read import read_prefix
 
     prefix = options.prefix
     try:
         values = await read_prefix(client, prefix, options.reactor, options.timeout)
     except Compacted:
-        reason = "too much was written during the export; try again"
+        reason = "too many keys changed during the export; try again"
         raise CommandError(UNAVAILABLE, reason) from None
     if prefix and not values:
-        screen.error(f"hraftd export: warning: no key begins with {prefix!r}")
+        screen.error(f"hraftd export: warning: no keys found with prefix {prefix!r}")
     document = {key.removeprefix(prefix): values[key] for key in sorted(values)}
     if options.json:
         screen.json(document)

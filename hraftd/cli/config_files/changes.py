@@ -1,4 +1,4 @@
-"""Compares a file with the store, and builds the transaction that makes them agree."""
+"""Compares a file with the store, and builds a transaction for the differences."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _SHORTEST_TTL = 0.001
 
 @frozen
 class Change:
-    """A key before and after an import; ``None`` where it does not exist."""
+    """A key's value before and after an import; ``None`` if the key is absent."""
 
     key: str
     old: Item | None
@@ -41,7 +41,7 @@ class Change:
 
 @frozen
 class Plan:
-    """The changes of an import in the order of their keys, and its transaction."""
+    """An import's changes, sorted by key, and the transaction that applies them."""
 
     changes: list[Change]
     unchanged: int
@@ -80,7 +80,7 @@ async def make_plan(
 
 
 async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
-    """Read these keys by listing, and skip over the pages that have none of them."""
+    """Read the given keys with list requests, skipping irrelevant pages."""
     ordered = sorted(keys)
     wanted, prefix = set(ordered), _common_prefix(ordered)
     stored: dict[str, Item] = {}
@@ -111,7 +111,7 @@ def _common_prefix(ordered: list[str]) -> str:
 
 
 async def _read_prefix(client: Client, prefix: str, kept: int) -> dict[str, Item]:
-    """Read a prefix, but stop once it has too many keys to prune down to ``kept``."""
+    """List the keys under a prefix, stopping early if there are too many to prune."""
     stored = {}
     async for item in client.items(prefix, level="linearizable"):
         stored[item.key] = item
@@ -144,6 +144,6 @@ def _fits(conditions: list[Condition], operations: list[Operation]) -> bool:
 
 def _too_large() -> InvalidFile:
     return InvalidFile(
-        f"an import changes at most {_LIMITS.max_operations:,} keys and "
-        f"{_LIMITS.max_body_bytes >> 20} MiB; import it in parts"
+        f"a single import can change at most {_LIMITS.max_operations:,} keys and "
+        f"{_LIMITS.max_body_bytes >> 20} MiB; split the file"
     )

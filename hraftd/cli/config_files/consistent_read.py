@@ -1,5 +1,5 @@
 """
-Reads all keys with a prefix as they were at one moment.
+Reads a consistent, point-in-time view of all keys under a prefix.
 
 Each page of a listing is read at its own index. If the indexes differ, replaying the
 changes between the first and the last brings every page up to the last index. Unlike
@@ -38,7 +38,7 @@ async def read_prefix(
     client: Client, prefix: str, clock: IReactorTime, timeout: float
 ) -> dict[str, str]:
     """
-    Return the keys with a prefix and their values, at a moment during this call.
+    Return the keys and values under a prefix, as of a single point in time.
 
     :param timeout: seconds to look for another node if the connection is lost.
     :raises Compacted: if the node no longer has the changes made during the listing.
@@ -76,7 +76,7 @@ def _merge(listed: list[Page], events: list[Event]) -> dict[str, str]:
 async def _collect(
     events: list[Event], last: int, watch: Watch, clock: IReactorTime, silence: float
 ) -> int:
-    """Collect events up to ``last`` or until a silence; return the index reached."""
+    """Collect events until index ``last`` or an idle timeout; return the last index."""
 
     async def collect() -> None:
         async for event in watch:

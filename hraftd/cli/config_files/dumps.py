@@ -1,8 +1,8 @@
 """
 Reads the output of ``consul kv export`` and ``etcdctl get -w json``.
 
-Neither can be confused with the output of ``hraftd export``, which is an object with
-nothing but strings in it.
+Neither can be confused with the output of ``hraftd export``, which is an object whose
+values are all strings.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ def is_etcdctl(root: Table) -> bool:
 
 
 def from_etcdctl(root: Table) -> Table:
-    """Read a range response, in which etcdctl omits every field that is empty."""
+    """Decode an etcd range response, in which etcdctl omits empty fields."""
     kvs = root.get("kvs", Member([], root["header"].line))
     if root.keys() - {"header", "kvs", "more", "count"}:
         raise InvalidFile("expected the output of etcdctl get", kvs.line)
     if not isinstance(kvs.value, list):
-        raise InvalidFile("'kvs' is not a list", kvs.line)
+        raise InvalidFile("'kvs' must be a list", kvs.line)
     entries = [one for one in kvs.value if isinstance(one, dict) and "key" in one]
     if len(entries) < len(kvs.value):
-        raise InvalidFile("an entry of 'kvs' has no key", kvs.line)
+        raise InvalidFile("an entry in 'kvs' is missing its key", kvs.line)
     if "more" in root and root["more"].value == _TRUE:
         reason = "the output of etcdctl is truncated; run it without --limit"
         raise InvalidFile(reason, root["more"].line)
@@ -83,7 +83,7 @@ def _string(member: Member, what: str) -> str:
         case Scalar(text, is_string=True):
             return text
         case _:
-            raise InvalidFile(f"{what} is not a string", member.line)
+            raise InvalidFile(f"{what} must be a string", member.line)
 
 
 def _decoded(member: Member, what: str) -> str:

@@ -27,7 +27,7 @@ _json_string = json.JSONEncoder(ensure_ascii=False).encode
 
 @frozen
 class Setting:
-    """The value that a file gives to a key."""
+    """The value that an imported file assigns to a key."""
 
     value: str
     line: Line
@@ -35,7 +35,7 @@ class Setting:
 
 def flatten(table: Table, prefix: str) -> dict[str, Setting]:
     """
-    Return the settings of a file by their full keys. An empty table has none.
+    Return a file's settings, indexed by full key. Empty tables are skipped.
 
     :raises InvalidFile: if keys collide, or one of them cannot be stored.
     """
@@ -43,13 +43,18 @@ def flatten(table: Table, prefix: str) -> dict[str, Setting]:
     size = 0
     for key, setting in _settings(table, prefix, depth=1):
         if not key:
-            raise InvalidFile("the key is empty, which needs a --prefix", setting.line)
+            raise InvalidFile(
+                "an empty key is allowed only with --prefix", setting.line
+            )
         if key in settings:
             raise duplicate(key, settings[key].line, setting.line)
         try:
             size += len(key.encode()) + len(setting.value.encode())
         except UnicodeEncodeError:
-            reason = f"{quoted(key)} has half of a surrogate pair, which is not text"
+            reason = (
+                f"{quoted(key)} contains an unpaired surrogate, which is invalid "
+                "Unicode"
+            )
             raise InvalidFile(reason, setting.line) from None
         if size > MAX_SIZE:
             reason = f"the keys and values exceed {MAX_SIZE >> 20} MiB; split the file"

@@ -1,4 +1,4 @@
-"""Parses JSON, keeping the spelling of numbers and the line of each name."""
+"""Parses JSON, preserving how numbers are written and each name's line number."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _reason(error: json.JSONDecodeError) -> str:
 
 def _lines_of_names(text: str) -> list[int]:
     """
-    Return the line of each name in order, which :mod:`json` does not report.
+    Return the line number of each member name, which :mod:`json` does not report.
 
     :raises InvalidFile: if the text is too deep or too large to be parsed.
     """

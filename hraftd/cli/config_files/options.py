@@ -13,7 +13,7 @@ FORMATS = ("json", "toml", "yaml", "env")
 
 
 def _prefix(typed: str) -> str:
-    """Read a prefix. ``app`` means ``app/``, so that it never covers ``apple/``."""
+    """Parse a prefix. ``app`` becomes ``app/``, so that it never matches ``apple/``."""
     return f"{text(typed)}/" if typed[-1:].isalnum() else text(typed)
 
 
@@ -22,7 +22,8 @@ def add_export_options(parser: ArgumentParser) -> None:
         "prefix",
         type=_prefix,
         metavar="PREFIX",
-        help="the keys to write, without this prefix; app means app/, and '' all keys",
+        help="export the keys under this prefix, with the prefix removed; app means "
+        "app/, and '' means all keys",
     )
 
 
@@ -38,16 +39,16 @@ def add_import_options(parser: ArgumentParser) -> None:
         type=_prefix,
         default="",
         metavar="PREFIX",
-        help="put this before each key of the file; app means app/",
+        help="prefix to add to each key in the file; app means app/",
     )
     parser.add_argument(
         "--prune",
         action="store_true",
-        help="delete the keys with the prefix that are not in the file",
+        help="delete keys under the prefix that are not in the file",
     )
     parser.add_argument(
-        "--dry-run", action="store_true", help="show a diff, and change nothing"
+        "--dry-run", action="store_true", help="show a diff without changing anything"
     )
     parser.add_argument(
-        "--format", choices=FORMATS, help="the format of the file [from its name]"
+        "--format", choices=FORMATS, help="file format [detected from the file name]"
     )

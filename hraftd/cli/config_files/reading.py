@@ -45,26 +45,26 @@ def read_settings(
 
 
 def _hint(text: str, number: int) -> str:
-    """Return a hint if a broken line contains a typical copy-and-paste artefact."""
+    """Return a hint if an invalid line contains a typical copy-and-paste artefact."""
     line = "".join(text.split("\n", number)[number - 1 : number])
     if line.startswith("```"):
-        return "; remove the Markdown fence"
+        return "; remove the Markdown code fence"
     if "\N{NO-BREAK SPACE}" in line:
-        return "; the line has a no-break space (U+00A0)"
+        return "; the line contains a non-breaking space (U+00A0)"
     return ""
 
 
 def location(file: str, line: int | None = None) -> str:
-    """Return how an error message names a file and a line."""
+    """Format a file name and line number for an error message."""
     name = "standard input" if file == "-" else file
     return name if line is None else f"{name}, line {line}"
 
 
 def _read(file: str) -> bytes:
     if not file:
-        raise CommandError(USAGE, "the name of the file is empty")
+        raise CommandError(USAGE, "the file name is empty")
     if file == "-" and sys.stdin is None:
-        raise CommandError(USAGE, "there is no standard input to read; name a file")
+        raise CommandError(USAGE, "standard input is closed; specify a file")
     try:
         if file == "-":
             data = sys.stdin.buffer.read(MAX_SIZE + 1)
@@ -74,12 +74,12 @@ def _read(file: str) -> bytes:
     except OSError as error:
         raise InvalidFile(error.strerror or str(error)) from None
     if len(data) > MAX_SIZE:
-        raise InvalidFile(f"larger than {MAX_SIZE >> 20} MiB; split the file")
+        raise InvalidFile(f"the file is larger than {MAX_SIZE >> 20} MiB; split it")
     return data
 
 
 def _decode(data: bytes) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, with or without a BOM; unify the line ends."""
+    """Decode UTF-8, UTF-16 or UTF-32 (BOM optional), and normalize line endings."""
     # This is not specific to JSON: it only looks for a BOM or leading zero bytes.
     encoding = json.detect_encoding(data).removesuffix("-sig")
     try:
@@ -91,13 +91,13 @@ def _decode(data: bytes) -> str:
     text = text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     if "\0" in text:
         # PowerShell's >> appends UTF-16 to a file of any encoding.
-        reason = "binary data or mixed encodings; save the file as UTF-8"
+        reason = "the file contains binary data or mixed encodings; save it as UTF-8"
         raise InvalidFile(reason, text.count("\n", 0, text.index("\0")) + 1)
     return text
 
 
 def _format_of(file: str, text: str) -> str:
-    """Use the last known extension, as in ``.env.production``, or detect JSON."""
+    """Detect a file's format from its last known extension, or recognize JSON."""
     _, *extensions = Path(file).name.lower().split(".")
     for extension in reversed(extensions):
         if extension in _EXTENSIONS:

@@ -18,7 +18,7 @@ def print_json(plan: Plan, index: int | None, screen: Screen) -> None:
 
 
 def print_changes(plan: Plan, index: int | None, screen: Screen) -> None:
-    """Name the keys but not their values, which may be secrets and end up in logs."""
+    """Print the changed keys, but not their values, which may be secrets."""
     screen.lines(
         screen.readable(f"{change.kind:<7} {change.key}") for change in plan.changes
     )

@@ -1,4 +1,4 @@
-"""Parses TOML with tomlkit, which unlike :mod:`tomllib` keeps a value's spelling."""
+"""Parses TOML with tomlkit, which unlike :mod:`tomllib` preserves values as written."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def parse(text: str) -> Table:
     """Parse a TOML file, or raise :exc:`InvalidFile`."""
     if len(text) > MAX_CHARACTERS:
         limit = f"{MAX_CHARACTERS >> 20} MiB"
-        raise InvalidFile(f"a TOML file holds at most {limit}; split it, or use JSON")
+        raise InvalidFile(f"a TOML file is limited to {limit}; split it, or use JSON")
     try:
         document = tomlkit.parse(text)
         return _table(document, document)
@@ -66,7 +66,7 @@ def _table(container: Container, document: Container) -> Table:
 
 
 def _add(table: Table, name: str, member: Member) -> None:
-    """Add a member. A table or an array of tables may come in several pieces."""
+    """Add a member to a table, merging tables that are defined in several parts."""
     first = table.setdefault(name, member)
     if first is member:
         return
@@ -99,7 +99,12 @@ def _node(item: items.Item, document: Container) -> Node:
 
 
 def _line_of(item: items.Item, document: Container) -> int:
-    """Find an item by marking it and writing the document: tomlkit has no positions."""
+    """
+    Return an item's line number.
+
+    tomlkit does not record positions, so this marks the item, serializes the document
+    and searches for the mark.
+    """
     if isinstance(item, items.AoT):
         item = item.body[0]
     if isinstance(item, items.Table) and item.is_super_table():

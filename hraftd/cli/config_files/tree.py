@@ -1,4 +1,4 @@
-"""A parsed file, whatever its format, and the limits that all parsers share."""
+"""A format-independent tree for a parsed file, and the parsers' shared limits."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ MAX_NODES = 400_000
 #: than a transaction, because keys that are up to date are not written.
 MAX_SIZE = 32 << 20
 
-TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
-TOO_MANY = f"more than {MAX_NODES:,} names and values; split the file"
+TOO_DEEP = f"the data is nested more than {MAX_DEPTH} levels deep"
+TOO_MANY = f"the file contains more than {MAX_NODES:,} names and values; split it"
 
 _JSON_LITERAL = re.compile(
     r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?"
@@ -43,20 +43,20 @@ class InvalidFile(Exception):
 
 @frozen
 class Scalar:
-    """A string, or a number, date or other literal as it is spelled in the file."""
+    """A string, number, date or other literal, as it is written in the file."""
 
     text: str
     is_string: bool = True
 
     @property
     def is_json_literal(self) -> bool:
-        """Whether JSON allows this spelling without quotes."""
+        """Whether the text is a valid unquoted JSON literal."""
         return not self.is_string and _JSON_LITERAL.fullmatch(self.text) is not None
 
 
 @frozen
 class Member:
-    """A value in a table, and the line of its name."""
+    """A value in a table, with the line number on which its name appears."""
 
     value: Node
     line: Line
@@ -86,5 +86,5 @@ def duplicate(name: str, first: Line, second: Line) -> InvalidFile:
 
 
 def quoted(name: str) -> str:
-    """Return a name for an error message, shortened if it is very long."""
+    """Quote a name for an error message, truncating it if it is very long."""
     return repr(name if len(name) <= 80 else f"{name[:77]}...")

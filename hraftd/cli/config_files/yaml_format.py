@@ -1,5 +1,5 @@
 """
-Parses YAML from PyYAML's events.
+Parses YAML using PyYAML's low-level event API.
 
 PyYAML's loaders would turn ``no`` into ``False``, accept duplicate keys, and put no
 limit on nesting or on what aliases expand to.
@@ -65,7 +65,7 @@ def _line(event: yaml.Event) -> int:
 
 
 class _Composer:
-    """Builds a tree, and counts how large it is once its aliases are expanded."""
+    """Builds a tree from YAML events, tracking its size with aliases expanded."""
 
     def __init__(self, events: Iterator[yaml.Event]) -> None:
         self._events = events
@@ -74,7 +74,7 @@ class _Composer:
         self._anchors: dict[str | None, tuple[Node, int, int]] = {}
 
     def document(self) -> Table:
-        """Return the only document; skip empty ones, as after a final ``---``."""
+        """Return the file's only YAML document, ignoring empty documents."""
         root: Table | None = None
         for event in self._events:
             if not isinstance(event, yaml.DocumentStartEvent):
@@ -84,7 +84,9 @@ class _Composer:
             if node == _NOTHING:
                 continue
             if root is not None:
-                reason = "a second YAML document begins; import one at a time"
+                reason = (
+                    "multiple YAML documents are not supported; import one at a time"
+                )
                 raise InvalidFile(reason, _line(event))
             if not isinstance(node, dict):
                 raise InvalidFile("expected a mapping (name: value)", _line(first))
@@ -97,7 +99,7 @@ class _Composer:
         assert isinstance(event, yaml.ScalarEvent | yaml.CollectionStartEvent)
         if event.tag not in _TAGS:
             tag = quoted(str(event.tag).replace(_STANDARD, "!!"))
-            reason = f"the tag {tag} is not supported; quote the value to store text"
+            reason = f"unsupported tag {tag}; quote the value to store it as text"
             raise InvalidFile(reason, _line(event))
         nodes, characters = self._nodes, self._characters
         self._nodes += 1
@@ -126,7 +128,7 @@ class _Composer:
     def _alias(self, event: yaml.AliasEvent) -> Node:
         if event.anchor not in self._anchors:
             alias = quoted(f"*{event.anchor}")
-            reason = f"the alias {alias} is undefined, or inside its own anchor"
+            reason = f"the alias {alias} is undefined or recursive"
             raise InvalidFile(reason, _line(event))
         node, nodes, characters = self._anchors[event.anchor]
         self._nodes += nodes
@@ -141,7 +143,10 @@ class _Composer:
         for event in self._children():
             name = self._node(event, depth)
             if not isinstance(name, Scalar):
-                reason = "a name cannot be a list or a mapping; quote {{ templates }}"
+                reason = (
+                    "a name cannot be a list or a mapping; put {{ templates }} in "
+                    "quotes"
+                )
                 raise InvalidFile(reason, _line(event))
             if not name.is_string and name.text != name.text.strip():
                 # YAML does not treat no-break spaces as indentation.
@@ -155,6 +160,8 @@ class _Composer:
             # The first source wins.
             for source in reversed(sources):
                 if not isinstance(source, dict):
-                    raise InvalidFile("<< can merge only mappings", merge.line)
+                    raise InvalidFile(
+                        "the merge key << accepts only mappings", merge.line
+                    )
                 inherited |= source
         return inherited | new_table(members)

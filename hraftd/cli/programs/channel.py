@@ -1,5 +1,5 @@
 """
-The pair of pipes between hraftd and a guard, and the clock that both use.
+The pipes between hraftd and its guard process, and the clock that both use.
 
 A message is a JSON list on one line. The guard sends ``ready`` first, and hraftd
 answers with ``start``, or closes the pipe if the program is no longer wanted.
@@ -37,7 +37,7 @@ from typing import Any
 
 def now() -> float:
     """
-    Return seconds on a system-wide clock that keeps counting during suspend.
+    Return the time in seconds on a system-wide clock that includes suspend time.
 
     It matches :func:`hraftd.clock.boottime_clock`, which the guard cannot import
     because it needs Twisted.
@@ -84,7 +84,7 @@ class Channel:
                 self._outgoing.flush()
 
     def receive(self) -> list[Any] | None:
-        """Wait for the next message; return ``None``, once, when there are no more."""
+        """Wait for the next message; return ``None`` once the pipe is closed."""
         line = self._incoming.readline()
         if not line.endswith(b"\n"):
             self._incoming.close()
@@ -93,6 +93,6 @@ class Channel:
         return message
 
     def close(self) -> None:
-        """Stop sending, which the other end sees as the end of the messages."""
+        """Close the outgoing pipe, so that the other process sees end of file."""
         with suppress(OSError):
             self._outgoing.close()

@@ -1,4 +1,4 @@
-"""Merges a burst of changes into one reaction."""
+"""Debouncing: merges a burst of changes into a single notification."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Debouncer:
             waiting.callback(None)
 
     async def wait(self) -> None:
-        """Wait for the end of a burst, which covers all changes recorded until then."""
+        """Wait until a burst ends, and consume all changes recorded so far."""
         while self._first_change is None:
             self._waiting = Deferred()
             await self._waiting

@@ -46,27 +46,27 @@ class Tree(Protocol):
         """Return whether all processes are gone. Call this only after ``wait``."""
 
     def forward(self, number: int, from_terminal: bool) -> None:
-        """Send a signal to the program, unless the terminal has done so."""
+        """Send a signal to the program, unless the terminal already delivered it."""
 
     def terminate(self) -> None:
-        """Ask all processes to end."""
+        """Ask all processes in the tree to exit."""
 
     def kill(self) -> None:
-        """Kill all processes. One that is just being started may need another call."""
+        """Kill all processes; any that are still starting may need a second call."""
 
     def close(self) -> None:
         """Clean up, and leave any remaining processes running."""
 
 
 def _start_failure(error: OSError) -> tuple[int, str]:
-    """Return the status and the reason for a program that cannot be started."""
+    """Return the exit status and error message for a program that failed to start."""
     if error.errno == errno.ENOENT:
         return NOT_FOUND, "command not found"
     return NOT_EXECUTABLE, error.strerror or str(error)
 
 
 class Guard:
-    """Supervises a tree from its start until it is gone."""
+    """Supervises a process tree until all of its processes have exited."""
 
     def __init__(
         self, channel: Channel, tree: Tree, grace: float, keep_leftovers: bool
@@ -89,7 +89,7 @@ class Guard:
         environment: Mapping[str, str],
         deadline: Sequence[float] | None,
     ) -> None:
-        """Run the program, and report its end."""
+        """Run the program, and report to hraftd how it exited."""
         self._terminate_at, self._kill_at = deadline or (inf, inf)
         self._expired = now() >= self._terminate_at
         if not self._expired:
@@ -148,7 +148,7 @@ class Guard:
                 self._status, self._error = status, error
 
     def _stop(self, grace: float) -> None:
-        """Terminate the tree once, and schedule the kill."""
+        """Ask the process tree to exit (only once), and schedule a forced kill."""
         if not self._is_stopping and not self._is_kill_due:
             self._tree.terminate()
         self._grace_ends = min(self._grace_ends, now() + grace)

@@ -41,7 +41,8 @@ def become_subreaper() -> bool:
     """
     Adopt orphaned descendants from now on, so that they remain descendants.
 
-    :return: whether that works here, and :func:`descendants` can find them.
+    :return: whether this system supports it, so that :func:`descendants` can find
+        orphans.
     """
     if sys.platform != "linux":
         return False

@@ -60,7 +60,7 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 async def _run(lock: Lock, options: Namespace) -> int:
-    """Run the program, and return only when its whole tree is gone."""
+    """Run the program, and return only when all of its processes have exited."""
     warning = options.ttl * _WARNING_SHARE
     # After a slow acquisition, wait for a renewal, or the program would be stopped
     # right after it starts.

@@ -5,7 +5,8 @@ On Linux the guard is a subreaper, and the tree is all of its descendants. If th
 terminal, the program stays in hraftd's process group, so that reading the terminal,
 Ctrl-C, Ctrl-Z and pipelines work as they do without hraftd.
 
-Elsewhere the tree is a process group of its own, which borrows the terminal.
+On other systems the tree is a separate process group, which takes over the terminal
+while it runs.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def _replace_process(arguments: Sequence[str], environment: Mapping[str, str]) -
 
 
 def _reap_children() -> bool:
-    """Reap the children that have ended, and return whether any others are left."""
+    """Reap exited child processes, and return whether any children remain."""
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
@@ -149,7 +150,7 @@ class PosixTree:
         gate: int,
         report_error: int,
     ) -> NoReturn:
-        """In the child: wait for the guard, then become the program."""
+        """Wait for the guard's go-ahead, then exec the program. Runs in the child."""
         try:
             linux.die_with_parent()
             if os.read(gate, 1):
@@ -204,7 +205,7 @@ class PosixTree:
                     os.tcsetpgrp(_STDIN, self._original_group)
 
     def _members(self) -> list[int]:
-        """Return the whole tree, as arguments for ``kill``."""
+        """Return the ids to pass to ``kill`` to signal the whole process tree."""
         return linux.descendants() if self._is_subreaper else [-self._pid]
 
     def _group(self) -> list[int]:

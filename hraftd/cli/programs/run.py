@@ -65,7 +65,7 @@ class _Runner:
             await self._mirror.close()
 
     async def _load(self) -> None:
-        """Read the keys for the first start."""
+        """Read the keys before the program is first started."""
         options = self._options
         # A mirror waits for nodes that are down, and for a leader.
         await self._client.status()
@@ -73,7 +73,7 @@ class _Runner:
         if not await with_timeout(
             options.reactor, options.timeout, filling, lambda: False
         ):
-            raise Unavailable(f"reading the keys timed out after {options.timeout:g} s")
+            raise Unavailable(f"timed out reading the keys after {options.timeout:g} s")
         try:
             self._environment = self._current_environment()
         except UnusableKeys as error:
@@ -115,13 +115,13 @@ class _Runner:
                 self._environment = self._current_environment()
 
     async def _restart_on_change(self, supervisor: Supervisor) -> None:
-        """Wait for a new, usable environment, and then stop the program."""
+        """Stop the program once the keys yield a different, valid environment."""
         while True:
             await self._changes.wait()
             try:
                 environment = self._current_environment()
             except (UnusableKeys, HraftdError) as error:
-                self._say(f"{error}; the command keeps running with the old values")
+                self._say(f"{error}; the command will keep running with the old values")
                 continue
             # A program that is shutting down after a signal is left to finish.
             is_ending = self._options.signals.ending is not None
@@ -131,12 +131,12 @@ class _Runner:
         self._environment = environment
         self._is_restarting = True
         supervisor.stop()
-        self._say(f"restarting the command after a change of {_summary(changed)}")
+        self._say(f"restarting the command because {_summary(changed)} changed")
 
     def _report_lost_watch(self, failure: Failure) -> None:
         self._say(
-            f"cannot watch the keys any more: {failure.getErrorMessage()}; the command "
-            "keeps running, but will not be restarted"
+            f"stopped watching the keys: {failure.getErrorMessage()}; the command "
+            "will keep running, but will not be restarted"
         )
 
     def _say(self, text: str) -> None:

@@ -41,7 +41,7 @@ class Signal:
 
 class Signals:
     """
-    The signals of this process, delivered on the reactor.
+    Receives this process's signals, and delivers them in the reactor thread.
 
     :ivar listeners: called with each signal.
     :ivar ending: the first signal that requested termination. No program is started
@@ -57,7 +57,7 @@ class Signals:
         self.allows_reload = False
 
     def install(self) -> None:
-        """Take over the signals permanently. Call this before any thread is started."""
+        """Install permanent signal handlers. Call this before starting threads."""
         known = [getattr(signal, name, None) for name in (*_ENDING, *_RELOADING)]
         # Signals that are ignored, as under nohup, stay ignored for the program too.
         numbers = [
@@ -79,7 +79,7 @@ class Signals:
             self.receive(Signal(info.si_signo, is_key and info.si_code == _SI_KERNEL))
 
     def receive(self, received: Signal) -> None:
-        """Record a signal, from any thread."""
+        """Record a signal. Safe to call from any thread."""
         is_reload = signal.Signals(received.number).name in _RELOADING
         if self.ending is None and not (is_reload and self.allows_reload):
             self.ending = received

@@ -32,7 +32,7 @@ _GUARD_TIMEOUT = 0.25
 
 @frozen
 class Outcome:
-    """How a program has ended."""
+    """How a program exited."""
 
     #: The exit status as a shell reports it; ``None`` if the deadline came first.
     status: int | None
@@ -42,7 +42,7 @@ class Outcome:
     error: str | None = None
 
     def exit_status(self, name: str) -> int:
-        """Return the status; :exc:`CommandError` if the program did not run."""
+        """Return the exit status; raise :exc:`CommandError` if running it failed."""
         status = NOT_RUN if self.status is None else self.status
         if self.error is not None:
             raise CommandError(status, f"{name}: {self.error}")
@@ -51,7 +51,7 @@ class Outcome:
 
 class Supervisor:
     """
-    One run of a program. Signals that hraftd receives meanwhile are forwarded to it.
+    Runs a program once, forwarding any signals that hraftd receives to it.
 
     The program inherits hraftd's standard streams and other open files.
     """
@@ -65,7 +65,7 @@ class Supervisor:
         keep_leftovers: bool = False,
     ) -> None:
         """
-        Prepare a run.
+        Prepare to run a program.
 
         :param grace: seconds between SIGTERM and SIGKILL.
         :param keep_leftovers: whether other processes of the tree may keep running
@@ -81,16 +81,19 @@ class Supervisor:
         #: The program and its environment, until they are sent to the guard.
         self._request: tuple[Sequence[str], Mapping[str, str]] | None = None
         #: What to report if the guard does not report anything.
-        self._fallback = Outcome(NOT_RUN, error="stopped, because its guard has died")
+        self._fallback = Outcome(
+            NOT_RUN, error="stopped because its guard process died"
+        )
         self._ended: Deferred[Outcome] = Deferred()
 
     def start(
         self, arguments: Sequence[str], environment: Mapping[str, str]
     ) -> Deferred[Outcome]:
         """
-        Start the program, unless a signal tells hraftd to end first.
+        Start the program, unless hraftd receives a termination signal first.
 
-        :return: fires when the whole tree is gone. It must not be cancelled.
+        :return: a Deferred that fires when the whole process tree has exited. It must
+            not be cancelled.
         """
         # If the guard dies, this process adopts its orphans. Existing children do not
         # belong to the program: a shell may have started them before it executed
@@ -100,7 +103,7 @@ class Supervisor:
         try:
             self._guard, self._channel = spawn_guard()
         except OSError as error:
-            self._ended.callback(Outcome(NOT_RUN, error=f"cannot be started: {error}"))
+            self._ended.callback(Outcome(NOT_RUN, error=f"failed to start: {error}"))
             return self._ended
         self._request = arguments, linux.without_coerced_locale(environment)
         self._signals.listeners.append(self._forward)
@@ -109,18 +112,18 @@ class Supervisor:
         return self._ended
 
     def set_deadline(self, terminate_at: float, kill_at: float) -> None:
-        """Set when the tree is stopped, on the clock of ``channel.now``."""
+        """Set when to stop the process tree, in terms of ``channel.now``."""
         self._deadline = terminate_at, kill_at
         self._send("deadline", terminate_at, kill_at)
 
     def stop(self) -> None:
-        """Terminate the tree, and kill what is left after the grace period."""
+        """Terminate the process tree, and kill any survivors after the grace period."""
         if self._request is not None:
             self._abandon(Outcome(None))
         self._send("stop")
 
     def expire(self) -> None:
-        """Kill the tree now, even if the guard does not respond."""
+        """Kill the process tree now, even if the guard process does not respond."""
         self.set_deadline(0, 0)
         if self._guard is not None and not self._ended.called:
             self._fallback = Outcome(None, expired=True)
@@ -131,7 +134,7 @@ class Supervisor:
             self._channel.send(*message)
 
     def _abandon(self, outcome: Outcome) -> None:
-        """Let the guard end without starting the program."""
+        """Let the guard process exit without starting the program."""
         assert self._channel is not None
         self._request = None
         self._fallback = outcome
@@ -156,7 +159,7 @@ class Supervisor:
         channel: Channel,
         unrelated: Sequence[int] | None,
     ) -> None:
-        """In a thread: read the guard's reports, and clean up if it dies."""
+        """Read the guard's reports, and clean up if it dies. Runs in a thread."""
         pid = outcome = None
         while message := channel.receive():
             match message:

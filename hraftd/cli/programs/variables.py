@@ -28,7 +28,7 @@ _HEADROOM = 4096
 
 
 class UnusableKeys(Exception):
-    """The keys cannot be turned into variables. The text never contains a value."""
+    """The keys cannot be turned into variables. The message never includes values."""
 
 
 def directory_prefix(prefix: str) -> str:
@@ -37,12 +37,13 @@ def directory_prefix(prefix: str) -> str:
 
 
 def variable_name(key: str, prefix: str) -> str:
-    """Return the name for a key, or raise :exc:`UnusableKeys`."""
+    """Return the variable name for a key, or raise :exc:`UnusableKeys`."""
     name = re.sub("[-/.: ]", "_", key.removeprefix(prefix))
     if not re.fullmatch("[A-Za-z_][A-Za-z0-9_]*", name):
         raise UnusableKeys(
-            f"the key {key!r} would become {name!r}, which is not a variable name; use "
-            "ASCII letters, digits and underscores, and do not begin with a digit"
+            f"the key {key!r} would become {name!r}, which is not a valid variable "
+            "name; use ASCII letters, digits and underscores, and do not begin with "
+            "a digit"
         )
     return name.upper()
 
@@ -83,13 +84,13 @@ def _check_value(key: str, name: str, value: str) -> None:
         size, unit = len(entry.encode()), "bytes"
     if size > (limit := _MAX_VARIABLE.get(sys.platform, size)):
         raise UnusableKeys(
-            f"the value of {key!r} is too large for a variable ({size} {unit} with its "
-            f"name; the limit is {limit})"
+            f"the value of {key!r} is too large for an environment variable ({size} "
+            f"{unit} including its name; the limit is {limit})"
         )
 
 
 def _native(value: str) -> str:
-    """Return the string that reaches the program as UTF-8, whatever the locale is."""
+    """Convert a value so that the program receives it as UTF-8 in any locale."""
     return os.fsdecode(value.encode())
 
 
@@ -101,6 +102,6 @@ def check_total_size(arguments: Sequence[str], environment: Mapping[str, str]) -
     size = sum(len(os.fsencode(one)) + _OVERHEAD for one in strings)
     if size > (limit := os.sysconf("SC_ARG_MAX") - _HEADROOM):
         raise UnusableKeys(
-            f"the keys are too large for an environment ({size} bytes in all; the "
+            f"the keys are too large for the environment ({size} bytes in total; the "
             f"limit is {limit})"
         )

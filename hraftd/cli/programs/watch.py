@@ -61,7 +61,7 @@ async def _connect(client: Client, watch: Watch) -> None:
 
 
 async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
-    """Run the program after each burst, until a signal or the end of the watch."""
+    """Run the program after each burst of changes, until interrupted or closed."""
     changes = Debouncer(options.reactor, options.debounce)
     failures: list[Failure] = []
 

@@ -1,5 +1,5 @@
 """
-A program and its descendants on Windows: a job object.
+Manages a program and its descendants on Windows, using a job object.
 
 Only the guard has a handle to the job, so Windows kills the job if the guard dies.
 """
@@ -81,7 +81,10 @@ def find_executable(arguments: Sequence[str]) -> str:
     path = shutil.which(arguments[0]) or arguments[0]
     is_batch_file = path.rstrip(". ").lower().endswith((".bat", ".cmd"))
     if is_batch_file and (found := _CMD_SYNTAX.search(" ".join(arguments[1:]))):
-        reason = f"cmd.exe would interpret the {found[0]!r} in a batch file's arguments"
+        reason = (
+            f"cannot pass {found[0]!r} to a batch file, because cmd.exe would "
+            "interpret it"
+        )
         raise OSError(errno.EINVAL, reason)
     return path
 

@@ -1,5 +1,5 @@
 """
-The disk of this node, which the laboratory can slow down or hang.
+A simulated disk fault for this node: writes can be slowed down or made to hang.
 
 A save waits on the storage's own thread before it writes anything. So other disk work
 queues up behind it, as it does on a real disk, and a node that is killed in the
@@ -23,7 +23,7 @@ SLOWEST_SECONDS = 9.0
 
 
 class DiskState(Enum):
-    """What a disk does to saves."""
+    """The simulated condition of a disk: healthy, slow or hung."""
 
     HEALTHY = "healthy"
     SLOW = "slow"
@@ -49,13 +49,13 @@ class Disk:
             self._changed.notify_all()
 
     def change_speed(self, times: int) -> None:
-        """Make a slow disk this many times slower, for slow motion."""
+        """Scale a slow disk's delay by the slow-motion factor."""
         with self._changed:
             self._times = times
             self._changed.notify_all()
 
     def release(self) -> None:
-        """Stop delaying saves permanently, so that the node can shut down."""
+        """Permanently stop delaying writes, so that the node can shut down."""
         with self._changed:
             self._is_released = True
             self._changed.notify_all()

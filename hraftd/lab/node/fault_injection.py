@@ -33,7 +33,7 @@ _T = TypeVar("_T")
 
 
 class Wire(Enum):
-    """What a wire does to messages."""
+    """The state of a simulated connection: intact, slow or cut."""
 
     WHOLE = "whole"
     SLOW = "slow"
@@ -42,7 +42,7 @@ class Wire(Enum):
 
 @define(eq=False)
 class Wires:
-    """The wires of one node."""
+    """One node's simulated connections ("wires") to the other members."""
 
     clock: IReactorTime
     #: Slow motion: how many times longer everything takes.
@@ -57,7 +57,7 @@ class Wires:
         return self._states.get(other, Wire.WHOLE)
 
     def change(self, other: str, state: Wire) -> None:
-        """Set the state of the wire to another member."""
+        """Set the state of the simulated connection to another member."""
         if state is not self[other]:
             self._cut_at[other] = self.clock.seconds()
         self._states[other] = state
@@ -68,7 +68,7 @@ class Wires:
                     answer.errback(error)
 
     def seconds(self, other: str) -> float:
-        """Return how long a message to another member is held back, each way."""
+        """Return the one-way delay, in seconds, of messages to another member."""
         slow = SLOW_SECONDS if self[other] is Wire.SLOW else 0.0
         if self.times == 1:
             return slow
@@ -77,7 +77,7 @@ class Wires:
         return self.times * (slow + _USUAL_SECONDS * length)
 
     def seems_open(self, other: str) -> bool:
-        """Return whether the wire is intact, or was cut too recently to notice."""
+        """Return whether a connection is intact, or was cut too recently to notice."""
         since = self.clock.seconds() - self._cut_at.get(other, 0.0)
         return self[other] is not Wire.CUT or since < ANSWER_SECONDS
 
@@ -108,7 +108,7 @@ class Wires:
         error: Exception,
     ) -> Deferred[_T]:
         """
-        Send a request over a wire, and return its response.
+        Send a request over a simulated connection, and return its response.
 
         :param send: sends the request, and returns the response.
         :param seconds: the timeout if either message is lost.
@@ -124,7 +124,7 @@ class Wires:
         return Deferred.fromCoroutine(round_trip())
 
     async def _pass(self, other: str, seconds: float, error: Exception) -> None:
-        """Wait for as long as a message takes, or for the timeout if it is lost."""
+        """Wait for a message's simulated delay, or for the timeout if it is lost."""
         if delay := self.seconds(other):
             await deferLater(self.clock, delay)
         if self[other] is Wire.CUT:

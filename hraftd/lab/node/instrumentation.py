@@ -1,5 +1,5 @@
 """
-Node components that report their activity and communicate over simulated wires.
+Node components that report their activity and use a simulated network.
 
 They are thin subclasses of the ordinary components, so the page shows what a real node
 does. :meth:`Instrumentation.furnish` substitutes them before the node is created.
@@ -52,7 +52,7 @@ _T = TypeVar("_T")
 
 
 class Instrumentation:
-    """The state shared by one node's components: reports, wires, disk and server."""
+    """State shared by a node's instrumented components, including injected faults."""
 
     wires: Wires
     _clock: Any
@@ -80,7 +80,9 @@ class Instrumentation:
         self, other: str = "", state: str = "", times: int | None = None, disk: str = ""
     ) -> None:
         """
-        Change the disk, or change a wire or the speed as soon as the node has wires.
+        Apply a change to the disk, a simulated connection or the speed.
+
+        Connection and speed changes wait until the connections have been created.
 
         Call this from a thread other than the reactor's.
 
@@ -101,7 +103,7 @@ class Instrumentation:
     # Called by the instrumented components.
 
     def connect(self, clock: IReactorTime) -> Wires:
-        """Create and return the wires, all of them intact."""
+        """Create and return the simulated connections, all initially intact."""
         self._clock = clock
         self.wires = Wires(clock)
         self._has_wires.set()
@@ -125,7 +127,7 @@ class Instrumentation:
         **more: object,
     ) -> None:
         """
-        Report that a message was sent, has arrived or is lost.
+        Report that a message was sent, received or lost.
 
         Messages without a label are not reported, except for heartbeats. A heartbeat's
         arrival is always reported. Its departure is reported only if it is delayed, as
@@ -139,7 +141,7 @@ class Instrumentation:
             self.reports.detail(kind, **more, what=what, term=term, words=words)
 
     def appended(self, entries: Sequence[Entry]) -> None:
-        """Report the writes that a leader has just put into its log."""
+        """Report the writes that a leader has just appended to its log."""
         core = self._consensus
         if not entries or core.led_term != entries[-1].term:
             return
@@ -206,7 +208,7 @@ class Instrumentation:
 
 
 class _Links(PeerLinks):
-    """Peer links that send their messages over the simulated wires."""
+    """Peer links that send their messages over the simulated network."""
 
     def __init__(
         self, lab: Instrumentation, server_id: str, reactor: Any, **options: Any
@@ -239,7 +241,7 @@ class _Links(PeerLinks):
             other,
             partial(super().call, call),
             ANSWER_SECONDS,
-            NotConnected(f"{other} did not answer within {ANSWER_SECONDS:g} s"),
+            NotConnected(f"{other} did not respond within {ANSWER_SECONDS:g} s"),
         )
         return answer.addCallback(answered)
 
@@ -247,20 +249,20 @@ class _Links(PeerLinks):
         self, server_id: str, request: LeaderRequest, seconds: float
     ) -> Deferred[Applied | int]:
         if not self._wires.seems_open(server_id):
-            error: Exception = LeaderUnreachable(f"no link to {server_id} is open")
+            error: Exception = LeaderUnreachable(f"not connected to {server_id}")
             return self._wires.lose(server_id, 0, error)
         send = partial(super().ask, server_id, request, seconds)
-        error = NotConnected(f"{server_id} did not answer within {seconds:g} s")
+        error = NotConnected(f"{server_id} did not respond within {seconds:g} s")
         return self._wires.carry(server_id, send, seconds, error)
 
     def probe(self, server: Server) -> Deferred[None]:
         send = partial(super().probe, server)
-        error = ProbeFailed(f"{server.id} does not answer at {server.raft}")
+        error = ProbeFailed(f"{server.id} is not responding at {server.raft}")
         return self._wires.carry(server.id, send, PROBE_SECONDS, error)
 
 
 class _Distances(Distances):
-    """Round-trip times with slow motion factored out, as the timeouts scale too."""
+    """Round-trip times divided by the slow-motion factor, as timeouts scale too."""
 
     def __init__(self, lab: Instrumentation, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -272,7 +274,7 @@ class _Distances(Distances):
 
 
 class _DiskThread(DiskThread):
-    """A thread whose saves, which are the urgent jobs, wait for a :class:`Disk`."""
+    """A storage thread whose urgent jobs (saves) are delayed by a :class:`Disk`."""
 
     def __init__(
         self, disk: Disk, reactor: IReactorFromThreads, idle: Callable[[], bool]
@@ -289,7 +291,7 @@ class _DiskThread(DiskThread):
 
 
 class _Storage(SqliteStorage):
-    """A storage on the laboratory's disk that reports which entries it has saved."""
+    """Storage that uses the simulated disk, and reports the entries it has saved."""
 
     def __init__(
         self,
@@ -318,7 +320,7 @@ class _Storage(SqliteStorage):
         return saving.addCallback(saved)
 
     def check_free_space(self) -> Deferred[int | None]:
-        """Keep no reserve: the directory is short-lived, and may be in memory."""
+        """Reserve no disk space: the directory is temporary, and may be in RAM."""
         return succeed(None)
 
 
@@ -354,7 +356,7 @@ class _Server(RaftServer):
         )
         if lab.wires[sender] is Wire.CUT:
             # The message was sent before the wire was cut, or before the sender knew.
-            error = Stopped(f"the wire to {sender} is cut")
+            error = Stopped(f"the simulated connection to {sender} is cut")
             return lab.wires.lose(sender, ANSWER_SECONDS, error)
         shown = request_in_words(request)
         lab.message("arrived", sender, me, request.term, shown)

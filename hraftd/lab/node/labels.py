@@ -33,7 +33,7 @@ _TAIL, _TEXT = 16, 24
 
 
 def seen(core: ConsensusModule) -> dict[str, Any]:
-    """Return what figures 2 and 6 of the paper show of a server."""
+    """Return a server's state as shown in figures 2 and 6 of the Raft paper."""
     log = core.log
     first = max(log.first_index, log.last_index - _TAIL + 1)
     # Older entries are only on the disk.

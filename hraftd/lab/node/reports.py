@@ -50,7 +50,7 @@ class Reports:
             self.send(kind, **content)
 
     def renew(self) -> None:
-        """Reset the rate limit for details. Call this ten times a second."""
+        """Reset the rate limit for frequent events. Call this ten times a second."""
         self._left = _DETAILS
 
     def _write(self) -> None:

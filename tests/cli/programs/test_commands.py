@@ -209,7 +209,7 @@ def test_run_restarts_only_for_usable_new_values(
     runner = hraftd("run", "--env", key, "--restart", "--", *job.line("child"))
     job.wait_for("start")
     client.set(f"{key}db-host", "collides")
-    runner.says("both set DB_HOST; the command keeps running")
+    runner.says("both set DB_HOST; the command will keep running")
     assert len(job.running()) == 2
     # Restore the values that the program already has, then write a burst of changes.
     client.delete(f"{key}db-host")
@@ -219,7 +219,7 @@ def test_run_restarts_only_for_usable_new_values(
     assert len(job.running()) == 2
     job.finish(2)
     assert runner.ended() == 7
-    assert runner.text.count("restarting the command after a change of DB_HOST") == 1
+    assert runner.text.count("restarting the command because DB_HOST changed") == 1
 
 
 @slow

@@ -44,13 +44,13 @@ def test_options_are_separated_from_the_wrapped_command(
     [
         ("lock a", "a command is required after --"),
         ("lock a -- ''", "a command is required after --"),
-        ("lock a ls -l", "unexpected 'ls'; write -- before a command"),
+        ("lock a ls -l", "unexpected argument 'ls'; put -- before the command"),
         ("lock a --tll=1 -- ls", "unrecognized arguments: --tll=1"),
         ("lock -- ls", "required: NAME"),
-        ("run", "a node runs without a command"),
+        ("run", "to run a node, omit the word run"),
         ("run -- ls", "required: --env"),
         ("run --env a/ --env b/ -- ls", "only once"),
-        ("watch -- nginx -s reload", "a command needs a prefix"),
+        ("watch -- nginx -s reload", "a prefix is required"),
     ],
 )
 def test_invalid_command_lines_are_usage_errors(line: str, message: str) -> None:
@@ -62,7 +62,7 @@ def test_invalid_command_lines_are_usage_errors(line: str, message: str) -> None
 
 @pytest.mark.parametrize("line", ["lock a -- x", "run --env a -- x", "watch a -- x"])
 def test_the_hraftd_shell_refuses_to_run_programs(line: str) -> None:
-    with pytest.raises(CommandError, match="works only outside of this shell"):
+    with pytest.raises(CommandError, match=r"not (available|supported) in this shell"):
         _Shell(Screen(), []).run(line.split())
 
 

@@ -36,10 +36,10 @@ def test_a_prefix_without_a_separator_gets_a_trailing_slash(
     ("values", "message"),
     [
         ({"a/db/x": "", "a/DB_X": ""}, "'a/DB_X' and 'a/db/x' both set DB_X"),
-        ({"a/": ""}, "not a variable name"),
-        ({"a/2fa": ""}, "not a variable name"),
-        ({"a/x=y": ""}, "not a variable name"),
-        ({"a/straße": ""}, "not a variable name"),
+        ({"a/": ""}, "not a valid variable name"),
+        ({"a/2fa": ""}, "not a valid variable name"),
+        ({"a/x=y": ""}, "not a valid variable name"),
+        ({"a/straße": ""}, "not a valid variable name"),
         ({"a/x": "secret\0"}, "'a/x' contains a NUL"),
         ({"a/path": ""}, "--allow PATH"),
         ({"a/ld/preload": ""}, "--allow LD_PRELOAD"),
@@ -69,5 +69,5 @@ def test_the_largest_accepted_value_can_be_passed() -> None:
 @posix_only
 def test_the_total_size_is_limited() -> None:
     count = os.sysconf("SC_ARG_MAX") // 100_000 + 1
-    with pytest.raises(UnusableKeys, match="too large for an environment"):
+    with pytest.raises(UnusableKeys, match="too large for the environment"):
         check_total_size(["true"], {f"V{n}": "x" * 100_000 for n in range(count)})
