@@ -156,7 +156,9 @@ class TestOnceFound:
     @pytest.mark.parametrize("host", ["a" * 5000, "[fe80::1%" + "z" * 5000 + "]"])
     def test_overlong_address_is_refused_without_quoting_it(self, host: str) -> None:
         """The length includes an IPv6 zone after a percent sign."""
-        with pytest.raises(ValueError, match="at most 259 characters, not 50") as error:
+        with pytest.raises(
+            ValueError, match="at most 259 characters long, not 50"
+        ) as error:
             parse_address(f"{host}:1")
         assert len(str(error.value)) < 100
 

@@ -47,7 +47,7 @@ def test_user_commands_change_rights_on_a_running_node(
     first = run("user", directory, "till", "write").strip()
     until_answered(first, "shops/berlin", 200)
     made = real.run("user", directory, "till", "write:shops/")
-    assert "had a password before, which still works" in made.stderr
+    assert "already had a password, which still works" in made.stderr
     assert f"hraftd user {directory} --set-rights till RIGHT..." in made.stderr
     second = made.stdout.strip()
     until_answered(second, "shops/berlin", 200)
@@ -58,7 +58,7 @@ def test_user_commands_change_rights_on_a_running_node(
     assert status_of(node, ca, second, "shops/berlin") == 200
     run("user", directory, "--set-rights", "till", "read")
     until_answered(second, "shops/berlin", 403)
-    assert "are not in use" not in node.log, "it has seen half of a file"
+    assert "could not be loaded" not in node.log, "it has seen half of a file"
     # Simulate a copy that was truncated by a full disk.
     users = (secure_directory / "users").read_text()
     (secure_directory / "users").write_text("")
@@ -144,7 +144,7 @@ def test_moved_member_needs_join_to_update_its_address(processes: Processes) -> 
     moved.stop()
     moved.join, moved.raft_port = (), free_port()
     moved.start()
-    reason = "this node cannot hear from it; each must be able to reach"
+    reason = "this node is not receiving its messages; each node must be able"
     until(lambda: reason in (moved.status()["leaderless"] or ""), "it says why")
     assert "will keep using it; start with --join to change it" in moved.log
     moved.stop()

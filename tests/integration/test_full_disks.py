@@ -101,7 +101,7 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
 
     if is_leader:
         until(lambda: "the disk is full" in leader.log, "it leads with a full disk")
-        refused = "cannot be opened while its disk is full"
+        refused = "cannot be opened because the disk is full"
         until(lambda: written() and refused in leader.log, "the reserve is used up")
     else:
         until(

@@ -78,7 +78,7 @@ def test_node_from_another_cluster_is_refused(processes: Processes) -> None:
     assert node0.get("whose") is None
     # Without this log line, nobody might notice that its own cluster dials another
     # address.
-    assert "the cluster knows node1 by the Raft address" in stranger.log
+    assert "on record for node1" in stranger.log
 
 
 def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> None:
@@ -137,7 +137,7 @@ def test_isolated_removed_node_suggests_join_before_recover(
 
     removed.start()
     told = until(lambda: removed.status()["leaderless"], "it says why", 20)
-    first, _, last = told.partition("Only if no other node has a leader")
+    first, _, last = told.partition("As a last resort")
     assert "without this node, start this node with --join" in first
     assert "hraftd recover" in last
     removed.stop()
@@ -159,7 +159,7 @@ def test_removal_that_would_lose_the_majority_is_refused(processes: Processes) -
     until(lambda: leader.status()["failures_tolerated"] == 0, "the leader notices")
     ran = real.run("remove", needed.id, "--endpoint", needed.http)
     assert ran.returncode == 1
-    assert f"as {down.id} must be started or removed first" in ran.stderr
+    assert f"start or remove {down.id} first" in ran.stderr
     assert leader.set(a="b").status == 200
     assert leader.ask("DELETE", f"/nodes/{down.id}").status == 200
     assert leader.ask("DELETE", f"/nodes/{needed.id}").status == 200

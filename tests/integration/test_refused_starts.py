@@ -56,7 +56,7 @@ def test_foreign_newer_or_damaged_directory_is_refused(processes: Processes) -> 
         return said
 
     node.id = "node1"
-    assert "belongs to the node node0, not to node1" in refusal()
+    assert "belongs to node node0, not to node1" in refusal()
     node.id = "node0"
 
     with closing(sqlite3.connect(file)) as database, database:
@@ -104,7 +104,10 @@ def test_data_directory_that_cannot_be_created_is_reported(
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["hraftd", "-haddr", "nowhere"], "--haddr: 'nowhere' is not host:port"),
+        (
+            ["hraftd", "-haddr", "nowhere"],
+            "--haddr: invalid address 'nowhere'; expected host:port",
+        ),
         (["twistd", "-n", "hraftd", "--bogus"], "option --bogus not recognized"),
     ],
 )

@@ -120,8 +120,8 @@ def test_unusable_secure_directory_prevents_the_start(
     node = processes.prepare("node0", options=("--secure", str(secure_directory)))
     node.launch()
     assert ended_with_one_line(node) == (
-        f"--secure {secure_directory}: others can read {secure_directory / 'ca.key'}; "
-        f"type: chmod o= {secure_directory / 'ca.key'}"
+        f"--secure {secure_directory}: {secure_directory / 'ca.key'} "
+        f"is accessible to other users; run: chmod o= {secure_directory / 'ca.key'}"
     )
 
 
@@ -325,7 +325,7 @@ def test_a_joining_node_says_why_it_is_refused(
     first.launch()
     for name, options, reason in (
         ("node1", ("--secure", str(outdated)), "admin.password, which may be outdated"),
-        ("node2", (), "its cluster is secure; start this node with --secure"),
+        ("node2", (), "the cluster is secure; start this node with --secure"),
     ):
         node = processes.prepare(name, join=[first.http], options=options)
         node.launch()
@@ -337,7 +337,7 @@ def test_weaknesses_appear_in_the_status_and_the_log(
     processes: Processes, secure_directory: Path
 ) -> None:
     """The log repeats them daily. A new cluster refuses to start with some."""
-    guessable = "admin.password holds a password that can be guessed"
+    guessable = "admin.password contains a weak password"
     secure = ("--secure", str(secure_directory))
     node = processes.prepare("node0", options=secure, prefix=ATTENTIVE)
     password = secure_directory / "admin.password"
@@ -395,7 +395,7 @@ def test_passwords_and_private_keys_never_leak(
         (secure_directory / "users").write_text(f"{users}{wrong}\n")
         before = len(nodes[0].log)
         until(
-            lambda before=before: "are not in use" in nodes[0].log[before:],
+            lambda before=before: "could not be loaded" in nodes[0].log[before:],
             "the node has seen it",
         )
     (secure_directory / "users").write_text("# nobody\n")

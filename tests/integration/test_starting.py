@@ -89,7 +89,7 @@ def test_node_restarted_alone_serves_reads_only_at_level_none(
     options = {"capture_output": True, "text": True, "env": environment({})}
     asked = subprocess.run([*get, "--timeout", "1s"], check=False, **options)
     assert asked.returncode
-    assert "not caught up yet" in asked.stderr
+    assert "has not caught up" in asked.stderr
     insisted = subprocess.run([*get, "--level", "none"], check=False, **options)
     assert insisted.stdout == "here\n"
 

@@ -149,7 +149,7 @@ def test_documented_systemd_commands_work(tmp_path: Path) -> None:
                 if command.line.removeprefix("/opt/hraftd/bin/").startswith(beginning):
                     machine.type(meanwhile)
             machine.type(command.line)
-        machine.type(command.line, "3 of 3 members answer")
+        machine.type(command.line, "3 of 3 members reachable")
     finally:
         machine.end()
 
