@@ -104,7 +104,7 @@ class Recording:
     violated: float | None = None
     #: The running servers.
     cores: dict[str, ConsensusModule] = field(factory=dict)
-    _requests: dict[tuple[Connection, int], Message] = field(factory=dict)
+    _questions: dict[tuple[Connection, int], Message] = field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
         schedule = self.schedule
@@ -183,12 +183,12 @@ class Recording:
         ends = connection.asker.name, connection.answerer.name
         is_request = stream is connection.there
         sender, receiver = ends if is_request else ends[::-1]
-        question = None if is_request else self._requests.get((connection, number))
+        question = None if is_request else self._questions.get((connection, number))
         now = self.schedule.world.now
         message = Message(sender, receiver, content, question, stream, now)
         self.messages.append(message)
         if is_request:
-            self._requests[connection, number] = message
+            self._questions[connection, number] = message
 
         def arrived(*arguments: Any) -> object:
             if message.arrived is None:
