@@ -120,7 +120,7 @@ def places(data: bytes, random: Random, all_of_it: bool) -> list[int]:
     ]
 
 
-def test_every_byte(victim: Victim, all_of_it: bool) -> None:
+def test_a_flipped_bit_is_harmless_or_refused(victim: Victim, all_of_it: bool) -> None:
     """A flipped bit loses nothing, or is refused (unistore 567, redisraft)."""
     random = Random(SEED)
     refused = tried = 0
@@ -171,7 +171,7 @@ def test_missing_file_is_detected_unless_it_is_the_mark(victim: Victim) -> None:
             assert found is None, path.name
 
 
-def test_longer(victim: Victim) -> None:
+def test_trailing_bytes_are_harmless(victim: Victim) -> None:
     """
     Bytes after the end are harmless, as some file systems preallocate space.
 

@@ -119,7 +119,9 @@ def counted(shim: Path, memory: Path, operation: str, path: str) -> int:
 
 
 @pytest.mark.parametrize("times", [1, -1], ids=["once", "for ever"])
-def test_failing_sync(shim: Path, memory: Path, all_of_it: bool, times: int) -> None:
+def test_a_failed_sync_is_fatal(
+    shim: Path, memory: Path, all_of_it: bool, times: int
+) -> None:
     """
     The first failed sync is fatal, even for a vote (rostam 94, RaftKeeper 287).
 

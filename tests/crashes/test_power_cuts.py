@@ -45,7 +45,9 @@ def test_disk_model_matches_the_real_file_system(shim: Path, memory: Path) -> No
     assert real == set(image)
 
 
-def test_every_moment(shim: Path, memory: Path, all_of_it: bool) -> None:
+def test_no_power_cut_loses_acknowledged_data(
+    shim: Path, memory: Path, all_of_it: bool
+) -> None:
     """
     No power cut loses acknowledged data, whatever was left unsynced.
 

@@ -209,7 +209,7 @@ class FullDiskTests(AgainstOneNode):
         deletes = [{"delete": f"{number:0100}"} for number in range(30)]
         body = json.dumps({"then": deletes}).encode()
         assert self.ask("POST", "/txn", body).code == 200
-        assert "no room to log" in self.ask("POST", "/txn", body).json["error"]
+        assert "not enough space to log" in self.ask("POST", "/txn", body).json["error"]
         server.free_disk_bytes = 0
         assert self.ask("DELETE", "/key/a").code == 200
         assert self.ask("POST", "/snapshot").code == 200

@@ -97,8 +97,8 @@ REFUSED = [
     (
         LeadershipLost("x"),
         504,
-        "the leader lost its leadership before this was committed; it may or may not "
-        "happen",
+        "the leader lost its leadership before the request was committed; the"
+        " request may or may not take effect",
     ),
     (Overloaded("x"), 503, "x"),
     (Stopped("x"), 503, "this node or the leader is stopping; try again"),
@@ -109,7 +109,7 @@ REFUSED = [
     (NoSuchServer("no such member"), 404, "no such member"),
     (CannotTransfer("node2 has no vote"), 409, "node2 has no vote"),
     (TransferFailed("node1 did not take over"), 503, "node1 did not take over"),
-    (TransferInProgress(), 503, "the leader is handing its leadership over; try again"),
+    (TransferInProgress(), 503, "a leadership transfer is in progress; try again"),
 ]
 
 #: A follower retries after these errors: nothing happened, and a leader will emerge.
@@ -168,7 +168,7 @@ def test_outcome_is_unknown_if_the_leader_does_not_respond(
     forwarded = method, f"{path}?forward", body
     for error in (None, *UNANSWERED):
         follower = ScriptedServer(outcome=NotLeader(LEADER), leaders_outcome=error)
-        sentence = "the leader did not answer; it may or may not happen"
+        sentence = "the leader did not respond; the request may or may not take effect"
         check(ask(follower, forwarded), 504, too_late if error is None else sentence)
         asked = [request for _, (request, *_), _ in follower.asked if request == wanted]
         assert len(asked) == 1
