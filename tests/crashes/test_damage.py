@@ -120,7 +120,9 @@ def places(data: bytes, random: Random, all_of_it: bool) -> list[int]:
     ]
 
 
-def test_a_flipped_bit_is_harmless_or_refused(victim: Victim, all_of_it: bool) -> None:
+def test_flipped_bit_is_either_harmless_or_detected(
+    victim: Victim, all_of_it: bool
+) -> None:
     """A flipped bit loses nothing, or is refused (unistore 567, redisraft)."""
     random = Random(SEED)
     refused = tried = 0
@@ -138,7 +140,7 @@ def test_a_flipped_bit_is_harmless_or_refused(victim: Victim, all_of_it: bool) -
     print(f"{tried} changes of one bit, {refused} refused")
 
 
-def test_truncated_file_loses_nothing_or_is_refused(
+def test_truncated_file_is_rejected_unless_no_data_was_lost(
     victim: Victim, all_of_it: bool
 ) -> None:
     random = Random(SEED)
@@ -159,7 +161,9 @@ def test_truncated_file_loses_nothing_or_is_refused(
                 assert found is None, (path.name, length)
 
 
-def test_missing_file_is_detected_unless_it_is_the_mark(victim: Victim) -> None:
+def test_any_missing_file_except_the_wal_sync_marker_is_detected(
+    victim: Victim,
+) -> None:
     """With no files at all the node looks new, which only the cluster can detect."""
     for path in sorted(victim.directory.iterdir()):
         found = victim.changed(path.name, None)
@@ -171,7 +175,7 @@ def test_missing_file_is_detected_unless_it_is_the_mark(victim: Victim) -> None:
             assert found is None, path.name
 
 
-def test_trailing_bytes_are_harmless(victim: Victim) -> None:
+def test_extra_bytes_at_the_end_of_a_file_are_ignored(victim: Victim) -> None:
     """
     Bytes after the end are harmless, as some file systems preallocate space.
 
@@ -183,7 +187,7 @@ def test_trailing_bytes_are_harmless(victim: Victim) -> None:
             assert found == victim.stored, (path.name, len(more))
 
 
-def test_zeroed_sector_loses_nothing_or_is_refused(victim: Victim) -> None:
+def test_zeroed_sector_is_rejected_unless_no_data_was_lost(victim: Victim) -> None:
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
         for start in range(0, len(data), 512):

@@ -62,7 +62,7 @@ class TestPayload:
 
     @given(st.binary(max_size=60))
     @settings(max_examples=300, deadline=None)
-    def test_arbitrary_payload_bytes_are_refused_or_are_canonical(
+    def test_arbitrary_payload_is_rejected_unless_canonically_encoded(
         self, data: bytes
     ) -> None:
         try:
@@ -176,7 +176,7 @@ class TestEntries:
 
     @given(st.binary(max_size=60).map(lambda data: b"\x01" + data))
     @settings(max_examples=300, deadline=None)
-    def test_arbitrary_entry_bytes_are_refused_or_are_canonical(
+    def test_arbitrary_entry_bytes_are_rejected_unless_canonically_encoded(
         self, data: bytes
     ) -> None:
         try:
@@ -200,7 +200,7 @@ class TestEntries:
                 with pytest.raises(CodecError):
                     unpack_entries(data[:length], 7)
 
-    def test_changed_byte_is_refused_or_decodes_to_other_entries(self) -> None:
+    def test_corrupted_byte_never_decodes_to_the_original_entries(self) -> None:
         data = pack_entries(LOG)
         for position in range(len(data)):
             flipped = bytearray(data)
@@ -245,7 +245,7 @@ class TestEntries:
             with pytest.raises(CodecError, match="term"):
                 pack_entries((Entry(1, term, b""),))
 
-    def test_large_entry_and_thousands_of_small_ones_round_trip(self) -> None:
+    def test_one_large_entry_or_thousands_of_small_entries_round_trip(self) -> None:
         entries = numbered(1, (1, b"x" * 2**20), *[(2, b"y")] * 5000)
         assert unpack_entries(pack_entries(entries), 1) == entries
 

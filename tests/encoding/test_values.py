@@ -116,7 +116,9 @@ def test_malformed_value_is_refused(data: bytes, why: str) -> None:
 
 @given(st.sampled_from([b"", b"l", b"o", b"s"]), st.binary(max_size=40))
 @settings(max_examples=300, deadline=None)
-def test_arbitrary_bytes_are_refused_or_are_canonical(kind: bytes, rest: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_unless_canonically_encoded(
+    kind: bytes, rest: bytes
+) -> None:
     try:
         value = decode_value(kind + rest)
     except CodecError:

@@ -103,7 +103,9 @@ def test_leader_with_hung_disk_is_replaced_and_can_be_stopped(cluster: Cluster) 
     leader.stop()
 
 
-def test_leader_with_hung_disk_hands_over_on_request(cluster: Cluster) -> None:
+def test_leader_with_hung_disk_transfers_leadership_on_request(
+    cluster: Cluster,
+) -> None:
     leader, *followers = by_role(cluster)
     hang_disk(cluster, leader, leader)
     answer = leader.ask("POST", "/leader?forward", {"id": followers[1].id})
@@ -133,7 +135,9 @@ def test_slow_disks_cause_no_election(cluster: Cluster, slow_nodes: int) -> None
     assert ("disk", leader.id) in slow_parts(leader)
 
 
-def test_mirror_leaves_follower_with_hung_disk(cluster: Cluster) -> None:
+def test_client_mirror_switches_away_from_a_follower_with_a_hung_disk(
+    cluster: Cluster,
+) -> None:
     leader, follower, other = by_role(cluster)
     write(cluster.nodes, mirrored="old")
     follower.learns("mirrored", "old")
@@ -155,7 +159,9 @@ def test_mirror_leaves_follower_with_hung_disk(cluster: Cluster) -> None:
     until(lambda: failures_tolerated(leader) == 0, "the follower no longer counts")
 
 
-def test_rolled_back_follower_catches_up(cluster: Cluster, tmp_path: Path) -> None:
+def test_follower_catches_up_after_its_disk_is_rolled_back(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     leader, follower, _ = by_role(cluster)
     before = terms(cluster)
     follower.stop()
@@ -183,7 +189,9 @@ def test_leader_is_elected_despite_slow_disks(cluster: Cluster) -> None:
     write(followers, after="election")
 
 
-def test_large_values_at_10_mbit_cause_no_election(cluster: Cluster) -> None:
+def test_large_values_on_a_10_mbit_link_do_not_trigger_an_election(
+    cluster: Cluster,
+) -> None:
     leader, before = leader_among(cluster.nodes), terms(cluster)
     cluster.wires.set(cluster.pairs(), Throttled(10_000_000))
     rng = Random(SEED)
@@ -197,7 +205,7 @@ def test_large_values_at_10_mbit_cause_no_election(cluster: Cluster) -> None:
     leader.ask("DELETE", "/key/large")
 
 
-def test_follower_catches_up_at_1_mbit(cluster: Cluster) -> None:
+def test_follower_catches_up_over_a_1_mbit_link(cluster: Cluster) -> None:
     leader, follower, other = by_role(cluster)
     follower.stop()
     rng = Random(SEED)

@@ -110,7 +110,7 @@ def is_over(connection: socket.socket) -> bool:
     return True
 
 
-def test_clear_link_delivers_data_and_the_close(caller: socket.socket) -> None:
+def test_healthy_link_delivers_data_and_end_of_stream(caller: socket.socket) -> None:
     caller.sendall(b"x" * 200_000)
     got = 0
     while got < 200_000:
@@ -132,7 +132,7 @@ def test_stalled_link_delays_one_direction_only(
     assert wires.met["Stalled"] > 0
 
 
-def test_stalled_link_delays_the_close_too(
+def test_stalled_link_also_delays_closing_the_connection(
     wires: Wires, caller: socket.socket, echo: Echo
 ) -> None:
     wires.set([THERE], Stalled())
@@ -179,7 +179,7 @@ def test_throttled_connections_share_the_bandwidth(
     assert time.monotonic() - began >= 0.35
 
 
-def test_torn_connection_delivers_only_part_of_the_data(
+def test_connection_cut_mid_stream_delivers_only_part_of_the_data(
     wires: Wires, caller: socket.socket, echo: Echo
 ) -> None:
     wires.set([THERE], Torn(1))
@@ -190,7 +190,7 @@ def test_torn_connection_delivers_only_part_of_the_data(
     assert len(heard) < 1000
 
 
-def test_refusing_link_breaks_existing_and_new_connections(
+def test_link_set_to_refuse_breaks_existing_and_new_connections(
     wires: Wires, caller: socket.socket
 ) -> None:
     gate = caller.getpeername()
@@ -202,7 +202,7 @@ def test_refusing_link_breaks_existing_and_new_connections(
 
 
 @pytest.mark.skipif(why_no_small_disk() is not None, reason=str(why_no_small_disk()))
-def test_small_disk_can_be_filled_and_freed_in_isolation(tmp_path: Path) -> None:
+def test_size_limited_disk_rejects_writes_until_space_is_freed(tmp_path: Path) -> None:
     with closing(SmallDisk(tmp_path / "data", "1m")) as disk:
         disk.fill()
         with pytest.raises(OSError, match="No space left"):
@@ -272,7 +272,9 @@ class TestVerdict:
         with pytest.raises(AssertionError, match=said):
             verdict(clients, found)
 
-    def test_reading_a_declined_write_is_detected(self, clients: Clients) -> None:
+    def test_read_that_returns_the_value_of_a_failed_write_is_detected(
+        self, clients: Clients
+    ) -> None:
         clients.history[1] = evolve(clients.history[1], outcome=Failed(), responded=3.0)
         with pytest.raises(AssertionError, match="no order explains"):
             verdict(clients, {"yes": "1"})

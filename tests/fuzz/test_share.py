@@ -25,7 +25,7 @@ from .requests import Requests, routes
 from .watching import quiet
 
 
-def test_fuzzed_peer_frames_do_no_harm_and_leak_nothing() -> None:
+def test_fuzzed_peer_frames_cause_no_unexpected_errors_or_leaks() -> None:
     frames = Frames(SEED)
     frames.send(2_000)
     frames.growth.begin()
@@ -68,7 +68,7 @@ def test_decoders_refuse_invalid_bytes_with_their_documented_error() -> None:
 
 
 @pytest.mark.parametrize("reader", READERS, ids=lambda reader: reader.name)
-def test_examples_are_valid_before_mutation(reader: Reader) -> None:
+def test_fuzzer_sample_inputs_are_valid_before_mutation(reader: Reader) -> None:
     assert all(reader.take(example) for example in reader.examples)
 
 
@@ -76,7 +76,7 @@ def test_fuzzed_command_lines_parse_or_fail_cleanly() -> None:
     assert 10 < parse_at_random(SEED, 500) < 500
 
 
-def test_fuzzer_discovers_the_sites_routes() -> None:
+def test_fuzzer_discovers_the_http_routes() -> None:
     found = routes()
     assert {b"/key", b"/key/<segment>", b"/status", b"/join", b"/nodes"} <= set(found)
 
@@ -154,7 +154,9 @@ class TestOnceFound:
         channel.setTimeout(None)
 
     @pytest.mark.parametrize("host", ["a" * 5000, "[fe80::1%" + "z" * 5000 + "]"])
-    def test_overlong_address_is_refused_without_quoting_it(self, host: str) -> None:
+    def test_error_for_an_overlong_address_does_not_echo_the_address(
+        self, host: str
+    ) -> None:
         """The length includes an IPv6 zone after a percent sign."""
         with pytest.raises(
             ValueError, match="at most 259 characters long, not 50"

@@ -114,7 +114,7 @@ def test_truncated_or_extended_batch_is_refused() -> None:
 
 @given(st.lists(COMMANDS, max_size=6), st.lists(st.tuples(WRITES, st.booleans())))
 @settings(max_examples=150, deadline=None)
-def test_each_write_has_the_outcome_that_it_would_have_alone(before, candidates):
+def test_batched_write_has_the_same_outcome_as_an_unbatched_write(before, candidates):
     writes, changed, read = [], set(), set()
     for number, (write, has_token) in enumerate(candidates):
         changes, reads = keys_of(write)
@@ -137,7 +137,7 @@ def test_each_write_has_the_outcome_that_it_would_have_alone(before, candidates)
             assert result_of(retry) == RecordedResult(10, result_of(result))
 
 
-def test_a_skipped_write_changes_nothing_and_keeps_its_token() -> None:
+def test_skipped_write_changes_nothing_and_does_not_consume_its_token() -> None:
     store = KeyValueStore()
     store.apply(1, encode_command(Set((("large", "x" * 92),))))
     writes = [
@@ -157,7 +157,7 @@ def test_a_skipped_write_changes_nothing_and_keeps_its_token() -> None:
     ]
 
 
-def test_tokens_of_one_entry_are_forgotten_together(monkeypatch) -> None:
+def test_idempotency_tokens_from_one_entry_are_evicted_together(monkeypatch) -> None:
     """Otherwise a node restored from a snapshot would remember different tokens."""
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     monkeypatch.setattr(tokens, "MAX_TOKENS", 16)

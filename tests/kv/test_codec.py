@@ -207,7 +207,7 @@ def test_ttl_and_timestamp_encoding_is_stable() -> None:
 
 @given(COMMANDS, st.integers(0, 2**63 - 1))
 @settings(max_examples=100, deadline=None)
-def test_stamping_replaces_only_the_leaders_timestamp(
+def test_leader_timestamps_only_timestamped_commands_and_backup_pieces(
     command: Command, now: int
 ) -> None:
     """A piece of a backup is wrapped in an envelope."""
@@ -277,7 +277,9 @@ def test_out_of_range_times_are_refused_when_decoding(encoded: bytes) -> None:
     st.binary(max_size=40),
 )
 @settings(max_examples=300, deadline=None)
-def test_arbitrary_bytes_are_refused_or_are_canonical(kind: bytes, rest: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_unless_canonically_encoded(
+    kind: bytes, rest: bytes
+) -> None:
     data = kind + rest
     try:
         command = decode_command(data)

@@ -47,7 +47,7 @@ class Watcher:
 
 
 class TestStore:
-    def test_changes_are_recorded_in_order_with_their_entrys_index(self) -> None:
+    def test_changes_are_recorded_in_order_with_their_log_index(self) -> None:
         """
         Each change has the index of its entry, and they keep the command's order.
 
@@ -80,7 +80,7 @@ class TestStore:
             (8, "b", "deleted"),
         ]
 
-    def test_history_starts_afresh_after_a_restore(self) -> None:
+    def test_history_is_cleared_by_a_restore(self) -> None:
         store, other = KeyValueStore(), KeyValueStore()
         store.apply(1, encode_command(Set((("a", "1"),))))
         other.apply(1, encode_command(Set((("a", "1"),))))
@@ -110,7 +110,7 @@ class TestBounds:
             indexes = [index for index, *_ in told(history, complete_after)]
             assert indexes == list(range(complete_after + 1, index + 1))
 
-    def test_history_is_limited_in_bytes(self) -> None:
+    def test_history_stays_within_its_byte_limit(self) -> None:
         """A value that is larger than the whole limit is not kept at all."""
         history = History(max_bytes=10_000)
         for index in range(1, 100):
@@ -133,7 +133,7 @@ class TestBounds:
         assert history.complete_after(2) == 1
         assert [index for index, *_ in told(history, 1)] == [2] * 20
 
-    def test_nothing_is_kept_of_a_command_that_sets_nothing(self) -> None:
+    def test_command_that_sets_no_keys_is_not_recorded(self) -> None:
         """It would count as almost no bytes, yet use as much memory as any other."""
         store = KeyValueStore()
         store.apply(1, encode_command(Set(())))
@@ -301,7 +301,7 @@ class TestPrefixes:
         assert history.end - history.first <= 32
         assert history.complete_after(2) == 2
 
-    def test_first_watched_change_or_a_restore_triggers_a_wakeup(self) -> None:
+    def test_first_watched_change_or_a_restore_calls_the_wake_callback(self) -> None:
         history = History()
         woken: list[int] = []
         history.prefixes.wake = lambda: woken.append(history.end)
@@ -322,7 +322,7 @@ class TestPrefixes:
         history.prefixes.notify()
         assert watcher.positions == [2]
 
-    def test_removing_all_watchers_leaves_nothing_behind(self) -> None:
+    def test_removing_all_watchers_empties_the_prefix_index(self) -> None:
         prefixes = History().prefixes
         watchers = [(f"{number % 7}" * (number % 5), Watcher()) for number in range(50)]
         for prefix, watcher in watchers:

@@ -63,7 +63,9 @@ def test_oldest_token_is_evicted_first() -> None:
     assert table.find("t1") == again
 
 
-def test_bytes_of_stored_results_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stored_results_stay_within_the_byte_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Large results evict many small tokens, and are not held for long."""
     monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 20_000)
     monkeypatch.setattr(tokens, "CHUNK_BYTES", 2_000)
@@ -88,7 +90,7 @@ def test_bytes_of_stored_results_are_limited(monkeypatch: pytest.MonkeyPatch) ->
     assert table.find("     496") is None
 
 
-def test_chunks_are_limited_in_bytes() -> None:
+def test_token_table_chunks_stay_within_the_byte_limit() -> None:
     """Small chunks mean that only a little is evicted at a time."""
     table = IdempotencyTable()
     for index in range(1, 50):

@@ -33,7 +33,7 @@ def restore_backup(store, source):
     return result
 
 
-def test_a_snapshot_has_the_journal_as_it_was_at_its_start():
+def test_snapshot_is_unaffected_by_later_journal_compaction():
     store = store_with(b"1", b"2", b"3")
     store.journal.compact(0, 2, [b"check", b"point"])
     pieces = store.snapshot()
@@ -43,17 +43,17 @@ def test_a_snapshot_has_the_journal_as_it_was_at_its_start():
     assert (journal.checkpoint, journal.entries) == ([b"check", b"point"], [b"3"])
 
 
-def test_only_a_store_with_a_journal_writes_format_5():
+def test_snapshot_uses_format_5_only_if_the_store_has_a_journal():
     assert [next(s.snapshot())[0] for s in (store_with(), store_with(b"1"))] == [4, 5]
 
 
-def test_a_snapshot_that_lacks_entries_is_refused():
+def test_snapshot_with_missing_journal_entries_is_rejected():
     pieces = [*store_with(b"x" * 50, b"y" * 50).snapshot()]
     with pytest.raises(CodecError, match="journal items"):
         load(pieces[:-1])
 
 
-def test_another_applications_entries_and_outdated_checkpoints_are_ignored():
+def test_journal_ignores_foreign_entries_and_outdated_checkpoints():
     store = store_with(b"1", b"2")
     store.apply(9, encode_command(JournalEntry("Other", 0, b"3")))
     store.journal.compact(0, 1, [b"new"])
@@ -62,7 +62,7 @@ def test_another_applications_entries_and_outdated_checkpoints_are_ignored():
     assert (store.journal.checkpoint, store.journal.entries) == ([b"new"], [b"2"])
 
 
-def test_entries_made_before_a_restore_are_ignored_after_it():
+def test_journal_ignores_delayed_entries_from_before_a_restore():
     store = store_with(b"1", b"2")
     restore_backup(store, store_with(b"backup"))
     store.apply(90, encode_command(JournalEntry("App", 0, b"delayed")))

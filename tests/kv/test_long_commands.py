@@ -86,7 +86,7 @@ def changes_in(store: KeyValueStore) -> list[tuple[Change, bool]]:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(COMMANDS | st.just(BackupPiece("b", 0, b"")), max_size=12), st.data())
-def test_applying_in_steps_has_the_same_effect_as_applying_at_once(
+def test_incremental_apply_gives_the_same_result_as_applying_at_once(
     given_commands: list[Command], data: st.DataObject
 ) -> None:
     """
@@ -123,7 +123,7 @@ def test_applying_in_steps_has_the_same_effect_as_applying_at_once(
 
 @settings(max_examples=50, deadline=None)
 @given(SETS, WRITES | ONCE, st.integers(0, 9))
-def test_abandoned_command_has_no_effect(
+def test_partly_applied_command_has_no_effect_if_abandoned(
     first: Set, command: Command, taken: int
 ) -> None:
     store = KeyValueStore(many_keys=1)
@@ -145,7 +145,7 @@ def test_abandoned_command_has_no_effect(
     assert state_of(store) == state_of(at_once)
 
 
-def test_watchers_are_notified_after_the_last_step() -> None:
+def test_watchers_are_notified_only_when_a_long_command_finishes() -> None:
     """
     Each watcher is notified of the first change under its prefix.
 
@@ -177,7 +177,7 @@ def test_watchers_are_notified_after_the_last_step() -> None:
 
 @settings(deadline=None)
 @given(COMMANDS)
-def test_encoding_in_steps_gives_the_same_bytes(command: Command) -> None:
+def test_incremental_encoding_matches_one_shot_encoding(command: Command) -> None:
     encoded: list[bytes] = []
 
     def steps() -> Generator[None, None, None]:
@@ -227,7 +227,7 @@ def test_truncated_command_is_never_partly_applied(command: Command, cut: int) -
 
 @pytest.mark.parametrize("more", [0, 1])
 @pytest.mark.parametrize("value", ["1", "1\n"])
-def test_damaged_command_is_refused_in_steps_as_it_is_at_once(
+def test_incremental_and_one_shot_apply_reject_the_same_corrupt_commands(
     value: str, more: int
 ) -> None:
     """

@@ -45,7 +45,7 @@ LAYOUTS = [
 
 
 @pytest.mark.parametrize(("command", "encoded"), LAYOUTS)
-def test_encoding_is_stable_and_requires_version_4(
+def test_prefix_and_ttl_commands_encode_stably_and_require_version_4(
     command: Command, encoded: bytes
 ) -> None:
     assert encode_command(command) == encoded
@@ -61,18 +61,18 @@ def test_encoding_is_stable_and_requires_version_4(
         assert restored(store.snapshot()).version == 4
 
 
-def test_new_operations_cannot_hide_in_an_old_transaction() -> None:
+def test_old_transaction_format_rejects_newer_operations() -> None:
     """It would pass the version gate, and stop the older members."""
     with pytest.raises(CodecError, match="do not match"):
         decode_command(b"T" + encode_command(only(Expire("a", 1)))[1:])
 
 
-def test_a_full_disk_accepts_the_deletion_of_a_prefix() -> None:
+def test_prefix_deletion_is_allowed_when_the_disk_is_full() -> None:
     assert is_delete_only(encode_command(Idempotent("token", DeletePrefix("a"))))
     assert not is_delete_only(encode_command(only(SetKeepingTTL("a", "b"))))
 
 
-def test_watchers_do_not_see_a_new_ttl() -> None:
+def test_changing_a_ttl_does_not_notify_watchers() -> None:
     store = KeyValueStore()
     store.apply(1, encode_command(Set((("a", "1"),))))
     store.apply(2, encode_command(Timestamped(0, only(Expire("a", 1500)))))
@@ -80,7 +80,7 @@ def test_watchers_do_not_see_a_new_ttl() -> None:
     assert store.history.read(0, "", 1, 10, 1000) == ([], None)
 
 
-def test_many_keys_are_deleted_in_steps_and_vanish_together() -> None:
+def test_large_prefix_deletion_runs_incrementally_but_is_atomic() -> None:
     store = KeyValueStore()
     pairs = tuple((f"b/{number}", "") for number in range(30_000))
     store.apply(1, encode_command(Set((("a", ""), *pairs, ("c", "")))))

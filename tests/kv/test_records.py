@@ -78,7 +78,7 @@ _TEXT = st.text("abc", max_size=3)
     st.integers(0, 20),
 )
 @settings(max_examples=300, deadline=None)
-def test_draft_changes_are_invisible_until_adopted(
+def test_draft_changes_are_invisible_until_the_draft_is_applied(
     held: list[tuple[str, bytes]],
     changes: list[tuple[str, bytes | None]],
     viewed_at: int,
@@ -123,7 +123,7 @@ def test_draft_changes_are_invisible_until_adopted(
 
 
 @pytest.mark.parametrize("step", [1, -1, 7919])
-def test_leaves_stay_balanced_for_any_insertion_order(step: int) -> None:
+def test_tree_leaves_stay_balanced_for_any_insertion_order(step: int) -> None:
     """Leaves are neither large nor nearly empty."""
     records = OrderedRecords()
     count = 20_000
@@ -135,7 +135,7 @@ def test_leaves_stay_balanced_for_any_insertion_order(step: int) -> None:
     assert len(found) <= 2 * count / LEAF_KEYS + 2
 
 
-def test_leaves_are_limited_in_bytes() -> None:
+def test_tree_leaves_stay_within_the_byte_limit() -> None:
     """A leaf holds few large values, and an oversized value gets a leaf of its own."""
     records = OrderedRecords()
     for number in range(1000):
@@ -153,7 +153,7 @@ def test_leaves_are_limited_in_bytes() -> None:
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_empty_leaves_are_dropped() -> None:
+def test_empty_tree_leaves_are_removed() -> None:
     """Removed keys leave nothing behind."""
     records = OrderedRecords()
     keys = [f"{number:03}" for number in range(300)]
@@ -167,7 +167,7 @@ def test_empty_leaves_are_dropped() -> None:
 
 @pytest.mark.usefixtures("small_leaves")
 @pytest.mark.usefixtures("small_leaves")
-def test_listing_visits_only_the_leaves_that_it_needs(
+def test_listing_keys_visits_only_the_relevant_tree_leaves(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A page does not visit keys before its start or after its prefix."""
@@ -187,7 +187,7 @@ def test_listing_visits_only_the_leaves_that_it_needs(
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_sorted_keys_are_cached_for_a_few_leaves() -> None:
+def test_sorted_key_cache_holds_only_a_few_tree_leaves() -> None:
     """The cache stays correct while keys are added and removed."""
     records = OrderedRecords()
     expected: set[str] = set()
@@ -220,7 +220,7 @@ def test_equal_states_have_equal_snapshots() -> None:
     assert [*one.snapshot()] == [*other.snapshot()]
 
 
-def test_page_ends_at_its_key_or_byte_limit_and_reports_more() -> None:
+def test_listing_stops_at_the_key_or_byte_limit_and_sets_the_more_flag() -> None:
     store = KeyValueStore()
     assert store.page("", None, 1).items == ()
     for index, key in enumerate("abcd", 1):
@@ -236,7 +236,7 @@ def test_page_ends_at_its_key_or_byte_limit_and_reports_more() -> None:
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_frozen_maps_keep_their_records_whatever_views_do() -> None:
+def test_frozen_copy_is_unaffected_by_later_writes_and_views() -> None:
     records, rng = OrderedRecords(), Random(2)
     frozen: list[tuple[OrderedRecords, list]] = []
     view = None

@@ -108,7 +108,7 @@ def test_clock_and_deadline_encoding_is_stable() -> None:
     assert [*copy.snapshot()] == [first + keys, second]
 
 
-def test_empty_store_has_one_piece_that_restores_to_an_empty_store() -> None:
+def test_empty_store_round_trips_as_a_single_snapshot_piece() -> None:
     assert [*KeyValueStore().snapshot()] == [EMPTY]
     store = filled({"a": "1"})
     restoration = store.restore()
@@ -333,7 +333,7 @@ def test_truncated_piece_is_refused_at_every_length(
                 restoration.add(piece[:length])
 
 
-def test_flipped_bit_is_refused_or_only_changes_data(
+def test_flipped_bit_is_rejected_or_affects_only_the_stored_data(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The data is a name, a value or an index."""

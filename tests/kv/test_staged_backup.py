@@ -101,7 +101,7 @@ def test_time_spent_restoring_counts_against_the_backups_ttls() -> None:
     assert restored.store.get("brief") is None
 
 
-def test_duplicate_pieces_are_harmless() -> None:
+def test_duplicate_backup_pieces_do_not_affect_the_restore() -> None:
     """A piece whose outcome is unknown is sent again, and so is the end marker."""
     once, twice = Restored(), Restored()
     pieces = backup()

@@ -78,7 +78,7 @@ def test_conditions_are_evaluated_for_present_and_missing_keys(
     assert holds(condition, None) == of_nothing
 
 
-def test_then_branch_runs_at_one_index_if_all_conditions_hold() -> None:
+def test_transaction_applies_its_then_branch_if_all_conditions_hold() -> None:
     store = filled(a="1", b="2")
     result = apply(
         store,
@@ -109,7 +109,7 @@ def test_transaction_with_an_oversized_result_changes_nothing() -> None:
     assert (store.get("c"), store.get("d")) == (None, Versioned("3", 9))
 
 
-def test_single_value_is_never_too_large_to_get() -> None:
+def test_reading_a_single_value_never_exceeds_the_result_size_limit() -> None:
     """Any value that one request can set can also be read by one request."""
     large = "x" * ((8 << 20) - 8)
     store = filled(a=large)
@@ -118,7 +118,7 @@ def test_single_value_is_never_too_large_to_get() -> None:
     )
 
 
-def test_oversized_result_stops_reading_values_early(
+def test_transaction_stops_reading_once_its_result_is_too_large(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The limit applies however often the transaction asks for a large value."""
@@ -150,7 +150,7 @@ RESULTS: list[Result] = [
 
 
 @pytest.mark.parametrize("result", RESULTS)
-def test_every_result_round_trips_to_the_forwarding_node(result: Result) -> None:
+def test_every_result_type_round_trips_through_its_encoding(result: Result) -> None:
     assert result_of(decode_value(encode_value(plain(result)))) == result
 
 

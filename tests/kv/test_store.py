@@ -177,7 +177,7 @@ def held() -> Iterator[_Held]:
         tracemalloc.stop()
 
 
-def test_old_state_is_freed_incrementally(held: _Held) -> None:
+def test_replaced_state_is_freed_incrementally_after_a_restore(held: _Held) -> None:
     """Freeing a million keys at once would take a tenth of a second."""
     restore(held.store, KeyValueStore().snapshot())
     held.poll()

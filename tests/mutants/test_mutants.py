@@ -31,7 +31,7 @@ def test_failing_schedule_passes_without_the_mutant() -> None:
     check_goes_well(MUTANTS[0], hunt(MUTANTS[0], 0, 60).seed or 0)
 
 
-def test_mutant_names_are_unique_and_listed_as_found() -> None:
+def test_mutant_names_are_unique_and_documented_as_detected() -> None:
     names = [mutant.name for mutant in MUTANTS]
     assert len(set(names)) == len(names)
     assert [one.name for one in read_found()] == names

@@ -114,7 +114,9 @@ def test_keys_can_be_edited_by_keyboard_and_conflicts_are_detected(
     row.wait_for(state="detached")
 
 
-def test_ttl_is_shown_and_kept(new_page: Callable[..., Any], node: Node) -> None:
+def test_ttl_is_displayed_and_preserved_when_the_value_is_edited(
+    new_page: Callable[..., Any], node: Node
+) -> None:
     node.set(colour="blue")
     page = new_page(f"http://{node.http}/")
     page.get_by_role("button", name="colour").wait_for()

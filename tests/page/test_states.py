@@ -99,7 +99,7 @@ def show(new_page: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_each_reported_state_has_its_headline_and_a_clean_layout(
+def test_each_node_state_shows_the_right_headline_without_layout_errors(
     show: Callable[..., Any], state: str
 ) -> None:
     report, words = STATES[state]
@@ -109,7 +109,7 @@ def test_each_reported_state_has_its_headline_and_a_clean_layout(
     check_appearance(page, f"node-{state}")
 
 
-def test_page_says_the_node_does_not_answer_before_any_report(
+def test_page_shows_the_node_as_unresponsive_until_its_first_report(
     show: Callable[..., Any],
 ) -> None:
     page = show()
@@ -120,7 +120,7 @@ def test_page_says_the_node_does_not_answer_before_any_report(
     page.complaints.clear()
 
 
-def test_node_still_reading_its_log_does_not_claim_to_have_no_keys(
+def test_page_does_not_show_an_empty_store_while_the_log_is_loading(
     show: Callable[..., Any],
 ) -> None:
     page = show(status(isFresh=False))
@@ -129,7 +129,7 @@ def test_node_still_reading_its_log_does_not_claim_to_have_no_keys(
     assert "no keys" not in page.locator("#keys").inner_text()
 
 
-def test_a_removed_node_warns_that_its_keys_may_be_old(show):
+def test_page_of_a_removed_node_warns_that_its_keys_may_be_stale(show):
     page = show(status(me="gone"), keys=[{"key": "k", "value": "v", "index": 9}])
     page.locator("#keys .note", has_text="may be out of date").wait_for()
 
@@ -143,7 +143,7 @@ def test_events_are_listed_newest_first_even_if_they_arrive_late(show):
     assert texts.index("not answer") < texts.index("leads") < texts.index("asks for")
 
 
-def test_an_intact_wire_does_not_claim_that_its_other_end_is_up(show):
+def test_restored_links_are_described_as_intact_in_the_event_log(show):
     wires = {"kind": "wires", "at": 1.0, "node": "node0", "state": "whole"}
     page = show(wires | {"others": ["node1", "node2"]}, status())
     page.locator("#story", has_text="wires to node1 and node2 are intact").wait_for()

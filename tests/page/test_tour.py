@@ -135,7 +135,7 @@ def is_true(number: int, question: str, answer: str, nodes: Nodes) -> bool:
 
 
 @pytest.mark.parametrize("options", [(), ("--slow", "5")])
-def test_tour_answers_and_headlines_match_the_real_nodes(
+def test_tutorial_answers_and_headlines_match_the_running_cluster(
     new_page: Callable[..., Any],
     start: Callable[..., tuple[str, Nodes]],
     options: tuple[str, ...],
@@ -183,7 +183,7 @@ def test_tour_answers_and_headlines_match_the_real_nodes(
     page.close()
 
 
-def test_question_is_repeated_if_the_leader_steps_down_first(
+def test_tutorial_repeats_a_question_if_the_leader_steps_down(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
     """If its write was not committed, the question moves to the next leader."""
@@ -210,7 +210,7 @@ def test_question_is_repeated_if_the_leader_steps_down_first(
     page.complaints.clear()
 
 
-def test_leader_can_be_replaced_after_skipping_questions(
+def test_tutorial_can_still_replace_the_leader_after_skipped_questions(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
     """One of the skipped questions would have repaired the wires."""
@@ -240,7 +240,7 @@ def stroke(page: Any, start: float, end: float, height: float) -> None:
     page.mouse.up()
 
 
-def test_controls_for_wires_processes_speed_and_saving_work(
+def test_ui_controls_change_links_nodes_and_speed_and_save_a_recording(
     new_page: Callable[..., Any],
     start: Callable[..., tuple[str, Nodes]],
     tmp_path: Path,
@@ -296,7 +296,7 @@ def choose(page: Any, node: str, action: str) -> None:
     page.get_by_role("button", name=action).click()
 
 
-def test_disks_are_shown_and_healed(
+def test_slow_and_hung_disks_are_displayed_and_can_be_repaired(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
     address, nodes = start()
@@ -327,7 +327,7 @@ def test_disks_are_shown_and_healed(
     page.complaints[:] = [said for said in page.complaints if "status of" not in said]
 
 
-def test_tour_says_that_the_leader_did_not_wait_for_its_disk(
+def test_tutorial_explains_a_commit_made_without_the_leaders_disk(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
     address, nodes = start()

@@ -85,7 +85,7 @@ def unite(strings: dict[bytes, bytes]) -> bytes:
     ("size", "keys"),
     [(0, 1), (1, 1), (65535, 1), (65536, 2), (131070, 2), (131071, 3), (1 << 20, 17)],
 )
-def test_long_bytes_are_split_over_as_few_keys_as_possible(
+def test_long_byte_strings_are_split_across_as_few_amp_keys_as_possible(
     size: int, keys: int
 ) -> None:
     packed = (bytes(range(251)) * (size // 251 + 1))[:size]
@@ -95,7 +95,7 @@ def test_long_bytes_are_split_over_as_few_keys_as_possible(
     assert unite(box) == packed
 
 
-def test_largest_entries_fit_in_a_box() -> None:
+def test_largest_entries_fit_in_one_amp_box() -> None:
     """Any request that may be sent is within the receiver's limit."""
     strings = pieces(bytes(MAX_PACKED))
     used = sum(len(k) + len(v) + PAIR_COST for k, v in strings.items())
@@ -105,7 +105,7 @@ def test_largest_entries_fit_in_a_box() -> None:
         pieces(bytes(MAX_PACKED + 1))
 
 
-def test_argument_over_its_own_limit_is_refused() -> None:
+def test_argument_exceeding_its_size_limit_is_rejected() -> None:
     """The limit applies even though the box could hold more."""
     fits = pieces(bytes(99_999))
     assert Carrying.question.read(fits).entries == bytes(99_999)

@@ -237,7 +237,7 @@ class LimitTests(AskingTestCase):
         self.assertNoResult(self.ask())
         self.overloaded()
 
-    def test_bytes_of_unanswered_requests_are_limited(self) -> None:
+    def test_total_size_of_pending_requests_is_limited(self) -> None:
         """The limit is 8 MiB, but a single request may be larger."""
         # The boxes around them count, too.
         large = ClientRequest(bytes(MAX_ASKED_BYTES // 2 - 2000))
@@ -268,7 +268,7 @@ class LimitTests(AskingTestCase):
 
 
 class BesideRaftTests(AskingTestCase):
-    def test_vote_is_answered_with_the_maximum_of_writes_in_flight(self) -> None:
+    def test_raft_rpcs_succeed_while_forwarded_writes_are_at_their_limit(self) -> None:
         for size in (MAX_ASKED_BYTES // MAX_ASKED, MAX_COMMAND):
             request = ClientRequest(bytes(size))
             while not (outcome := self.peer_links.ask("n2", request, 60)).called:

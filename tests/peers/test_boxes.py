@@ -44,14 +44,14 @@ class BoxStreamTests(SynchronousTestCase):
         self.transport = StringTransport(lenient=True)
         self.stream.makeConnection(self.transport)
 
-    def test_box_size_counts_keys_values_and_an_overhead_per_pair(self) -> None:
+    def test_amp_box_size_includes_keys_values_and_per_pair_overhead(self) -> None:
         for box in (AmpBox(), AmpBox(a=b"12345"), AmpBox(bc=b"", d=b"1")):
             self.stream.dataReceived(box.serialize())
             assert self.stream.boxes.pop() == box
         assert self.stream.sizes == [0, 6 + PAIR_COST, 4 + 2 * PAIR_COST]
         assert self.stream.box_size == 0
 
-    def test_box_size_limit_is_exact(self) -> None:
+    def test_amp_box_is_accepted_up_to_the_size_limit_and_no_further(self) -> None:
         fits = AmpBox(k=bytes(MAX_FIRST_BOX - PAIR_COST - 1))
         self.stream.dataReceived(fits.serialize())
         assert self.stream.boxes == [fits]
@@ -69,7 +69,7 @@ class BoxStreamTests(SynchronousTestCase):
         assert self.stream.boxes == []
         assert len(self.stream.complaints) == 1
 
-    def test_close_waits_for_the_buffer_but_not_for_a_producer(self) -> None:
+    def test_close_unregisters_the_producer_and_disconnects_gracefully(self) -> None:
         self.stream.limit_unanswered()
         assert self.transport.producer is self.stream
         self.stream.close()
@@ -78,7 +78,9 @@ class BoxStreamTests(SynchronousTestCase):
         assert self.transport.disconnecting
         assert not self.transport.disconnected
 
-    def test_reading_resumes_only_when_both_reasons_to_pause_are_gone(self) -> None:
+    def test_reading_stays_paused_until_backlog_and_backpressure_both_clear(
+        self,
+    ) -> None:
         self.stream.asked(1 << 30)
         self.stream.pauseProducing()
         self.stream.answered(1 << 30)
@@ -109,7 +111,7 @@ class BoxStreamTests(SynchronousTestCase):
 
 @settings(deadline=None)
 @given(boxes=BOXES, cuts=st.lists(st.integers(1, 40), max_size=20))
-def test_boxes_are_read_as_twisted_reads_them(
+def test_amp_boxes_are_parsed_exactly_as_twisted_parses_them(
     boxes: list[dict[bytes, bytes]], cuts: list[int]
 ) -> None:
     """The result is the same however the bytes are split into chunks."""

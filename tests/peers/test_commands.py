@@ -90,7 +90,7 @@ def test_every_rpc_response_round_trips(
     assert RPCS[type(request_)].answer.read(box) == response
 
 
-def test_largest_piece_fits_in_a_box() -> None:
+def test_largest_snapshot_piece_fits_in_one_amp_box() -> None:
     """The largest piece and the largest configuration fit in one box together."""
     box = question_of(install(bytes(MAX_PACKED)))
     used = sum(len(key) + len(value) + PAIR_COST for key, value in box.items())

@@ -74,7 +74,7 @@ class EncryptionTests(PeersTestCase):
         assert self.encrypted == [True]
         assert len(self.network.wires) == 1
 
-    def test_server_in_transition_links_to_peers_with_or_without_tls(self) -> None:
+    def test_server_with_optional_tls_connects_to_tls_and_plaintext_peers(self) -> None:
         """It uses TLS whenever the other side supports it."""
         both = Security(insecure_too=True)
         for caller, called, encrypted in (
@@ -90,7 +90,7 @@ class EncryptionTests(PeersTestCase):
             told = any("because that node has not enabled it" in line for line in lines)
             assert told == (called is None)
 
-    def test_tls_and_plaintext_servers_do_not_link_and_both_log_the_remedy(
+    def test_tls_mismatch_prevents_a_connection_and_both_sides_log_the_fix(
         self,
     ) -> None:
         lines = self.dial(Security(), None)

@@ -90,7 +90,7 @@ GOOD_HELLO = {
 
 
 class VersionTests(LinksTestCase):
-    def test_older_peers_version_counts_until_it_is_upgraded(self) -> None:
+    def test_older_peer_disables_newer_features_until_it_is_upgraded(self) -> None:
         """It counts even while the peer is disconnected."""
         self.factory.versions = lambda: Versions(newest=2)
         links = self.linked()
@@ -104,7 +104,7 @@ class VersionTests(LinksTestCase):
         assert links.all_peers_support_user_tokens()
         assert (links.version_of("n2"), links.version_of("n9")) == (4, None)
 
-    def test_a_peer_that_is_too_old_is_told_why(self) -> None:
+    def test_outdated_peer_is_rejected_and_the_reason_is_logged(self) -> None:
         self.factory.versions = lambda: Versions(oldest=4)
         links = self.links()
         links._versions = lambda: Versions(newest=3)
@@ -113,7 +113,7 @@ class VersionTests(LinksTestCase):
         assert not links.is_linked("n2")
         assert any("n1 is too old" in line for line in self.logged())
 
-    def test_no_link_to_a_peer_that_is_too_old(self) -> None:
+    def test_connecting_to_an_outdated_peer_fails_with_an_upgrade_hint(self) -> None:
         self.factory.versions = lambda: Versions(newest=3)
         links = self.links()
         links._versions = lambda: Versions(oldest=4)
@@ -133,7 +133,7 @@ class VersionTests(LinksTestCase):
 class CallTests(LinksTestCase):
     """Requests on an open link, and without one."""
 
-    def test_peer_links_provide_ipeers(self) -> None:
+    def test_peer_links_implement_the_ipeers_interface(self) -> None:
         assert verifyObject(IPeers, PeerLinks("n1", self.network.reactor))
 
     def test_calls_deliver_large_values_and_batches(self) -> None:
@@ -156,7 +156,7 @@ class CallTests(LinksTestCase):
             self.network.settle()
             assert self.successResultOf(answers[number]) == result
 
-    def test_call_to_an_unconfigured_server_or_to_oneself_fails(self) -> None:
+    def test_call_to_an_unconfigured_server_or_to_self_fails(self) -> None:
         links = self.links()
         for to in ("n2", "n1"):
             failure = self.failureResultOf(links.call(Call(to, vote())), NotConnected)
@@ -223,7 +223,7 @@ class TimeLimitTests(LinksTestCase):
             "linked to n2 at 127.0.0.1:12002",
         ]
 
-    def test_entries_and_pieces_get_time_for_a_slow_disk_and_link(self) -> None:
+    def test_entry_and_snapshot_rpcs_get_longer_timeouts(self) -> None:
         """That is ten seconds, and one more for every 8 KiB."""
         for request in (append(bytes(80 << 10)), install(bytes(80 << 10))):
             large = self.ask(self.peer_links, request)
@@ -233,7 +233,7 @@ class TimeLimitTests(LinksTestCase):
             self.failureResultOf(large, NotConnected)
             self.network.advance(1)
 
-    def test_queue_that_makes_progress_is_not_aborted(self) -> None:
+    def test_queued_calls_do_not_time_out_while_responses_keep_arriving(self) -> None:
         calls = [self.ask(self.peer_links, append(b"x")) for _ in range(3)]
         for call, held in zip(calls, list(self.raft_server.held), strict=True):
             self.network.advance(9)
@@ -241,7 +241,7 @@ class TimeLimitTests(LinksTestCase):
             self.network.settle()
             self.successResultOf(call)
 
-    def test_heartbeats_have_a_connection_of_their_own(self) -> None:
+    def test_heartbeats_use_a_separate_connection(self) -> None:
         """If a heartbeat times out there, both connections are closed."""
         entries = self.ask(self.peer_links, append(b"x"))
         first, second = self.network.open_wires
@@ -253,7 +253,7 @@ class TimeLimitTests(LinksTestCase):
         assert first.closed
         assert second.closed
 
-    def test_answered_entries_do_not_extend_the_next_calls_timeout(self) -> None:
+    def test_completed_large_call_does_not_extend_the_next_calls_timeout(self) -> None:
         answer = self.ask(self.peer_links, append(bytes(1 << 20)))
         self.raft_server.held[0].callback(answer_to(append()))
         self.network.settle()
@@ -320,7 +320,7 @@ class ReconnectTests(LinksTestCase):
             "no link to n2: no server answers at 127.0.0.1:12002 (Connection refused)"
         ]
 
-    def test_returning_server_is_linked_quickly_and_resets_the_backoff(self) -> None:
+    def test_link_to_a_restarted_server_reconnects_and_resets_its_backoff(self) -> None:
         """It is linked within about a second."""
         links = self.linked()
         self.network.advance(2)
@@ -338,7 +338,7 @@ class ReconnectTests(LinksTestCase):
         self.network.advance(0.1)
         assert len(self.network.dialled) == 1
 
-    def test_backoff_applies_to_a_peer_that_closes_after_every_hello(self) -> None:
+    def test_backoff_applies_if_a_peer_disconnects_after_every_handshake(self) -> None:
         self.linked()
         self.network.dialled.clear()
         for _ in range(200):
@@ -467,7 +467,7 @@ class ConfigureTests(LinksTestCase):
         self.successResultOf(self.ask(links, vote(), to="n3"))
         assert len(self.network.wires) == 1
 
-    def test_removing_a_member_while_connecting_leaves_nothing_behind(self) -> None:
+    def test_removing_a_member_while_connecting_leaks_no_socket_or_timer(self) -> None:
         self.network.silent.add(12002)
         del self.network.listeners[12003]
         links = self.links(*servers(n2=12002, n3=12003))
@@ -576,7 +576,7 @@ class ProbeTests(LinksTestCase):
         self.peer_links = self.linked()
         self.newcomer, _ = self.serve("n3", 12003)
 
-    def test_cancelled_probe_does_not_report_a_missing_server(self) -> None:
+    def test_cancelled_probe_fails_with_cancelled_error(self) -> None:
         self.network.silent.add(12004)
         probe = self.probe("n4", "127.0.0.1:12004")
         probe.cancel()
@@ -590,7 +590,7 @@ class ProbeTests(LinksTestCase):
     def sentence(self, probe: Any) -> str:
         return str(self.failureResultOf(probe, ProbeFailed).value)
 
-    def test_probe_explains_a_missing_or_wrong_server(self) -> None:
+    def test_probe_reports_an_unreachable_or_unexpected_server(self) -> None:
         self.serve("n1", 12001)
         stranger, _ = self.serve("n5", 12005)
         stranger.cluster_id = "cluster-2"

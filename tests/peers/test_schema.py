@@ -55,7 +55,9 @@ def test_boxes_are_encoded_exactly_as_twisted_encodes_them(
 
 
 @pytest.mark.parametrize("size", [0, 1, 65_535, 65_536, 12 * 65_535, 12 * 65_535 + 1])
-def test_long_values_are_split_over_few_keys_in_twisteds_order(size: int) -> None:
+def test_long_values_are_split_across_keys_in_the_same_order_as_twisted(
+    size: int,
+) -> None:
     written = QUESTION.write(b"1", ClientRequest(bytes(size)))
     [box] = amp.parseString(written)
     assert len(box) == 2 + max(1, -(-size // 65_535))

@@ -137,7 +137,7 @@ HEALTHY = {
 }
 
 
-def test_each_case_fires_exactly_the_expected_alerts(tmp_path: Path) -> None:
+def test_each_scenario_fires_exactly_the_expected_alerts(tmp_path: Path) -> None:
     """Every alert is covered by at least one case."""
     fired = {alert for _, firing in CASES.values() for alert in firing}
     assert fired == set(re.findall("alert: (.*)", RULES.read_text("utf-8")))

@@ -21,7 +21,7 @@ from tests.project.pages import PAGES, ROOT, literals, text_of
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_files_exist(page: str) -> None:
+def test_files_referenced_in_the_docs_exist(page: str) -> None:
     """Files that are named, and those that links lead to, are there."""
     text = text_of(page)
     folder = (ROOT / page).parent
@@ -32,7 +32,7 @@ def test_files_exist(page: str) -> None:
             assert (ROOT / name).exists() or name.startswith("docs/build/"), name
 
 
-def test_every_page_can_be_found() -> None:
+def test_readme_links_to_every_documentation_page() -> None:
     """The README, and so the front page, leads to all of docs/."""
     linked = set(re.findall(r"<([\w/-]+\.rst)>`__", text_of("README.rst")))
     including = {"docs/several-machines.rst", "docs/changes.rst", "docs/index.rst"}
@@ -81,7 +81,7 @@ def _part(value: ast.expr) -> str:
 
 
 @pytest.mark.parametrize("page", ["docs/reference.rst", "docs/errors.rst"])
-def test_sentences_are_said(page: str) -> None:
+def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> None:
     """
     Each log line and error that is explained is one that hraftd can say.
 
@@ -96,7 +96,7 @@ def test_sentences_are_said(page: str) -> None:
                 assert piece.strip() in said(), f"nothing says {sentence!r}"
 
 
-def test_options_are_those_of_the_program() -> None:
+def test_documented_options_exist_and_help_shows_the_real_defaults() -> None:
     """Options that are explained exist, and --help says the true defaults."""
     texts = {name: text for name, _, _, text in Options.optParameters}
     # These may be repeated, so they are methods.
@@ -111,7 +111,7 @@ def test_options_are_those_of_the_program() -> None:
     assert f"[{policy.trailing_entries}]" in texts["snapshot-trailing"]
 
 
-def test_routes_are_those_of_the_program() -> None:
+def test_documented_routes_match_the_http_api() -> None:
     """Each route for programs is in the list, and each has its section."""
     text = text_of("docs/http-api.rst") + text_of("docs/cluster-api.rst")
     apps = [api.app for api in APIS if api is not PageAPI]

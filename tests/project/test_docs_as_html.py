@@ -73,7 +73,7 @@ def pages(html: Path) -> dict[Path, Page]:
     return found
 
 
-def test_no_link_is_dead(pages: dict[Path, Page]) -> None:
+def test_html_docs_have_no_broken_internal_links(pages: dict[Path, Page]) -> None:
     """Each link inside of the documentation leads to a page, and to a place in it."""
     dead, count = [], 0
     for path, page in pages.items():
@@ -94,21 +94,23 @@ def test_no_link_is_dead(pages: dict[Path, Page]) -> None:
     assert count > 2000
 
 
-def test_the_tour_leads_to_the_lines(pages: dict[Path, Page], html: Path) -> None:
+def test_code_tour_and_paper_map_link_to_source_lines(
+    pages: dict[Path, Page], html: Path
+) -> None:
     """Names and quotations in the tour, and in the map of the paper, are links."""
     for name in ("tour", "paper-to-code"):
         links = pages[html / f"{name}.html"].links
         assert sum("code/hraftd/" in link and "#line-" in link for link in links) > 40
 
 
-def test_the_front_page_is_the_readme(html: Path) -> None:
+def test_front_page_includes_the_readme(html: Path) -> None:
     """All of the README is there, but for its list of the other pages."""
     page = (html / "index.html").read_text("utf-8")
     assert "Three nodes, and one that is killed" in page
     assert "docs/quick-start.rst" not in page
 
 
-def test_a_stale_quotation_ends_the_build(tmp_path: Path) -> None:
+def test_outdated_code_reference_fails_the_docs_build(tmp_path: Path) -> None:
     """Words that the code no longer has are a warning, and so is a link to nowhere."""
     (tmp_path / "index.rst").write_text(
         "Page\n====\n\n"

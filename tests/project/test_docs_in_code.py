@@ -19,7 +19,7 @@ NAMED = re.compile(rf"``({NAME.pattern})``")
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_what_is_named_and_quoted_is_there(page: str) -> None:
+def test_code_names_and_snippets_in_the_docs_exist_in_the_source(page: str) -> None:
     """Each name leads to its lines, and each quotation is there once."""
     text = text_of(page)
     for words, name in QUOTATION.findall(text):
@@ -28,7 +28,7 @@ def test_what_is_named_and_quoted_is_there(page: str) -> None:
         assert (ROOT / place_of(name).file).exists()
 
 
-def test_the_lines_are_those() -> None:
+def test_code_references_resolve_to_the_correct_line_numbers() -> None:
     """A place is where its name, or what is quoted, begins and ends."""
     name = "hraftd.raft.log.Log.truncate"
     method = place_of(name)
@@ -44,7 +44,7 @@ def test_the_lines_are_those() -> None:
     assert "while" in lines[two.first - 1]
 
 
-def test_names_of_every_kind() -> None:
+def test_packages_modules_constants_and_fields_resolve_to_their_source() -> None:
     """Modules, packages, constants, fields, and what a module has from another one."""
     assert place_of("hraftd.raft").file == "hraftd/raft/__init__.py"
     assert place_of("hraftd.raft.log").first == 1
@@ -64,7 +64,9 @@ def test_names_of_every_kind() -> None:
         ("index", "nobody.at.all", "no module"),
     ],
 )
-def test_what_is_not_there_is_noticed(words: str, name: str, why: str) -> None:
+def test_missing_or_ambiguous_code_reference_raises_an_error(
+    words: str, name: str, why: str
+) -> None:
     """The tests above can fail: for lost words, words that are twice, wrong names."""
     with pytest.raises(NotThere, match=why):
         quoted(words, name)

@@ -114,7 +114,7 @@ def tables() -> dict[str, dict[str, str]]:
     }
 
 
-def test_every_rule_has_its_row() -> None:
+def test_every_rule_in_the_raft_paper_has_a_row_in_the_docs() -> None:
     """No table is missing, and in none a rule; a box has no others."""
     assert set(tables()) == set(RULES)
     for heading, beginnings in RULES.items():
@@ -125,14 +125,14 @@ def test_every_rule_has_its_row() -> None:
             assert len(rows) == len(beginnings), heading
 
 
-def test_every_row_leads_somewhere() -> None:
+def test_every_documented_raft_rule_references_the_code() -> None:
     """No row is without a name of the code."""
     for rows in tables().values():
         for rule, code in rows.items():
             assert "``hraftd." in code, rule
 
 
-def test_the_specification_has_the_same_rules() -> None:
+def test_tla_names_cited_in_the_docs_exist_in_the_specification() -> None:
     """The specification defines the names in the third column, and figure 3's."""
     defined = {
         name
@@ -154,7 +154,9 @@ def test_the_specification_has_the_same_rules() -> None:
     "heading", [heading for heading in RULES if " RPC " in heading]
 )
 @pytest.mark.parametrize("side", ["Arguments", "Results"])
-def test_every_field_has_its_place(heading: str, side: str) -> None:
+def test_every_rpc_field_in_the_paper_is_mapped_to_the_code(
+    heading: str, side: str
+) -> None:
     """Each argument and each result of a box is named, and exists."""
     [(rule, code)] = [
         (rule, code)
@@ -184,7 +186,7 @@ def citations(text: str) -> set[str]:
     return found
 
 
-def test_what_the_code_cites_is_in_the_map() -> None:
+def test_every_paper_section_cited_in_the_code_is_listed_in_the_docs() -> None:
     """
     Whatever section a docstring or a comment of hraftd names has a row.
 
@@ -208,7 +210,7 @@ def test_what_the_code_cites_is_in_the_map() -> None:
     assert missing == set()
 
 
-def test_citations_are_recognised() -> None:
+def test_citation_parser_finds_section_numbers_but_not_issue_numbers() -> None:
     """One section, several, a broken line; and no number of somebody's issue."""
     assert citations("as in (Raft 5.2, 5.4). # x") == {"§5.2", "§5.4"}
     assert citations("(dissertation\n    # 4.2.3)") == {"D 4.2.3"}

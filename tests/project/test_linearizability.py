@@ -207,7 +207,7 @@ class TestByHand:
         assert violation.prefix == tuple(bad)
         assert check(good) is None
 
-    def test_a_violation_is_readable(self) -> None:
+    def test_violation_report_lists_the_operations_leading_up_to_it(self) -> None:
         """
         It has one line per operation up to the violation. Later operations are omitted,
         and later answers are shown as unknown.
@@ -500,7 +500,9 @@ class TestOfLoads:
         assert violation.key == "k7"
         assert len(violation.prefix) > 400
 
-    def test_unknown_writes_nobody_saw_cost_nothing(self) -> None:
+    def test_unobserved_writes_with_unknown_outcome_do_not_slow_the_search(
+        self,
+    ) -> None:
         """A hundred unanswered writes neither lengthen the search nor hide a fault."""
         told = [f"u{number} 0 - w{number} ?" for number in range(100)]
         told += ["a 0 1 wx ok", *(f"a {at} {at} r x" for at in range(2, 100))]

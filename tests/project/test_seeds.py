@@ -13,19 +13,19 @@ from tests import seeds
 TESTS = Path(seeds.__file__).parent
 
 
-def test_no_test_draws_its_own_seed():
+def test_no_test_uses_an_unseeded_random_generator():
     unseeded = re.compile(r"\b(System)?Random\(\)")
     files = TESTS.rglob("test_*.py")
     assert [file for file in files if unseeded.search(file.read_text("utf-8"))] == []
 
 
-def test_hypothesis_is_seeded(request):
+def test_hypothesis_runs_deterministically(request):
     assert settings().derandomize or request.config.getoption("hypothesis_seed")
     assert settings().database is None
 
 
 @pytest.mark.slow
-def test_each_exploration_has_a_fresh_seed_and_can_be_repeated(tmp_path):
+def test_seed_runner_picks_a_new_seed_and_prints_how_to_reproduce_it(tmp_path):
     probe = tmp_path / "test_probe.py"
     probe.write_text("from tests.seeds import SEED\ndef test(): print(f'<{SEED}>')\n")
 

@@ -97,7 +97,7 @@ def test_candidate_needs_a_majority_to_become_leader(
     assert isinstance(core.role, Leader) is wins
 
 
-def test_jgroups_raft_24_a_voter_counts_once() -> None:
+def test_jgroups_raft_24_duplicate_votes_are_counted_once() -> None:
     """A voter may respond twice, for example after a restart (jgroups-raft 24)."""
     core = server(voters="abcde")
     to_b, *_ = stand(core)
@@ -130,7 +130,7 @@ def test_server_votes_for_one_candidate_per_term() -> None:
     assert core.handle(RequestVote(3, "c", 1, 1)) == RequestVoteResponse(3, YES)
 
 
-def test_ccf_8094_stepping_down_does_not_take_back_the_vote() -> None:
+def test_ccf_8094_stepping_down_does_not_clear_the_vote() -> None:
     """Otherwise a second leader could be elected in the same term (CCF 8094)."""
     candidate = server()
     stand(candidate)

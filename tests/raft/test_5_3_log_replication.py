@@ -129,14 +129,14 @@ def test_a_follower_commits_what_the_leader_committed(
     assert [entry.index for entry in save(core).committed][-1:] in ([committed], [])
 
 
-def test_a_refused_request_commits_nothing() -> None:
+def test_rejected_request_does_not_advance_the_commit_index() -> None:
     """The leader's commit index does not apply to a log that does not match (5.3)."""
     core = server(log=(1, 1, 2, 2))
     assert not ask(core, (4, 3), commit=4).success
     assert core.commit_index == 0
 
 
-def test_pysyncobj_166_the_commit_index_never_goes_back() -> None:
+def test_pysyncobj_166_commit_index_never_decreases() -> None:
     """Late messages lower neither commit nor match index (PySyncObj 166, 167)."""
     core = server(log=(1, 1, 2, 2))
     ask(core, (4, 2), commit=4)
@@ -245,7 +245,7 @@ def test_leader_uses_the_conflict_hint_to_back_up_after_a_rejection(
     assert call.request.entries == ()
 
 
-def test_stale_rejection_does_not_move_the_next_index_back() -> None:
+def test_stale_rejection_does_not_decrease_the_next_index() -> None:
     """A rejection is stale if the leader has since backed up or succeeded (etcd)."""
     core = server(log=(1, 1, 2, 2, 4, 4), term=4)
     to_b, _ = lead(core)
@@ -351,7 +351,7 @@ def test_openraft_1795_entries_are_not_sent_without_the_previous_entry() -> None
         core.response_received(heartbeat, AppendEntriesResponse(2, True))
 
 
-def test_announcing_a_commit_can_wait_for_the_next_entries() -> None:
+def test_commit_notification_can_be_deferred_until_the_next_entries() -> None:
     """The driver chooses up to which index commits are announced immediately."""
     core = leading()
 
@@ -402,7 +402,7 @@ def test_heartbeat_that_overtakes_an_entry_does_not_announce_its_commit() -> Non
     ] == [(2, 2)]
 
 
-def test_many_committed_entries_are_handed_out_in_batches() -> None:
+def test_many_committed_entries_are_returned_in_batches() -> None:
     """Committing a long log all at once must not block other work."""
     core = server(log=(1,) * (2 * MAX_COMMITTED + 10))
     ask(core, (2 * MAX_COMMITTED + 10, 1), commit=2 * MAX_COMMITTED + 10)
@@ -410,7 +410,7 @@ def test_many_committed_entries_are_handed_out_in_batches() -> None:
     assert sizes == [MAX_COMMITTED, MAX_COMMITTED, 10, 0]
 
 
-def test_large_committed_entries_are_handed_out_in_batches() -> None:
+def test_large_committed_entries_are_returned_in_batches() -> None:
     """Each batch holds at least one entry."""
     sizes = (0.3, 0.3, 0.3, 0.3, 0.9, 3, 0.1)
     large = [

@@ -35,7 +35,7 @@ def test_adding_an_existing_member_again_leaves_the_log_unchanged() -> None:
     assert leader.log.last_index == last
 
 
-def test_ongaro_2015_no_change_before_the_leader_commits_in_its_term() -> None:
+def test_ongaro_2015_membership_change_waits_for_leaders_first_commit() -> None:
     """An earlier leader's change may be unfinished (Ongaro, raft-dev 2015)."""
     core = server()
     # The previous leader has told this server that its whole log is committed.
@@ -60,7 +60,7 @@ def test_ongaro_2015_no_change_before_the_leader_commits_in_its_term() -> None:
     core.add_server(member("d"))
 
 
-def test_a_learner_votes_if_it_is_asked() -> None:
+def test_learner_grants_a_vote_when_requested() -> None:
     """It may have been promoted without knowing it yet (4.1)."""
     core = server("d", voters="abc")
     learner = core.configuration.with_server(member("d"))
@@ -160,7 +160,7 @@ def test_leader_can_demote_a_voter_to_a_learner() -> None:
     assert core.configuration.is_voter("d")
 
 
-def test_the_only_voter_keeps_its_vote() -> None:
+def test_sole_voter_cannot_be_demoted() -> None:
     """A cluster needs a voter, and only a leader can revoke a vote."""
     with pytest.raises(MembershipConflict, match="is the only voter"):
         Configuration((member("a"),)).without_vote("a")
@@ -168,7 +168,7 @@ def test_the_only_voter_keeps_its_vote() -> None:
         server().take_vote("b")
 
 
-def test_learner_is_promoted_only_when_the_driver_agrees() -> None:
+def test_learner_is_promoted_only_if_may_add_voter_allows_it() -> None:
     core = leading()
     core.may_add_voter = lambda: False
     core.add_server(member("d"))

@@ -87,7 +87,7 @@ def make(index: int, term: int) -> Entry:
 # The steps of the figure.
 
 
-def test_step_1_an_older_term_is_refused() -> None:
+def test_step_1_snapshot_from_an_older_term_is_rejected() -> None:
     """The server replies "immediately", and does nothing else."""
     core = server(term=4)
     assert send(core, *requests(at(5, 2))) == [0, 0, 0]
@@ -96,7 +96,7 @@ def test_step_1_an_older_term_is_refused() -> None:
     assert core.log.snapshot is None
 
 
-def test_steps_2_to_4_pieces_are_written_as_they_come() -> None:
+def test_steps_2_to_4_snapshot_pieces_are_saved_as_they_arrive() -> None:
     """Each piece is saved before the response, which gives the next offset."""
     core = server()
     first, second, third = requests(at(5, 2))
@@ -161,7 +161,7 @@ def test_step_6_entries_after_the_snapshot_are_kept() -> None:
 
 
 @pytest.mark.parametrize("last", [(3, 1), (4, 3), (6, 2)])
-def test_step_7_a_log_that_differs_is_discarded(last: tuple[int, int]) -> None:
+def test_step_7_conflicting_log_is_discarded(last: tuple[int, int]) -> None:
     """The whole log is discarded, including later entries on disk."""
     core = server(log=(1, 1, 2, 2, 2), term=3)
     send(core, *requests(at(*last)))
@@ -355,7 +355,7 @@ def test_snapshot_that_arrives_while_another_is_being_saved_is_saved_next() -> N
     assert core.ready().committed == (make(10, 3),)
 
 
-def test_two_snapshots_can_arrive_during_one_save() -> None:
+def test_newer_of_two_snapshots_received_during_a_save_is_kept() -> None:
     core = server()
     append(core, (1, 1), make(2, 3))
     busy = core.ready()
@@ -372,7 +372,7 @@ def test_two_snapshots_can_arrive_during_one_save() -> None:
     assert core.stable_index == 10
 
 
-def test_entries_kept_by_an_install_are_saved_again_with_the_snapshot() -> None:
+def test_entries_retained_after_a_snapshot_install_are_saved_with_it() -> None:
     """The earlier save ends after the install, and its entries are still in the log."""
     core = server(log=(1, 1), term=3)
     append(core, (2, 1), make(3, 3), make(4, 3), make(5, 3))
@@ -400,7 +400,7 @@ def test_log_can_be_truncated_while_the_snapshot_is_being_saved() -> None:
     assert save(core).entries == (make(4, 3),)
 
 
-def test_a_server_that_has_not_restored_yet_can_vote_and_lead() -> None:
+def test_server_can_become_leader_before_restoring_its_snapshot() -> None:
     """What counts is its log, not what it has applied; it applies the log later."""
     core = server(voters="abc")
     snapshot = at(5, 2)

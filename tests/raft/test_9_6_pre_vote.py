@@ -59,7 +59,7 @@ def test_pre_vote_is_granted_only_if_the_real_vote_would_be(
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_votes_are_refused_while_the_leader_is_being_heard(pre_vote: bool) -> None:
+def test_votes_are_refused_while_the_current_leader_is_active(pre_vote: bool) -> None:
     """The voter does not adopt the candidate's term either (4.2.3)."""
     core = server()
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
@@ -135,7 +135,7 @@ def test_an_old_pre_vote_is_not_counted_in_a_later_term() -> None:
     assert core.current_term == 7
 
 
-def test_refused_pre_vote_tells_the_candidate_the_current_term() -> None:
+def test_refused_pre_vote_returns_the_current_term_to_the_candidate() -> None:
     """A server whose term is behind learns the current one, and asks again."""
     core = server()
     [to_b, _] = campaign(core)

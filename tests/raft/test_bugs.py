@@ -29,7 +29,7 @@ def what_is_proven(file: str) -> dict[str, str]:
     }
 
 
-def test_each_bug_has_one_test_that_names_its_source() -> None:
+def test_each_listed_bug_has_a_test_that_cites_its_source() -> None:
     """Each row names an existing test whose docstring cites the bug's source."""
     table = (HERE / "bugs.rst").read_text(encoding="utf-8")
     rows = ROW.findall(table)

@@ -102,7 +102,7 @@ def test_adding_an_identical_member_returns_the_same_configuration() -> None:
 
 
 @pytest.mark.parametrize("server_id", ["b", "c"])
-def test_a_member_that_moves_keeps_its_vote(server_id: str) -> None:
+def test_voter_remains_a_voter_when_its_address_changes(server_id: str) -> None:
     """A member with the same id and a new address replaces the old member."""
     moved = of("ab", "c").with_server(Server(server_id, "new:1"))
     known = of("ab", "c").get(server_id)

@@ -61,7 +61,7 @@ def test_entries_are_pipelined_only_once_a_response_is_delayed() -> None:
     assert entries_of(third) == [5]
 
 
-def test_leader_tracks_the_calls_whose_delay_matters() -> None:
+def test_leader_tracks_in_flight_calls_that_could_trigger_pipelining() -> None:
     """These are the calls that entries wait for, and the next after a delayed call."""
     core = leading("ab")
     assert list(core.awaited) == []
@@ -120,7 +120,7 @@ def test_bytes_in_flight_are_limited() -> None:
     assert entries_of(fourth) == [6]
 
 
-def test_rejection_backs_up_to_where_the_logs_agree() -> None:
+def test_rejection_rewinds_the_next_index_to_where_the_logs_match() -> None:
     """After a lost request the later ones are rejected. All are sent again, once."""
     core = leading("ab")
     lost, second, third = pipeline(core, b"x", b"y", b"z")
@@ -139,7 +139,7 @@ def test_rejection_backs_up_to_where_the_logs_agree() -> None:
     assert core.match_index("b") == 5
 
 
-def test_a_heartbeat_may_overtake_the_entries_in_flight() -> None:
+def test_follower_accepts_a_heartbeat_that_overtakes_in_flight_entries() -> None:
     """It refers to acknowledged entries only, so the follower accepts it."""
     core = leading("ab")
     first, _ = pipeline(core, b"x", b"y")
@@ -149,7 +149,7 @@ def test_a_heartbeat_may_overtake_the_entries_in_flight() -> None:
     assert answered(core, heartbeat) == ()
 
 
-def test_entries_to_a_distant_follower_are_pipelined_immediately() -> None:
+def test_entries_to_a_high_latency_follower_are_pipelined_immediately() -> None:
     core = leading()
     core.distant = frozenset("c")
     core.propose(b"x")
@@ -159,7 +159,7 @@ def test_entries_to_a_distant_follower_are_pipelined_immediately() -> None:
     assert (second.to, entries_of(second)) == ("c", [4])
 
 
-def test_a_slow_follower_is_told_what_the_others_have_committed() -> None:
+def test_slow_follower_is_sent_the_commit_index_before_it_responds() -> None:
     """Its clients need not wait for its disk."""
     core = leading()
     core.propose(b"x")
@@ -187,7 +187,7 @@ def test_failed_call_makes_the_leader_back_up_and_probe() -> None:
     assert entries_of(again) == [3, 4, 5]
 
 
-def test_delay_of_a_call_sent_before_a_failure_is_ignored() -> None:
+def test_delayed_call_does_not_resume_pipelining_after_a_failure() -> None:
     core = leading("ab")
     [failed] = pipeline(core, b"x")
     core.propose(b"y")
@@ -207,7 +207,7 @@ def test_no_further_request_is_sent_while_probing() -> None:
     assert save(core).early_calls == ()
 
 
-def test_delay_of_a_finished_or_obsolete_call_is_ignored() -> None:
+def test_completed_or_obsolete_call_does_not_trigger_pipelining() -> None:
     """The call was already answered, or belongs to an earlier leadership."""
     core = leading("ab")
     core.propose(b"x")

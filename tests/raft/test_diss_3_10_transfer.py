@@ -76,7 +76,7 @@ def test_a_transfer_does_not_wait_for_the_leaders_disk() -> None:
     assert NOW in [call.request for call in ready.early_calls if call.to == "b"]
 
 
-def test_target_that_needs_a_snapshot_gets_it_first() -> None:
+def test_lagging_target_receives_a_snapshot_before_the_transfer() -> None:
     """The target is brought up to date even if its entries were compacted (etcd)."""
     core = leading("abc", silent="c")
     core.propose(b"x")
@@ -133,7 +133,7 @@ def test_learner_is_not_promoted_during_a_transfer() -> None:
     assert core.configuration.is_voter("d")
 
 
-def test_target_that_never_catches_up_is_not_told_to_campaign() -> None:
+def test_timeout_now_is_not_sent_to_a_target_that_never_catches_up() -> None:
     """It could not win the election."""
     core = leading(silent="c")
     core.propose(b"x")
@@ -236,7 +236,7 @@ def test_removed_server_cannot_be_the_target() -> None:
 
 
 @pytest.mark.parametrize("leader", ["a", "c"])
-def test_raft_rs_234_a_late_timeout_now_does_nothing(leader: str) -> None:
+def test_raft_rs_234_late_timeout_now_is_ignored(leader: str) -> None:
     """Its election would ignore the lease of a healthy leader (raft-rs 234)."""
     core = following()
     core.handle(AppendEntries(3, leader, 2, 2, (), 2))
@@ -267,7 +267,7 @@ def test_duplicate_timeout_now_is_ignored() -> None:
     assert not save(core).must_save
 
 
-def test_a_timeout_now_of_a_later_term_does_nothing() -> None:
+def test_timeout_now_from_a_later_term_starts_no_election() -> None:
     """The server lacks that leader's entries."""
     core = following()
     assert core.handle(TimeoutNow(5, "c")) == TimeoutNowResponse(2)
@@ -275,7 +275,7 @@ def test_a_timeout_now_of_a_later_term_does_nothing() -> None:
     assert core.hard_state == HardState(2)
 
 
-def test_timeout_now_from_a_server_other_than_the_leader_does_nothing() -> None:
+def test_timeout_now_from_a_non_leader_starts_no_election() -> None:
     """A server that has not heard from this term's leader may lack entries."""
     core = following()
     with pytest.raises(ProtocolViolation, match="c claims to be the leader of term 2"):
@@ -294,7 +294,7 @@ def test_server_without_a_vote_ignores_timeout_now() -> None:
     assert core.role == Follower("a")
 
 
-def test_canonical_raft_203_a_heartbeat_does_not_undo_the_campaign() -> None:
+def test_canonical_raft_203_old_heartbeat_does_not_cancel_the_election() -> None:
     """The target is in a later term and refuses the heartbeat (canonical/raft 203)."""
     core = following()
     core.handle(NOW)

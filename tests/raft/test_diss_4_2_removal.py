@@ -173,7 +173,7 @@ def test_a_leader_that_demotes_itself_steps_down() -> None:
     assert core.configuration.get("a") is not None
 
 
-def test_departing_leader_does_not_hand_over_to_a_silent_server() -> None:
+def test_departing_leader_does_not_transfer_to_an_unresponsive_server() -> None:
     core = leading("abc")
     core.remove_server("a")
     calls = save(core).early_calls
@@ -199,7 +199,7 @@ def test_departing_leader_does_not_hand_over_to_a_silent_server() -> None:
 # Notifying the removed server.
 
 
-def test_removed_server_is_notified_and_then_forgotten() -> None:
+def test_leader_notifies_a_removed_server_and_then_stops_tracking_it() -> None:
     """Otherwise it would repeatedly "time out and start new elections" (4.2.3)."""
     core = leading()
     core.remove_server("c")
@@ -224,7 +224,7 @@ def test_removed_server_is_notified_and_then_forgotten() -> None:
     assert save(core).servers is None
 
 
-def test_unreachable_removed_server_is_eventually_forgotten() -> None:
+def test_leader_eventually_stops_tracking_an_unreachable_removed_server() -> None:
     """After ten election timeouts the leader stops sending to a removed server."""
     core = leading()
     core.remove_server("c")
@@ -243,7 +243,7 @@ def test_unreachable_removed_server_is_eventually_forgotten() -> None:
     assert core.led_term == 2
 
 
-def test_old_response_does_not_end_notification_of_a_removed_server() -> None:
+def test_leader_keeps_notifying_a_removed_server_after_a_stale_response() -> None:
     """An old response does not show that the removed server knows of its removal."""
     core = leading()
     before = beat(core)
@@ -268,7 +268,7 @@ def test_old_response_does_not_end_notification_of_a_removed_server() -> None:
     assert core.match_index("c") is not None
 
 
-def test_a_removed_server_that_lost_its_log_is_forgotten() -> None:
+def test_leader_stops_contacting_a_removed_server_that_lost_its_log() -> None:
     core = leading()
     core.remove_server("c")
     [lost] = [call for call in save(core).early_calls if call.to == "c"]

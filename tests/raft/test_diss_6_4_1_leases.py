@@ -88,7 +88,7 @@ def test_sole_voter_waits_if_the_other_voters_removal_may_be_uncommitted(
     assert (core.current_term == 1) == waits
 
 
-def test_leader_tracks_the_last_round_that_each_follower_answered() -> None:
+def test_leader_tracks_the_latest_heartbeat_acknowledged_by_followers() -> None:
     """Only followers that withhold their vote count. Each heartbeat starts a round."""
     core = server()
     calls = lead(core)
@@ -101,7 +101,7 @@ def test_leader_tracks_the_last_round_that_each_follower_answered() -> None:
     assert core.answered_round(lambda server_id: server_id != "b") == 0
 
 
-def test_response_that_promises_nothing_new_does_not_wait_for_the_disk() -> None:
+def test_response_waits_for_the_disk_only_for_a_new_entry_or_term() -> None:
     """A response that acknowledges a new entry or term does have to wait."""
     core = server()
     heartbeat = AppendEntries(1, "b", 1, 1, (), 0)

@@ -14,7 +14,7 @@ from tests.raft.observing import trio, violated
 from tests.raft.snapshots import snapshot_of
 
 
-def test_a_healthy_group_passes() -> None:
+def test_healthy_cluster_passes_all_invariant_checks() -> None:
     """The logs differ, there is one leader, and some entries are committed."""
     a, b, c = trio((1, 1, 3), (1, 1, 2, 2), (1,))
     a._take_role(Leader(a))

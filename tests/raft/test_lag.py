@@ -8,14 +8,14 @@ from tests.raft.answers import accept, beat, converse, fail, leading, only
 from tests.raft.one_server import save, server
 
 
-def test_a_lag_is_the_age_of_the_last_mark_that_was_reached() -> None:
+def test_lag_is_the_time_since_the_replica_was_last_up_to_date() -> None:
     lag = Lag()
     for index, tick in (5, 10), (5, 20), (8, 30):
         lag.expect(index, tick)
     assert [lag.ticks(index, 100) for index in (4, 5, 7, 8)] == [None, 80, 80, 70]
 
 
-def test_a_replica_that_never_catches_up_costs_limited_memory() -> None:
+def test_lag_tracking_uses_bounded_memory_if_a_replica_never_catches_up() -> None:
     lag = Lag(0)
     for number in range(1, 2 * MAX_MARKS):
         lag.expect(number, number)
@@ -23,7 +23,7 @@ def test_a_replica_that_never_catches_up_costs_limited_memory() -> None:
     assert lag.ticks(2 * MAX_MARKS, 2 * MAX_MARKS) == 1
 
 
-def test_a_follower_that_only_answers_heartbeats_is_behind_and_then_stuck() -> None:
+def test_follower_that_acknowledges_only_heartbeats_is_flagged_as_stuck() -> None:
     core = leading()
     leader = core.check_leader()
     core.propose(b"x")
@@ -42,7 +42,7 @@ def test_a_follower_that_only_answers_heartbeats_is_behind_and_then_stuck() -> N
     assert not leader.is_behind("c")
 
 
-def test_a_follower_that_lost_entries_gets_them_again() -> None:
+def test_leader_resends_entries_that_a_follower_lost() -> None:
     core = leading()
     heartbeat = only("c", beat(core))
     core.response_received(heartbeat, AppendEntriesResponse(2, False, 0, 2))
@@ -54,7 +54,7 @@ def test_a_follower_that_lost_entries_gets_them_again() -> None:
     assert (core.match_index("c"), core.ticks_behind("c")) == (2, 0)
 
 
-def test_staleness_is_the_age_of_the_last_commit_index_applied() -> None:
+def test_staleness_is_the_time_since_the_applied_index_was_current() -> None:
     core = server("b")
     assert core.ticks_since_current(0) is None
     for commit_index in (1, 5, 9):
@@ -64,7 +64,7 @@ def test_staleness_is_the_age_of_the_last_commit_index_applied() -> None:
     assert [core.ticks_since_current(applied) for applied in (1, 5, 9)] == [3, 2, 1]
 
 
-def test_a_leaders_state_ages_while_no_majority_answers() -> None:
+def test_leader_staleness_grows_until_a_majority_responds() -> None:
     core = leading()
     assert core.ticks_since_current(2) == 0
     calls = beat(core)

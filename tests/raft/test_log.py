@@ -33,7 +33,7 @@ def compacted(*terms: int) -> Log:
     )
 
 
-def test_an_empty_log_ends_at_zero() -> None:
+def test_last_index_of_an_empty_log_is_zero() -> None:
     """The first index is 1. All logs agree on index 0, which has term 0."""
     empty = Log()
     assert (empty.last_index, empty.last_term) == (0, 0)
@@ -108,7 +108,7 @@ def test_first_index_of_a_term_is_never_inside_the_snapshot() -> None:
     assert compacted().last_index_of_term(2) == 5
 
 
-def test_slices_include_both_ends() -> None:
+def test_log_slices_include_both_endpoints() -> None:
     """A slice is empty if its last index is before its first."""
     some = log(1, 2, 3)
     assert [entry.term for entry in some.between(1, 3)] == [1, 2, 3]
@@ -207,7 +207,7 @@ def test_snapshot_replaces_the_log_up_to_its_last_index() -> None:
     assert some.term_at(5) == 3
 
 
-def test_a_snapshot_of_everything_leaves_an_empty_log() -> None:
+def test_compacting_every_entry_leaves_an_empty_log() -> None:
     """The next entry has to follow the snapshot's last index and term."""
     some = log(1, 1, 2)
     some.compact(snapshot(3, 2), first_index=4)
@@ -218,7 +218,7 @@ def test_a_snapshot_of_everything_leaves_an_empty_log() -> None:
 
 
 @pytest.mark.parametrize("first_index", [2, 3, 4])
-def test_trailing_entries_stay_for_slow_followers(first_index: int) -> None:
+def test_compaction_keeps_trailing_entries_for_slow_followers(first_index: int) -> None:
     """Only the first one's term is kept, as the request for the next entry needs it."""
     some = log(1, 1, 2, 2, 3)
     some.compact(snapshot(4, 2), first_index)
@@ -302,7 +302,7 @@ def test_pysyncobj_133_configurations_in_trailing_entries_are_ignored() -> None:
 # Another server's snapshot.
 
 
-def test_an_installed_snapshot_keeps_what_follows_it() -> None:
+def test_installing_a_matching_snapshot_keeps_the_entries_after_it() -> None:
     """Figure 13, step 6: "retain log entries following it" if the logs match."""
     some = log(1, 1, 2, 2, 3)
     some.install(snapshot(3, 2, ABCD))
@@ -379,7 +379,7 @@ def test_applied_entries_are_evicted_beyond_the_count_and_size_limits(
         assert some.last_index - some.memory_index == kept
 
 
-def test_long_log_is_evicted_in_large_steps() -> None:
+def test_entries_of_a_long_log_are_evicted_from_memory_in_large_batches() -> None:
     """A million applied entries leave the memory in a few steps."""
     some = Log([Entry(i, 1, b"") for i in range(1, 1601)])
     kept = []

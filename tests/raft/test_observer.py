@@ -72,7 +72,7 @@ def test_server_may_restart_empty_only_if_its_disk_was_wiped() -> None:
 
 
 @pytest.mark.parametrize("is_deposed", [True, False])
-def test_only_a_deposed_leader_may_be_unaware_of_a_wiped_server(
+def test_stale_match_index_for_a_wiped_server_is_allowed_only_if_deposed(
     is_deposed: bool,
 ) -> None:
     """Only a deposed leader may not have heard that a server was removed and wiped."""
@@ -146,7 +146,7 @@ def test_term_must_not_decrease_and_vote_must_not_change(
         observer.observe(a)
 
 
-def test_the_commit_index_never_goes_back() -> None:
+def test_commit_index_must_not_decrease() -> None:
     """An entry stays committed for as long as the server runs (PySyncObj 166)."""
     observer, a, *_ = watched((1, 4), (1, 4), (1,))
     a._take_role(Leader(a))
@@ -164,7 +164,7 @@ def test_commit_index_must_lie_within_the_log() -> None:
         observer.observe(a)
 
 
-def test_only_leaders_commit() -> None:
+def test_follower_must_not_commit_an_entry_before_its_leader() -> None:
     """A follower learns of a commit only after its leader has decided it."""
     observer, a, *_ = watched((1, 1), (1, 1), (1, 1))
     a.commit_index = 2
@@ -172,7 +172,7 @@ def test_only_leaders_commit() -> None:
         observer.observe(a)
 
 
-def test_a_committed_entry_is_on_the_disks_of_a_majority() -> None:
+def test_committed_entry_must_be_on_disk_on_a_majority_of_servers() -> None:
     """Memory is not enough, because a response to a client promises durability."""
     observer, a, *_ = watched((1, 4), (1,), (1,))
     a._take_role(Leader(a))
@@ -213,7 +213,7 @@ def test_new_leader_must_have_all_committed_entries() -> None:
         observer.observe(c)
 
 
-def test_an_older_leader_need_not_have_what_was_committed_later() -> None:
+def test_older_leader_may_lack_entries_committed_in_a_later_term() -> None:
     """It was elected earlier, and does not know about its successor."""
     observer, a, _, c = watched((1, 4), (1, 4), (1,))
     a._take_role(Leader(a))
@@ -237,7 +237,7 @@ def test_newly_committed_entry_must_be_in_the_logs_of_later_leaders() -> None:
         observer.observe(a)
 
 
-def test_the_configuration_in_force_is_in_the_log() -> None:
+def test_active_configuration_must_come_from_the_log() -> None:
     """A configuration whose entry was deleted or replaced must not apply (4.1)."""
     observer, a, *_ = watched((1, 1), (1,), (1,))
     newer = a.configuration.with_server(member("d"))
@@ -260,7 +260,7 @@ def test_the_configuration_in_force_is_in_the_log() -> None:
         ((1, 4), 2, True),
     ],
 )
-def test_no_membership_change_before_the_leaders_first_commit(
+def test_membership_must_not_change_before_the_leaders_first_commit(
     log: tuple[int, ...], commit_index: int, is_allowed: bool
 ) -> None:
     """A leader must first commit an entry in its own term (raft-dev 2015)."""
@@ -294,7 +294,7 @@ def test_overlapping_membership_changes_are_detected() -> None:
         observer.observe(a)
 
 
-def test_stable_entries_are_on_disk() -> None:
+def test_entries_reported_as_stable_must_be_on_disk() -> None:
     """A server that wrongly thinks an entry is saved would acknowledge it."""
     observer, a, *_ = watched((1,), (1,), (1,))
     a.log.append([Entry(2, 4, b"")])
@@ -303,7 +303,7 @@ def test_stable_entries_are_on_disk() -> None:
         observer.observe(a)
 
 
-def test_a_server_starts_with_what_its_disk_holds() -> None:
+def test_restarted_server_state_must_match_its_disk() -> None:
     """A restart brings back everything that was saved, and nothing else."""
     for again in (
         server(log=(1, 1), term=4, voted_for="b"),
@@ -408,7 +408,7 @@ def test_vote_must_be_on_disk_before_it_is_granted() -> None:
     observer.answered("a", request, RequestVoteResponse(5, True))
 
 
-def test_no_entry_is_accepted_before_it_is_on_disk() -> None:
+def test_entries_must_be_on_disk_before_they_are_acknowledged() -> None:
     """The rule covers the entries in the request and the entry before them."""
     observer, *_ = watched((1, 2), (1,), (1,))
     yes = AppendEntriesResponse(4, True)

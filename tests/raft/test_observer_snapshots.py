@@ -149,7 +149,7 @@ def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
     observer.saved("b", evolve(NOTHING, pieces=(first, second), snapshot=snapshot))
 
 
-def test_received_pieces_do_not_outlive_a_restart() -> None:
+def test_partly_received_snapshot_must_not_be_resumed_after_a_restart() -> None:
     """A transfer starts over when the receiver restarts."""
     observer, a, _ = history()
     _, (first, second) = snapshot_at(a, 4)
@@ -159,7 +159,7 @@ def test_received_pieces_do_not_outlive_a_restart() -> None:
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
 
 
-def test_camunda_3573_no_older_snapshot_after_a_newer_one() -> None:
+def test_camunda_3573_older_snapshot_must_not_replace_a_newer_one() -> None:
     """It would leave a gap, whether on disk or in memory (camunda 3573)."""
     for last_index in (3, 4):
         observer, a, _ = history()
@@ -211,7 +211,7 @@ def test_snapshot_must_not_count_as_stable_before_it_is_saved() -> None:
         observer.observe(c)
 
 
-def test_the_commit_index_is_not_behind_the_snapshot() -> None:
+def test_commit_index_must_not_be_below_the_snapshot_index() -> None:
     """Every entry that a snapshot covers is committed."""
     observer, a, b = history()
     b.log.install(snapshot_at(a, 4)[0])
@@ -219,7 +219,7 @@ def test_the_commit_index_is_not_behind_the_snapshot() -> None:
         observer.observe(b)
 
 
-def test_no_snapshot_is_accepted_before_it_is_on_disk() -> None:
+def test_snapshot_must_be_on_disk_before_it_is_acknowledged() -> None:
     """The last response says that it is installed; earlier ones promise nothing."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
@@ -265,7 +265,7 @@ def test_restored_snapshot_must_be_on_disk_and_newer_than_the_state() -> None:
 
 
 @pytest.mark.parametrize("first", [4, 6])
-def test_no_entry_is_skipped_or_applied_twice_around_an_install(first: int) -> None:
+def test_snapshot_install_must_not_skip_or_reapply_entries(first: int) -> None:
     """After a restore, the next entry to apply is the one that follows the snapshot."""
     observer, a, b = history()
     snapshot, pieces = snapshot_at(a, 4)
@@ -284,7 +284,7 @@ def test_no_entry_is_skipped_or_applied_twice_around_an_install(first: int) -> N
         observer.handed_out(b, evolve(NOTHING, committed=(wrong,)))
 
 
-def test_a_server_starts_with_the_snapshot_on_its_disk() -> None:
+def test_restarted_server_must_use_the_snapshot_on_its_disk() -> None:
     """It may not start with another snapshot, or a log that reaches further back."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)

@@ -55,7 +55,7 @@ def append(
     assert core.handle(request) == AppendEntriesResponse(term, True)
 
 
-def test_nothing_needs_saving_after_a_start() -> None:
+def test_freshly_started_server_has_nothing_to_save() -> None:
     """The first Ready holds only the members."""
     core = server(log=(1, 1))
     ready = core.ready()
@@ -77,7 +77,7 @@ def test_a_bootstrapped_server_writes_its_first_entry() -> None:
     assert ready.committed == ()
 
 
-def test_nothing_is_written_twice() -> None:
+def test_saved_state_is_not_returned_for_saving_again() -> None:
     """Anything that ``advance`` has acknowledged is not handed out again."""
     core = server()
     append(core, 3, (1, 1), make(2, 3))
@@ -114,7 +114,7 @@ def test_only_one_save_runs_at_a_time() -> None:
     assert {call.request for call in second.calls} == {RequestVote(5, "a", 3, 3, True)}
 
 
-def test_calls_are_withheld_while_saving() -> None:
+def test_outgoing_rpcs_are_held_back_during_a_save() -> None:
     """A vote request refers to a log and a vote that must be on disk first."""
     core = server()
     for call in campaign(core):
@@ -144,7 +144,7 @@ def test_only_the_save_in_progress_can_be_acknowledged() -> None:
         core.advance(ready)
 
 
-def test_a_majority_without_the_leader_commits() -> None:
+def test_majority_of_followers_commits_an_entry_before_the_leader_saves() -> None:
     """The leader's disk may be the slowest; it applies the entry only then (10.2.1)."""
     core = server()
     probes = lead(core)
@@ -276,7 +276,7 @@ def test_follower_applies_committed_entries_only_after_saving_them() -> None:
     assert core.ready().committed == ()
 
 
-def test_saved_entries_are_handed_out_for_applying_during_another_save() -> None:
+def test_saved_entries_can_be_applied_while_another_save_is_running() -> None:
     core = server(log=(1, 1))
     append(core, 2, (2, 1), make(3, 2))
     core.ready()
@@ -305,7 +305,7 @@ def test_unsent_requests_are_dropped_when_the_campaign_ends() -> None:
     assert save(core).calls == ()
 
 
-def test_handling_something_other_than_a_request_is_an_error() -> None:
+def test_handle_raises_an_error_for_a_message_that_is_not_a_request() -> None:
     """By this point, anything from a peer is one of the four request types."""
     core = server()
     with pytest.raises(AssertionError):
@@ -313,7 +313,7 @@ def test_handling_something_other_than_a_request_is_an_error() -> None:
     assert not core.ready().must_save
 
 
-def test_has_ready_tells_whether_there_is_work() -> None:
+def test_has_ready_is_true_only_when_there_is_work_to_do() -> None:
     """:func:`tests.raft.one_server.take` also checks this on every call."""
     core = server()
     to_b, _ = lead(core)
@@ -344,7 +344,7 @@ def test_must_save_is_true_only_for_a_new_term_or_entry() -> None:
     assert not core.ready().must_save
 
 
-def test_a_piece_and_a_snapshot_must_be_saved() -> None:
+def test_must_save_is_true_for_a_snapshot_or_a_snapshot_piece() -> None:
     """Either one alone requires a save."""
     piece, snapshot = Piece(0, b"state"), snapshot_of([b"state"], 5, 1, Configuration())
     assert evolve(NOTHING, pieces=(piece,)).must_save

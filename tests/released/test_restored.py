@@ -71,14 +71,14 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Release
         node.kill()
 
 
-def test_indexes_keep_their_offset(released: Released) -> None:
+def test_log_indexes_continue_from_the_restored_offset(released: Released) -> None:
     released.start()
     last = released.expected["index"]
     assert last > 10**9
     assert last < released.ask("PUT", "/key/new", "1")["index"] < last + 100
 
 
-def test_each_user_gets_their_own_answer_to_a_retry(released: Released) -> None:
+def test_retries_return_the_original_response_for_each_user(released: Released) -> None:
     released.start()
     for user, path, token, answer in released.expected["retries"]:
         assert released.ask("PUT", path, "1", user, token) == answer

@@ -46,12 +46,12 @@ def kill_leader(nodes):
     return leader, *(node for node in nodes if node is not leader)
 
 
-def test_the_job_queue_passes_its_simulation(monkeypatch):
+def test_job_queue_example_loses_no_jobs_in_simulation(monkeypatch):
     monkeypatch.syspath_prepend(EXAMPLES)
     run_path(str(EXAMPLES / "test_job_queue.py"))["test_no_job_or_result_is_lost"]()
 
 
-def test_the_job_queue_finishes_the_jobs_of_a_killed_leader(processes):
+def test_job_queue_example_finishes_all_jobs_after_the_leader_is_killed(processes):
     jobs = [f"job{number}" for number in range(9)]
     nodes = [processes.prepare(name) for name in "abc"]
     for node in nodes:
@@ -76,7 +76,7 @@ def test_the_job_queue_finishes_the_jobs_of_a_killed_leader(processes):
     assert "working on" not in killed.log
 
 
-def test_bookings_survive_the_leader(processes):
+def test_bookings_example_keeps_its_data_after_the_leader_is_killed(processes):
     pytest.importorskip("fastapi")
     pytest.importorskip("uvicorn")
     nodes = [processes.prepare(name) for name in "abc"]
@@ -108,7 +108,7 @@ def test_bookings_survive_the_leader(processes):
     assert ask(ports[killed], "GET", "/seats/1B") == bob
 
 
-def test_keys_survive_the_leader(processes):
+def test_key_value_example_keeps_its_data_after_the_leader_is_killed(processes):
     program = EXAMPLES / "key_value.py"
     assert len(program.read_text("utf-8").splitlines()) < 100
     nodes = [processes.prepare(name) for name in "abc"]

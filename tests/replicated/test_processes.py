@@ -192,7 +192,7 @@ def restart(killed):
 
 
 @pytest.mark.parametrize("is_secure", [False, True], ids=["plain", "tls"])
-def test_calls_run_exactly_once_through_crashes(processes, request, is_secure):
+def test_calls_run_exactly_once_despite_crashes(processes, request, is_secure):
     settings = {"timeout": 1.5, "snapshot_threshold": 100, "snapshot_trailing": 10}
     if is_secure:
         request.getfixturevalue("speaking_tls")
@@ -244,18 +244,18 @@ def assert_stranger_is_refused(processes, refusal, **more):
     assert stranger.status()["last_log_index"] == 0
 
 
-def test_a_plain_node_cannot_join(processes):
+def test_key_value_node_cannot_join_a_replicated_object_cluster(processes):
     refusal = "it replicates Archive, but this node replicates only keys"
     assert_stranger_is_refused(processes, refusal)
 
 
-def test_a_released_node_cannot_join(processes, released):
+def test_node_from_an_earlier_release_cannot_join_the_cluster(processes, released):
     refusal = "stranger replicates only keys, but a replicates Archive"
     prefix = sys.executable, str(released)
     assert_stranger_is_refused(processes, refusal, prefix=prefix)
 
 
-def test_a_million_records_cause_no_election(processes):
+def test_replicating_a_million_records_does_not_trigger_an_election(processes):
     total, batch, step = 1_000_000, 10_000, 9_999
     settings = {"timeout": DEADLINE, "election_timeout": "1s", "snapshot_trailing": 1}
     members = start_members(processes, "abc", **settings)

@@ -31,18 +31,18 @@ def exactly_once(seeds):
     return simulate(Bank, program, seeds=seeds)
 
 
-def test_a_seed_repeats_its_history():
+def test_same_seed_produces_the_same_history():
     assert exactly_once([1]) == exactly_once([1])
 
 
 @pytest.mark.slow
-def test_each_call_runs_exactly_once_through_faults():
+def test_each_call_runs_exactly_once_despite_faults():
     events = exactly_once(range(30))
     assert all(events[kind] for kind in ("restored", "truncated", "unknown", "power"))
 
 
 @pytest.mark.slow
-def test_a_ledger_that_admits_repeated_batches_is_caught(monkeypatch):
+def test_simulation_detects_broken_batch_deduplication(monkeypatch):
     monkeypatch.setattr(Ledger, "latest_number", lambda *_: 0)
     with pytest.raises(AssertionError, match="ran twice"):
         exactly_once(range(30))
@@ -60,7 +60,7 @@ def test_a_ledger_that_admits_repeated_batches_is_caught(monkeypatch):
         ([], "no command ran"),
     ],
 )
-def test_a_mistake_is_found(calls, reason):
+def test_simulation_detects_each_kind_of_application_bug(calls, reason):
     async def program(member):
         for call in calls:
             await member.call(*call)
@@ -70,7 +70,7 @@ def test_a_mistake_is_found(calls, reason):
 
 
 @pytest.mark.slow
-def test_the_printed_seed_repeats_a_blind_retry_of_an_unknown_call():
+def test_printed_seed_reproduces_a_failure_caused_by_an_unsafe_retry():
     async def program(member):
         words = [str(member.random.random())]
         try:
@@ -90,7 +90,7 @@ def test_the_printed_seed_repeats_a_blind_retry_of_an_unknown_call():
 
 
 @pytest.mark.slow
-def test_the_manuals_simulation_passes():
+def test_simulation_example_in_the_docs_passes():
     jobs, simulation, _ = blocks(text_of("docs/embedding.rst"), "python")
     namespace = {"__name__": __name__}
     exec(jobs.partition("with Member")[0] + simulation, namespace)

@@ -34,7 +34,7 @@ from tests.servers import Group, member
         pytest.param("b/1", {"a": "", "c": "c/7"}, "b/1", id="it stands"),
     ],
 )
-def test_node_chooses_a_founder_from_the_promises_that_it_sees(
+def test_node_picks_the_bootstrap_node_based_on_its_peers_choices(
     mine: str, seen: dict[str, str], next_one: str
 ) -> None:
     """The node is b, and three nodes are expected."""
@@ -89,7 +89,7 @@ class FoundingTests(SynchronousTestCase):
             assert server.founder is None
         assert a.status().configuration.voter_ids == set("abc")
 
-    def test_promise_is_announced_only_once_it_is_on_disk(self) -> None:
+    def test_choice_of_bootstrap_node_is_saved_before_it_is_announced(self) -> None:
         """A restart does not change the promise."""
         a = self.group.servers["a"]
         self.group.disk("a").hold()
@@ -108,7 +108,7 @@ class FoundingTests(SynchronousTestCase):
         a = self.group.servers["a"]
         assert (a.founder, a.is_joining, a.cluster_id) == (promise, True, None)
 
-    def test_joining_and_stopped_servers_make_no_promise(self) -> None:
+    def test_joining_and_stopped_servers_do_not_choose_a_bootstrap_node(self) -> None:
         server = self.group.start("x")
         server.mark_joining()
         assert server.founder is None

@@ -38,7 +38,7 @@ class AloneTests(SynchronousTestCase):
         self.failureResultOf(answer, LeadershipLost)
         assert len(self.group.failures) == 1
 
-    def test_a_call_for_the_next_turn_can_ask_for_another_turn(self) -> None:
+    def test_callback_scheduled_from_another_callback_is_also_run(self) -> None:
         called = []
         self.group.turn()
         self.server.at_next_turn(
@@ -60,7 +60,7 @@ class AloneTests(SynchronousTestCase):
 
 
 @pytest.mark.parametrize("step", ["tick", "ready", "response_received", "call_failed"])
-def test_error_in_any_step_stops_the_server(
+def test_error_in_any_stage_of_the_driver_loop_stops_the_server(
     step: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The step was left half done, so the state in memory cannot be trusted."""

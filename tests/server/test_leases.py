@@ -142,7 +142,7 @@ class LeaseTests(SynchronousTestCase):
         self.group.ticks(10)
         assert not self.reads_at_once(self.a)
 
-    def test_follower_asks_an_older_leader_for_a_majority_read_instead(self) -> None:
+    def test_follower_falls_back_to_a_majority_read_with_an_older_leader(self) -> None:
         read = self.b.read_barrier(ReadConfirmation.LEASE)
         self.group.turn()
         self.successResultOf(read)
@@ -160,7 +160,7 @@ class LeaseTests(SynchronousTestCase):
 
 
 @pytest.mark.parametrize("drift", [-0.1, float("inf"), float("nan")])
-def test_negative_or_non_finite_drift_is_refused(drift: float) -> None:
+def test_negative_or_non_finite_clock_drift_is_rejected(drift: float) -> None:
     with pytest.raises(ValueError, match="drift"):
         LeasePolicy(drift)
 

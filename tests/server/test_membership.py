@@ -51,7 +51,7 @@ def nonvoter(server_id: str) -> Server:
 class WishTests(SynchronousTestCase):
     """Whether a configuration satisfies a requested change."""
 
-    def test_addition_is_done_when_suffrage_and_addresses_match(self) -> None:
+    def test_adding_a_server_completes_when_its_role_and_addresses_match(self) -> None:
         learner = evolve(member("d"), suffrage=Suffrage.LEARNER)
         for wanted, there, is_so in (
             (member("d"), member("d"), True),
@@ -67,7 +67,7 @@ class WishTests(SynchronousTestCase):
             configuration = Configuration((member("a"), there))
             assert Change("d", wanted).is_done(configuration) is is_so, (wanted, there)
 
-    def test_removal_is_done_when_the_server_is_not_a_member_of_any_kind(self) -> None:
+    def test_removal_completes_once_the_server_leaves_the_configuration(self) -> None:
         configuration = Configuration((member("a"), nonvoter("d")))
         assert not Change("d", None).is_done(configuration)
         assert Change("e", None).is_done(configuration)
@@ -114,7 +114,7 @@ class AddingTests(ChangesTestCase):
         self.done(self.a.add_server(wanted), 3)
         assert self.member("b") == wanted
 
-    def test_cancelling_while_the_old_address_is_probed_does_not_move_the_member(
+    def test_address_change_cancelled_during_the_probe_has_no_effect(
         self,
     ) -> None:
         self.group.network.block("a", "b")
@@ -146,7 +146,7 @@ class AddingTests(ChangesTestCase):
         self.failureResultOf(asked, MembershipConflict, UnreachableServer)
         assert self.a.status().configuration == before
 
-    def test_cancelling_while_the_new_server_is_probed_changes_nothing(self) -> None:
+    def test_adding_a_server_has_no_effect_if_cancelled_during_the_probe(self) -> None:
         self.group.start("d")
         self.group.disk("d").hold()
         added = self.a.add_server(member("d"))
@@ -232,7 +232,7 @@ class TransferTests(ChangesTestCase):
 class HandingOverTests(ChangesTestCase):
     """A leader that is about to stop hands its leadership over."""
 
-    def test_hand_over_finishes_when_another_server_leads(self) -> None:
+    def test_handover_completes_when_another_server_becomes_leader(self) -> None:
         """Nobody has to wait for an election timeout."""
         handed_over = self.a.hand_over(1.0)
         self.assertNoResult(handed_over)
@@ -241,13 +241,13 @@ class HandingOverTests(ChangesTestCase):
         assert self.group.has_leader()
         assert self.group.leader() is not self.a
 
-    def test_hand_over_does_nothing_on_a_server_that_is_not_the_leader(self) -> None:
+    def test_handover_does_nothing_on_a_server_that_is_not_the_leader(self) -> None:
         self.successResultOf(self.b.hand_over(1.0))
         assert self.a.status().role == "leader"
         self.a.stopService()
         assert self.successResultOf(self.a.hand_over(1.0)) is None
 
-    def test_hand_over_ends_at_its_time_limit(self) -> None:
+    def test_handover_gives_up_after_its_timeout(self) -> None:
         self.group.holds = lambda message: isinstance(message.request, TimeoutNow)
         handed_over = self.a.hand_over(0.2)
         self.group.ticks(7)
@@ -301,7 +301,7 @@ class AskingTests(ChangesTestCase):
             assert failure.value.leader == member("a")
         assert self.group.sent_by("c", LeaderRequest) == []
 
-    def test_forwarding_fails_without_another_server_as_leader(self) -> None:
+    def test_forwarding_fails_unless_another_server_is_the_leader(self) -> None:
         """The server knows no leader, is the leader itself, or has stopped."""
         request = ReadIndex(ReadConfirmation.NONE)
         self.failureResultOf(self.a.ask_leader(request, 5.0), LeaderUnreachable)

@@ -64,7 +64,7 @@ class OneServerTests(SynchronousTestCase):
         with pytest.raises(ValueError, match="already"):
             self.server.bootstrap(member("a"))
 
-    def test_stopping_waits_for_the_save(self) -> None:
+    def test_stopping_waits_for_the_save_in_progress(self) -> None:
         """Stopping answers waiting clients, and closes the storage after the save."""
         self.disk.hold()
         answer = self.server.propose(set_command("k", "v"))
@@ -101,7 +101,7 @@ class OneServerTests(SynchronousTestCase):
         self.assertNoResult(answer)
         self.disk.finish()
 
-    def test_leader_refuses_and_survives_a_rival_claim_to_its_term(self) -> None:
+    def test_leader_rejects_a_second_leader_in_its_term_and_keeps_running(self) -> None:
         term = self.server.status().term
         claim = AppendEntries(term, "b", 0, 0, (), 0)
         self.failureResultOf(self.server.handle(claim), ProtocolViolation)
@@ -109,7 +109,7 @@ class OneServerTests(SynchronousTestCase):
         self.group.turn()
         self.successResultOf(answer)
 
-    def test_before_turn_hook_can_add_proposals_to_the_turn(self) -> None:
+    def test_proposals_made_in_the_before_turn_hook_are_saved_immediately(self) -> None:
         proposed = []
         told = []
 
@@ -130,7 +130,7 @@ class OneServerTests(SynchronousTestCase):
         self.server.stopService()
         assert told[-1]
 
-    def test_collect_with_still_sets_the_before_turn_hook(self) -> None:
+    def test_collect_with_remains_an_alias_for_before_turn(self) -> None:
         """That was its name in version 0.1."""
         told: list[bool] = []
         self.server.collect_with(collect=told.append)
@@ -167,7 +167,7 @@ class JoiningTests(SynchronousTestCase):
         added = self.group.settled(self.a.add_server(member("b")))
         self.failureResultOf(added, UnreachableServer)
 
-    def test_joiner_saves_the_cluster_id_before_answering_hello(self) -> None:
+    def test_joining_server_saves_the_cluster_id_during_the_handshake(self) -> None:
         disk = self.group.disk("b")
         b = self.group.start("b")
         b.expect_cluster("one")
@@ -184,7 +184,7 @@ class JoiningTests(SynchronousTestCase):
         self.successResultOf(vote)
         assert b.cluster_id == "one"
 
-    def test_joiner_without_a_log_can_switch_to_another_cluster(self) -> None:
+    def test_joining_server_without_a_log_can_switch_to_another_cluster(self) -> None:
         b = self.group.start("b")
         b.expect_cluster("one")
         one = b.admit("one")

@@ -15,7 +15,9 @@ from tests.servers import Group, set_command
 class WaitersTests(SynchronousTestCase):
     """Callers wait, each with a key."""
 
-    def test_waiters_are_answered_by_key_and_in_order(self) -> None:
+    def test_only_waiters_with_matching_keys_are_resolved_in_arrival_order(
+        self,
+    ) -> None:
         """Waiters with other keys keep waiting."""
         waiting: Waiters[str, int] = Waiters()
         order: list[int] = []
@@ -43,7 +45,9 @@ class WaitersTests(SynchronousTestCase):
         self.successResultOf(first)
         self.failureResultOf(second, CancelledError)
 
-    def test_waiter_added_by_a_callback_waits_for_the_next_answer(self) -> None:
+    def test_waiter_added_by_a_callback_stays_pending_until_the_next_result(
+        self,
+    ) -> None:
         waiting: Waiters[str, int] = Waiters()
         late: list[Deferred[str]] = []
         waiting.add(1).addCallback(lambda _: late.append(waiting.add(1)))
@@ -83,7 +87,7 @@ class ServerTests(SynchronousTestCase):
     def value_at_b(self) -> str:
         return self.group.stores["b"].get("k").value
 
-    def test_follower_learns_of_a_commit_soon_or_at_once_for_a_read(self) -> None:
+    def test_read_on_a_follower_does_not_wait_for_the_commit_notification(self) -> None:
         self.write("new")
         assert self.value_at_b() == "old"
         self.group.tell()

@@ -79,7 +79,7 @@ def test_writes_do_not_wait_for_the_leaders_slow_disk(logged) -> None:
     assert logged().count("the disk of a is no longer slow") == 1
 
 
-def test_the_leader_names_a_followers_slow_disk() -> None:
+def test_leader_reports_which_follower_has_a_slow_disk() -> None:
     group = cluster()
     slow_down(group, "c", 0.3)
     keep_writing(group, 2)
@@ -89,7 +89,9 @@ def test_the_leader_names_a_followers_slow_disk() -> None:
 
 
 @pytest.mark.parametrize(("seconds", "expected"), [(0.15, []), (0.5, ["slow_disk"])])
-def test_large_saves_get_more_time(seconds: float, expected: list[str]) -> None:
+def test_slow_disk_threshold_is_higher_for_large_saves(
+    seconds: float, expected: list[str]
+) -> None:
     group = cluster()
     slow_down(group, "abc", seconds)
     for _ in range(4):
@@ -120,7 +122,7 @@ def test_a_server_whose_disk_hangs_refuses_snapshots() -> None:
     assert [error.type for error in errors] == [SnapshotImpossible] * 2
 
 
-def test_one_long_sync_does_not_move_leadership() -> None:
+def test_single_slow_sync_does_not_trigger_a_leadership_transfer() -> None:
     group = cluster()
     group.disk("a").hold()
     assert keep_writing(group, 4) < TICK
@@ -130,7 +132,9 @@ def test_one_long_sync_does_not_move_leadership() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0.6, 1.5, 3.0])
-def test_equally_slow_disks_do_not_move_leadership(seconds: float) -> None:
+def test_equally_slow_disks_do_not_trigger_a_leadership_transfer(
+    seconds: float,
+) -> None:
     group = cluster()
     slow_down(group, "abc", seconds)
     for number in range(120):
@@ -141,7 +145,7 @@ def test_equally_slow_disks_do_not_move_leadership(seconds: float) -> None:
     assert "writes are delayed" in status.slow[0].message
 
 
-def test_a_leader_whose_disk_hangs_hands_over(logged) -> None:
+def test_leader_with_a_hung_disk_transfers_leadership(logged) -> None:
     group = cluster()
     old = group.leader()
     group.disk("a").hold()
@@ -159,7 +163,7 @@ def test_a_leader_whose_disk_hangs_hands_over(logged) -> None:
     assert old.last_applied == new.last_applied
 
 
-def test_a_hung_leader_stays_if_the_others_are_not_a_majority() -> None:
+def test_leader_with_a_hung_disk_stays_if_the_others_lack_a_majority() -> None:
     """It can still serve reads, which no other server could."""
     group = cluster()
     group.kill("c")
@@ -173,7 +177,7 @@ def test_a_hung_leader_stays_if_the_others_are_not_a_majority() -> None:
     )
 
 
-def test_a_leader_hands_over_early_if_writes_wait_for_its_disk() -> None:
+def test_leader_transfers_leadership_early_if_its_disk_blocks_writes() -> None:
     group = cluster()
     old = group.leader()
     old.consensus.max_unsynced_bytes = 100
@@ -185,7 +189,7 @@ def test_a_leader_hands_over_early_if_writes_wait_for_its_disk() -> None:
     write(group)
 
 
-def test_a_leader_that_cannot_hand_over_steps_down(logged) -> None:
+def test_leader_with_a_hung_disk_steps_down_if_the_transfer_fails(logged) -> None:
     """Only b can store new entries: c needs old ones from the hung disk first."""
     group = cluster(timing=Timing(memory_entries=1))
     old = group.leader()
@@ -199,7 +203,7 @@ def test_a_leader_that_cannot_hand_over_steps_down(logged) -> None:
     write(group)
 
 
-def test_a_transfer_does_not_need_the_leaders_disk() -> None:
+def test_leadership_transfer_succeeds_while_the_leaders_disk_is_hung() -> None:
     group = cluster()
     group.disk("a").hold()
     write(group)
@@ -208,7 +212,7 @@ def test_a_transfer_does_not_need_the_leaders_disk() -> None:
     assert transferred.result == 3
 
 
-def test_a_snapshot_waits_until_the_log_on_disk_reaches_it() -> None:
+def test_snapshot_waits_until_its_entries_are_on_disk() -> None:
     group = cluster()
     group.disk("a").hold()
     write(group, "1")
@@ -254,7 +258,9 @@ def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     assert follower.staleness < 0.2
 
 
-def test_a_rolled_back_follower_is_reported_and_repaired(logged) -> None:
+def test_follower_that_lost_acknowledged_entries_is_reported_and_repaired(
+    logged,
+) -> None:
     group = cluster()
     leader = group.leader()
     group.kill("c")
@@ -281,7 +287,9 @@ def test_a_rolled_back_follower_is_reported_and_repaired(logged) -> None:
 
 @pytest.mark.parametrize("seconds", [0.6, 2.0, 4.0])
 @pytest.mark.parametrize("names", ["abc", "abcde"])
-def test_slow_disks_elect_a_leader(names: str, seconds: float) -> None:
+def test_leader_is_elected_even_if_all_disks_are_slow(
+    names: str, seconds: float
+) -> None:
     group = cluster(names)
     slow_down(group, names, seconds)
     group.kill("a")

@@ -55,7 +55,7 @@ def test_follower_catches_up_over_a_low_bandwidth_link() -> None:
     assert (slow_parts(leader), leader.status().failures_tolerated) == ([], 1)
 
 
-def test_a_snapshot_takes_few_round_trips() -> None:
+def test_snapshot_transfer_needs_only_a_few_round_trips() -> None:
     group = cluster(policy=SnapshotPolicy(trailing_entries=0), piece_bytes=1000)
     leader = group.leader()
     move_apart(group, 0.1)
@@ -81,7 +81,7 @@ def test_link_that_drops_large_packets_is_reported() -> None:
     assert (status.term, status.failures_tolerated) == (2, 0)
 
 
-def test_a_leader_whose_entries_reach_nobody_steps_down() -> None:
+def test_leader_steps_down_if_its_entries_reach_no_follower() -> None:
     group = cluster()
     old = group.leader()
     group.holds = lambda message: message.sender == "a" and is_large(message)
@@ -102,7 +102,7 @@ def test_follower_reports_a_leader_that_it_cannot_connect_to() -> None:
     assert slow_parts(group.servers["b"]) == [("one_way_link", "a")]
 
 
-def test_dead_leader_is_not_mistaken_for_a_firewall() -> None:
+def test_dead_leader_is_not_reported_as_a_firewall_problem() -> None:
     group = cluster(timing=Timing(election_timeout=400))
     group.kill("a")
     group.ticks(300)
@@ -111,7 +111,7 @@ def test_dead_leader_is_not_mistaken_for_a_firewall() -> None:
 
 
 @pytest.mark.parametrize(("ticks", "problems"), [(20, ["long_link"] * 2), (40, [])])
-def test_a_long_round_trip_needs_a_longer_timeout(
+def test_high_latency_is_reported_if_the_election_timeout_is_too_short(
     ticks: int, problems: list[str]
 ) -> None:
     group = cluster(timing=Timing(election_timeout=ticks))
@@ -132,7 +132,7 @@ def test_gap_between_batches_depends_on_the_round_trip_time(
     assert group.leader().batch_gap == pytest.approx(gap)
 
 
-def test_one_distant_follower_does_not_change_the_pace() -> None:
+def test_one_high_latency_follower_does_not_affect_batching() -> None:
     group = cluster()
     path = group.network.path("a", "c")
     path.fastest = path.slowest = 0.05
@@ -161,7 +161,7 @@ def test_overlapping_reads_take_no_extra_round_trips(
     assert seconds == pytest.approx([0.1 * round_trips] * 10, abs=0.005)
 
 
-def test_a_lease_does_not_grow_with_the_election_timeout() -> None:
+def test_lease_duration_does_not_grow_with_the_election_timeout() -> None:
     """A follower may have the default timeout, or be restarted with it."""
     group = cluster(timing=Timing(election_timeout=200))
     leader = group.leader()

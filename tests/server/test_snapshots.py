@@ -231,7 +231,7 @@ class OnDemandTests(AloneTestCase):
         assert self.successResultOf(first) is self.successResultOf(second)
         assert len(self.disk.compacted) == 1
 
-    def test_cancelling_affects_neither_the_snapshot_nor_other_clients(self) -> None:
+    def test_cancelling_one_snapshot_request_does_not_affect_the_others(self) -> None:
         self.write(3)
         first, second = self.a.take_snapshot(), self.a.take_snapshot()
         first.cancel()
@@ -481,7 +481,7 @@ class FollowerTests(BehindTestCase):
         assert offsets == sorted(set(offsets))
         assert self.group.failures == []
 
-    def test_no_piece_waits_for_a_heartbeat(self) -> None:
+    def test_snapshot_pieces_are_sent_without_waiting_for_a_heartbeat(self) -> None:
         """A transfer takes as long as disks and links do, and no longer."""
         self.leave_behind()
         self.disk.hold("read")
@@ -575,7 +575,9 @@ class OvertakenTests(BehindTestCase):
         self.write()
         assert self.take("c").last_index > snapshot.last_index
 
-    def test_own_snapshot_is_abandoned_at_any_stage_for_the_leaders(self) -> None:
+    def test_snapshot_from_the_leader_aborts_a_local_snapshot_at_any_stage(
+        self,
+    ) -> None:
         """The stages are before the first piece, between pieces, and at the end."""
         for pieces in (0, 2, 4):
             self.setUp()
@@ -658,7 +660,7 @@ class SlowFollowerTests(BehindTestCase):
         assert self.group.failures == ["the disk is gone"]
         self.failureResultOf(self.a.propose(b"x"), Stopped)
 
-    def test_reads_for_a_follower_are_ignored_after_a_stop(self) -> None:
+    def test_pending_disk_read_causes_no_error_after_the_server_stops(self) -> None:
         self.group.cut("c")
         self.write(30)
         disk = self.disk

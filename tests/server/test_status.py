@@ -214,7 +214,7 @@ class CountsTests(SynchronousTestCase):
             self.successResultOf(barrier)
         assert follower.backlog().reads == 0
 
-    def test_applied_entries_and_the_turns_that_apply_them_are_counted(self) -> None:
+    def test_metrics_count_applied_entries_and_apply_batches(self) -> None:
         before = self.server.counts.entries_applied
         times = sum(self.server.counts.apply.counts)
         for key in "abcde":

@@ -57,7 +57,7 @@ def test_a_late_tick_does_not_delay_the_next() -> None:
     assert ticked.ticks == at(1, 2.5, 3, 4)
 
 
-def test_missed_ticks_are_not_made_up_for() -> None:
+def test_ticks_missed_during_a_short_pause_are_skipped() -> None:
     """After a short pause of the process the ticks go on as usual, without extras."""
     ticked = Ticked()
     ticked.run(1.5)

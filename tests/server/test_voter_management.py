@@ -25,7 +25,7 @@ GONE = 10.0
 
 
 @pytest.mark.parametrize("seconds", [-1.0, 0.5, float("nan")])
-def test_too_short_a_dead_after_time_is_refused(seconds: float) -> None:
+def test_too_short_dead_after_setting_is_rejected(seconds: float) -> None:
     """A restart must not be mistaken for death. 0 means never."""
     with pytest.raises(ValueError, match=r"dead_after must be .*at least 1 second"):
         VotePolicy(dead_after=seconds)
@@ -80,7 +80,9 @@ class VoteTests(VoteCase):
             self.die(newcomer)
         assert self.a.counts.votes_taken == 4
 
-    def test_newcomer_gets_an_additional_vote_if_the_silent_voter_returns(self) -> None:
+    def test_new_server_becomes_an_extra_voter_if_the_missing_voter_returns(
+        self,
+    ) -> None:
         self.group.cut("c")
         self.seconds(0.6)
         joined = self.add("d")
@@ -94,7 +96,7 @@ class VoteTests(VoteCase):
         assert self.voters() == "abcd"
         assert not any(one.waits_for for one in self.a.status().members)
 
-    def test_dead_voter_out_of_four_loses_its_vote(self) -> None:
+    def test_dead_voter_in_a_four_voter_cluster_is_demoted(self) -> None:
         """The cluster can then tolerate another failure, and another after that."""
         self.successResultOf(self.joined("d"))
         assert self.a.status().failures_tolerated == 1
@@ -131,7 +133,7 @@ class VoteTests(VoteCase):
         assert self.a.status().term == term
         assert self.a.counts.votes_taken == 0
 
-    def test_long_silence_removes_a_member_without_a_vote_but_never_a_voter(
+    def test_long_unresponsive_member_is_removed_only_after_being_demoted(
         self,
     ) -> None:
         self.die("c")
@@ -175,7 +177,7 @@ class LogTests(VoteCase):
 class SwitchedOffTests(SynchronousTestCase):
     """Without a policy, as in programs that do not ask for one."""
 
-    def test_votes_are_never_moved_without_a_policy(self) -> None:
+    def test_voters_are_never_replaced_automatically_without_a_policy(self) -> None:
         """A newcomer gets a vote immediately, and a dead member keeps its vote."""
         group = Group()
         a = group.first("a")

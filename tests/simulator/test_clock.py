@@ -24,7 +24,7 @@ def test_events_run_in_time_order_with_ties_in_scheduling_order() -> None:
     assert (seen, world.now, world.events) == (["a", "b", "late", "c", "d"], 3.0, 5)
 
 
-def test_process_with_a_slow_clock_waits_longer_without_noticing() -> None:
+def test_timers_fire_late_in_a_process_with_a_slow_clock() -> None:
     world = World()
     world.run_until(10.0)
     process = Process("s1", rate=0.5)
@@ -72,7 +72,7 @@ def test_dead_process_receives_no_timers_or_messages() -> None:
     assert (seen, world.events) == ([], 0)
 
 
-def test_hook_is_called_only_after_events_of_a_process() -> None:
+def test_event_hook_is_called_only_for_events_that_belong_to_a_process() -> None:
     world, process = World(), Process("s1")
     told: list[Process] = []
     world.happened = told.append
@@ -82,7 +82,7 @@ def test_hook_is_called_only_after_events_of_a_process() -> None:
     assert told == [process]
 
 
-def test_delayed_call_behaves_like_twisteds() -> None:
+def test_simulated_delayed_call_behaves_like_twisted_delayed_call() -> None:
     """It can be cancelled, rescheduled and inspected, as with any reactor."""
     world, process = World(), Process("s1", rate=2.0)
     clock = ProcessClock(world, process)

@@ -37,7 +37,7 @@ def transcript(seed: int, path: Path, hash_seed: str) -> str:
 
 
 @pytest.mark.slow
-def test_hash_seeds_do_not_matter(tmp_path: Path) -> None:
+def test_history_does_not_depend_on_the_python_hash_seed(tmp_path: Path) -> None:
     """No ordering depends on set iteration or on memory addresses."""
     one = transcript(12, tmp_path / "one", "1")
     assert one.count("\n") > 100

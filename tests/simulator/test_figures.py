@@ -15,7 +15,7 @@ def test_figure_matches_the_output_of_its_command(figure: Figure) -> None:
     assert is_same, "python -m tests.simulator.figures draws it again; look at it"
 
 
-def test_every_image_is_a_known_figure_shown_on_the_page() -> None:
+def test_every_svg_image_is_a_known_figure_used_in_the_docs() -> None:
     paths = {path.name: path for path in (DOCS / "images").glob("*.svg")}
     assert set(paths) == {figure.path.name for figure in FIGURES}
     for name in paths:

@@ -16,7 +16,9 @@ from tests.simulator.test_page import content_of
 
 
 @pytest.mark.parametrize("number", range(1, COUNT + 1))
-def test_each_puzzle_breaks_its_rule_without_revealing_the_answer(number: int) -> None:
+def test_each_puzzle_shows_a_violation_without_revealing_the_answer(
+    number: int,
+) -> None:
     puzzle = content_of(make_puzzle(number))
     assert puzzle["answer"] == PUZZLES[number - 1].rule
     assert puzzle["choices"] == [one.rule for one in PUZZLES]

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.recording import Recording
 
 
-def test_each_answer_is_recorded_with_its_request(recording: Recording) -> None:
+def test_each_response_is_recorded_with_its_request(recording: Recording) -> None:
     """It comes later, from the request's recipient. Some messages are lost."""
     answered = 0
     for message in recording.messages:

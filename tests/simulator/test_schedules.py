@@ -37,7 +37,7 @@ def test_cluster_stays_correct_under_random_faults(number: int) -> None:
     Schedule(SEED + number, check=must_be_linearizable).run()
 
 
-def test_founder_that_lost_its_unsaved_first_entry_can_start_over() -> None:
+def test_bootstrap_is_retried_if_the_first_entry_was_never_saved() -> None:
     """Here its disk hangs, and it comes back at another address."""
     schedule = Schedule(1712)
     schedule.run()
@@ -93,7 +93,7 @@ def test_each_fault_and_action_occurs_and_has_an_effect(only: str, what: str) ->
     raise AssertionError(f"{what} was not seen")
 
 
-def test_many_clients_cause_every_kind_of_write_to_be_batched() -> None:
+def test_every_kind_of_write_is_batched_under_heavy_client_load() -> None:
     missing = {f"batched {kind}" for kind in ("set", "delete", "transaction", "retry")}
     missing.add("skipped in a batch")
     for seed in range(20 * TRIES):

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 
-def test_busiest_period_is_shown_by_default(recording: Recording) -> None:
+def test_most_eventful_time_range_is_shown_by_default(recording: Recording) -> None:
     """Here, that is when the leader is killed and another one is elected."""
     first, last = part_of(recording, None, None)
     assert first < 2.0 < last < first + 2.6
@@ -24,7 +24,7 @@ def test_busiest_period_is_shown_by_default(recording: Recording) -> None:
     assert "leads term 3" in told[-1]
 
 
-def test_shown_period_leads_up_to_the_violation(recording: Recording) -> None:
+def test_displayed_time_range_leads_up_to_the_violation(recording: Recording) -> None:
     """The violation is the last sentence."""
     failed = copy(recording)
     failed.violation, failed.violated = ValueError("two leaders"), 4.0
@@ -33,7 +33,7 @@ def test_shown_period_leads_up_to_the_violation(recording: Recording) -> None:
     assert texts[-1] == "violated: two leaders"
 
 
-def test_requested_period_is_clamped_to_the_recording(recording: Recording) -> None:
+def test_requested_time_range_is_clamped_to_the_recording(recording: Recording) -> None:
     """It lasts one second if only one end is given."""
     end = recording.schedule.world.now
     assert part_of(recording, 1.0, 1.5) == (1.0, 1.5)

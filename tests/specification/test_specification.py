@@ -64,7 +64,7 @@ PLANTED = (
 
 @needs_tlc
 @pytest.mark.slow
-def test_random_schedules_are_allowed() -> None:
+def test_random_simulator_traces_conform_to_the_specification() -> None:
     """Whatever the servers of twenty schedules do, the specification allows it."""
     traces = [record(seed) for seed in range(SEED, SEED + 20)]
     for trace, refused in zip(traces, ended(traces), strict=True):
@@ -73,7 +73,7 @@ def test_random_schedules_are_allowed() -> None:
 
 @needs_tlc
 @pytest.mark.slow
-def test_a_wrong_step_is_refused_and_explained() -> None:
+def test_invalid_trace_step_is_rejected_with_an_explanation() -> None:
     """The explanation names the wrong response, and what was allowed instead."""
     trace = record(1, seconds=2.0)
     number, vote = next(
@@ -93,7 +93,7 @@ def test_a_wrong_step_is_refused_and_explained() -> None:
 
 @needs_tlc
 @pytest.mark.slow
-def test_some_planted_bugs_are_refused() -> None:
+def test_specification_rejects_traces_with_injected_bugs() -> None:
     """Three bugs with short schedules, from the table in the documentation."""
     names = {mutant.name: mutant for mutant in MUTANTS}
     table = {one.name: one.seed for one in read_refused()}

@@ -61,7 +61,7 @@ def connection_of(database: Database) -> sqlite3.Connection:
 class TestTransactions:
     """How much is written, and in how many steps."""
 
-    def test_entries_and_votes_take_one_fully_synced_statement_each(
+    def test_saving_entries_or_a_vote_uses_one_synced_sql_statement(
         self, database: Database, directory: Path
     ) -> None:
         """

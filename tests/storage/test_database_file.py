@@ -51,7 +51,7 @@ class TestMaking:
         database.close()
 
     @POSIX
-    def test_directories_are_synced(
+    def test_creating_a_database_syncs_its_directory_and_parents(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """

@@ -73,7 +73,7 @@ def give_up(generations: Generations) -> None:
     ],
     ids=["taken anew", "replaced", "received anew", "installed", "superseded", "wrong"],
 )
-def test_only_dropped_generations_become_garbage(
+def test_only_abandoned_or_superseded_snapshots_are_marked_for_deletion(
     generations: Generations,
     change: Callable[[Generations], object],
     garbage: list[int],

@@ -69,7 +69,9 @@ def test_reserve_is_released_when_the_disk_fills_and_later_reclaimed(
     assert (kept.size, kept.problem) == (64 * MB, None)
 
 
-def test_free_pages_end_a_full_disk_even_if_the_margin_is_gone(disk: FakeDisk) -> None:
+def test_disk_is_not_reported_full_if_the_database_has_reusable_pages(
+    disk: FakeDisk,
+) -> None:
     disk.file.touch()
     kept = Reserve(disk.file)
     disk.others = 799
@@ -79,7 +81,7 @@ def test_free_pages_end_a_full_disk_even_if_the_margin_is_gone(disk: FakeDisk) -
     assert kept.poll(lambda: DatabaseSpace(reusable=700 * MB, wal=MB)) is not None
 
 
-def test_a_file_without_blocks_is_not_a_reserve(
+def test_sparse_file_does_not_count_as_reserved_space(
     disk: FakeDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That is what ``fallocate`` makes on ZFS, and what 0.3.0 has left there."""
@@ -125,7 +127,7 @@ def test_disk_is_not_reported_full_if_there_never_was_a_reserve(
     assert os.strerror(errno.EOPNOTSUPP) in kept.problem
 
 
-def test_the_log_says_once_that_there_is_no_reserve() -> None:
+def test_failure_to_reserve_disk_space_is_logged_once() -> None:
     clock = Clock()
     storage = SimpleNamespace(
         reserve=None, reserve_problem="of ZFS", check_free_space=lambda: succeed(None)

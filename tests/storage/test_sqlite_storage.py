@@ -283,14 +283,16 @@ class TestThread:
             busy.ask("long", 4.0)
         assert busy.finish() == ["long", "idle", "idle"] * 2 + ["long", "idle"]
 
-    def test_normal_jobs_get_as_much_time_as_long_urgent_jobs(self, busy: Busy) -> None:
+    def test_long_urgent_jobs_share_time_equally_with_normal_jobs(
+        self, busy: Busy
+    ) -> None:
         for _ in range(4):
             busy.ask("URGENT", 2.0)
             busy.ask("other", 1.0)
         done = busy.finish()
         assert done == [*["URGENT", "other", "other"] * 2, "URGENT", "URGENT"]
 
-    def test_closing_job_runs_after_all_others(self, busy: Busy) -> None:
+    def test_close_runs_after_all_other_queued_jobs(self, busy: Busy) -> None:
         busy.ask("LONG", 5.0)
         busy.ask("other")
         busy.ask("SAVE")

@@ -67,7 +67,7 @@ class TestLog:
             *commands(first_index, 2, term=2),
         )
 
-    def test_entries_that_leave_a_gap_are_refused_without_harm(
+    def test_entries_that_leave_a_gap_are_rejected_and_change_nothing(
         self, disk: Disk
     ) -> None:
         disk.save(commands(1, 3))
@@ -178,7 +178,7 @@ class TestTaking:
         ],
         ids=["size", "digest", "part", "term", "ahead", "none", "older", "same"],
     )
-    def test_mismatched_snapshot_is_refused_without_harm(
+    def test_mismatched_snapshot_is_rejected_and_changes_nothing(
         self, disk: Disk, wrong: Snapshot
     ) -> None:
         """

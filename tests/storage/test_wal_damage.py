@@ -221,7 +221,7 @@ class TestRoom:
 
     GROWTH = 40 * FRAME
 
-    def test_file_is_extended_only_when_little_space_is_left(
+    def test_wal_file_is_extended_only_when_it_is_nearly_full(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """Extending the file loses nothing that was written."""
@@ -241,7 +241,7 @@ class TestRoom:
         }
         assert reload(image) == stored
 
-    def test_file_is_not_extended_when_sqlite_rewinds_it(
+    def test_wal_file_is_not_extended_when_sqlite_rewinds_it(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(database_file, "_WAL_GROWTH", self.GROWTH)
@@ -347,7 +347,9 @@ class TestDamage:
         database.close()
 
     @pytest.mark.skipif(os.name == "nt", reason="Windows opens no directory")
-    def test_unreadable_write_ahead_log_gets_its_own_error(self, crash: Crash) -> None:
+    def test_unreadable_write_ahead_log_raises_a_distinct_error(
+        self, crash: Crash
+    ) -> None:
         (crash.directory / WAL).unlink()
         (crash.directory / WAL).mkdir()
         with pytest.raises(StorageError, match="cannot be opened"):

@@ -34,7 +34,7 @@ def check_mark(directory: Path) -> tuple[int, int]:
     return synced.salts
 
 
-def test_mark_refers_to_the_last_frame(tmp_path: Path) -> None:
+def test_sync_marker_points_to_the_last_wal_frame(tmp_path: Path) -> None:
     """It does so for transactions of any size, and even after the log is rewound."""
     database = Database(tmp_path, NODE)
     database.open()
@@ -47,7 +47,7 @@ def test_mark_refers_to_the_last_frame(tmp_path: Path) -> None:
     database.close()
 
 
-def test_mark_is_correct_for_a_frame_that_ends_beyond_the_mapped_region(
+def test_sync_marker_is_correct_for_a_frame_beyond_the_mapped_region(
     tmp_path: Path,
 ) -> None:
     """The mark holds the checksum of the whole page, wherever a transaction ends."""
