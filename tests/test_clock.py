@@ -18,7 +18,9 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_timers_switch_to_the_monotonic_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scheduled_timers_keep_their_delay_on_switching_to_monotonic_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Timers that were already scheduled keep their delay."""
     reactor = SelectReactor()
     reactor.seconds = lambda: 1_000_000.0
@@ -51,7 +53,7 @@ class WithinTests(SynchronousTestCase):
         """No timer is left behind, however the waiting has ended."""
         assert self.clock.getDelayedCalls() == []
 
-    def test_result_before_the_timeout_is_passed_on(self) -> None:
+    def test_with_timeout_returns_a_result_that_arrives_in_time(self) -> None:
         """So is a result that was already available."""
         self.clock.advance(9.9)
         self.assertNoResult(self.outcome)
@@ -60,23 +62,23 @@ class WithinTests(SynchronousTestCase):
         outcome = with_timeout(self.clock, 10, succeed("result"), lambda: "too late")
         assert self.successResultOf(outcome) == "result"
 
-    def test_error_before_the_timeout_is_passed_on(self) -> None:
+    def test_with_timeout_propagates_an_error_that_arrives_in_time(self) -> None:
         self.pending.errback(ZeroDivisionError())
         self.failureResultOf(self.outcome, ZeroDivisionError)
 
-    def test_timeout_cancels_the_work_and_returns_the_fallback(self) -> None:
+    def test_with_timeout_cancels_the_operation_and_returns_the_fallback(self) -> None:
         self.clock.advance(10)
         assert self.successResultOf(self.outcome) == "too late"
         assert self.cancelled == [self.pending]
 
-    def test_timeout_fallback_can_be_a_failure(self) -> None:
+    def test_with_timeout_fails_if_the_fallback_returns_a_failure(self) -> None:
         self.pending.callback(None)
         late = Failure(ZeroDivisionError())
         outcome = with_timeout(self.clock, 0, Deferred(), lambda: late)
         self.clock.advance(0)
         assert self.failureResultOf(outcome) is late
 
-    def test_cancelling_always_fails_with_cancelled_error(self) -> None:
+    def test_cancelling_with_timeout_always_raises_cancelled_error(self) -> None:
         """It does not matter how the work reacts to being cancelled."""
         for end in (lambda it: it.errback(ZeroDivisionError()), lambda it: None):
             outcome = with_timeout(self.clock, None, Deferred(end), lambda: "too late")
@@ -109,7 +111,7 @@ class DeadlineTests(SynchronousTestCase):
         self.clock.advance(10)
         assert self.clock.getDelayedCalls() == []
 
-    def test_queue_passes_on_a_result_before_the_timeout(self) -> None:
+    def test_deadline_queue_returns_a_result_that_arrives_in_time(self) -> None:
         outcome = self.wait(self.pending)
         self.clock.advance(9.9)
         self.assertNoResult(outcome)
@@ -117,31 +119,31 @@ class DeadlineTests(SynchronousTestCase):
         assert self.successResultOf(outcome) == "result"
         self.assert_quiet()
 
-    def test_available_result_is_returned_immediately(self) -> None:
+    def test_deadline_queue_returns_an_available_result_immediately(self) -> None:
         assert self.successResultOf(self.wait(succeed("result"))) == "result"
         self.assert_quiet()
 
-    def test_queue_passes_on_a_failure_before_the_timeout(self) -> None:
+    def test_deadline_queue_propagates_a_failure_that_arrives_in_time(self) -> None:
         outcome = self.wait(self.pending)
         self.pending.errback(ZeroDivisionError())
         self.failureResultOf(outcome, ZeroDivisionError)
         self.assert_quiet()
 
-    def test_timeout_cancels_the_work_and_fails_the_waiter(self) -> None:
+    def test_expired_deadline_cancels_the_operation_and_fails_the_waiter(self) -> None:
         outcome = self.wait(self.pending)
         self.clock.advance(10)
         self.failureResultOf(outcome, TooLate)
         assert self.cancelled == [self.pending]
         self.assert_quiet()
 
-    def test_cancelling_the_waiter_cancels_the_work(self) -> None:
+    def test_cancelling_the_waiter_cancels_the_underlying_operation(self) -> None:
         outcome = self.wait(self.pending)
         outcome.cancel()
         self.failureResultOf(outcome, CancelledError)
         assert self.cancelled == [self.pending]
         self.assert_quiet()
 
-    def test_failure_of_abandoned_work_is_logged(self) -> None:
+    def test_error_from_a_cancelled_operation_is_logged(self) -> None:
         """Other outcomes of abandoned work are not logged."""
         stubborn: Deferred = Deferred(lambda it: it.errback(ZeroDivisionError()))
         outcome = self.wait(stubborn)
@@ -162,7 +164,7 @@ class DeadlineTests(SynchronousTestCase):
             self.clock.advance(1)
         return outcomes
 
-    def test_each_waiter_has_its_own_deadline_on_one_timer(self) -> None:
+    def test_waiters_with_different_deadlines_share_one_timer(self) -> None:
         outcomes = self.start(5)
         for late, _ in enumerate(outcomes):
             assert [one.called for one in outcomes] == [
@@ -174,7 +176,7 @@ class DeadlineTests(SynchronousTestCase):
             self.failureResultOf(outcome, TooLate)
         self.assert_quiet()
 
-    def test_cancelling_the_first_waiter_keeps_later_deadlines(self) -> None:
+    def test_cancelling_the_first_waiter_does_not_affect_later_deadlines(self) -> None:
         first, second = self.start(2)
         first.cancel()
         self.failureResultOf(first, CancelledError)
@@ -184,7 +186,7 @@ class DeadlineTests(SynchronousTestCase):
         self.failureResultOf(second, TooLate)
         self.assert_quiet()
 
-    def test_waiter_added_during_a_timeout_gets_the_full_time(self) -> None:
+    def test_waiter_added_from_a_timeout_callback_gets_the_full_timeout(self) -> None:
         again: list[Deferred] = []
         first, second = self.start(2)
         first.addErrback(lambda _: again.append(self.wait(self.pending)))

@@ -23,7 +23,9 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     "client", ["http.client", "blocking", "asyncio", "Twisted", "aetcd"]
 )
-def test_only_successful_calls_give_figures(tmp_path: Path, client: str) -> None:
+def test_client_benchmark_reports_figures_only_if_its_calls_succeed(
+    tmp_path: Path, client: str
+) -> None:
     system = SYSTEMS["etcd" if client == "aetcd" else "hraftd"]
     if system.why_missing() or (client == "aetcd" and aetcd_version() is None):
         pytest.skip("needs etcd and aetcd")

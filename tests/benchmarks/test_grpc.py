@@ -92,7 +92,7 @@ def test_only_requests_that_take_effect_count_as_successful(tmp_path: Path) -> N
 
 @pytest.mark.slow
 @needs_grpc
-def test_a_closed_port_is_an_error() -> None:
+def test_grpc_load_fails_if_the_connection_is_refused() -> None:
     with closing(socket.socket()) as deaf:
         deaf.bind(("127.0.0.1", 0))
         with pytest.raises(ValueError, match=r"unable to connect.* connection refused"):

@@ -44,7 +44,7 @@ def complete_run() -> Results:
     return run
 
 
-def test_failed_calls_are_not_counted_as_answered() -> None:
+def test_failed_calls_count_as_errors_and_not_towards_the_rate() -> None:
     numbers = count()
 
     def call() -> None:
@@ -57,7 +57,7 @@ def test_failed_calls_are_not_counted_as_answered() -> None:
     assert figures["rate"] <= figures["calls"] / 0.1
 
 
-def test_targets_are_judged_by_ratios_within_rounds() -> None:
+def test_library_targets_are_checked_against_per_round_ratios() -> None:
     rates = {"hraftd": (600, 1800), "pysyncobj": (100, 200), TUNED: (1200, 1800)}
     run = results(
         *(
@@ -73,7 +73,7 @@ def test_targets_are_judged_by_ratios_within_rounds() -> None:
     ]
 
 
-def test_only_a_complete_run_is_published(
+def test_publishing_refuses_a_failed_or_incomplete_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(command_line, "_DOCS", tmp_path)
@@ -102,7 +102,9 @@ def test_only_a_complete_run_is_published(
 
 
 @pytest.mark.slow
-def test_contenders_take_turns_and_every_call_succeeds(tmp_path: Path) -> None:
+def test_libraries_are_measured_in_alternating_order_without_errors(
+    tmp_path: Path,
+) -> None:
     pytest.importorskip("pysyncobj")
     systems = [SYSTEMS["hraftd"], SYSTEMS["pysyncobj"]]
     trial = Trial(1, tmp_path, rounds=2)
@@ -115,7 +117,7 @@ def test_contenders_take_turns_and_every_call_succeeds(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_lost_or_repeated_call_is_noticed(tmp_path: Path) -> None:
+def test_counter_verification_detects_a_lost_or_duplicated_call(tmp_path: Path) -> None:
     with CounterCluster(tmp_path) as cluster:
         cluster.start(3)
         calls = cluster.call(cluster.until_led(), callers=4, seconds=0.2)["calls"]

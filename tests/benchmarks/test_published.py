@@ -26,16 +26,18 @@ def saved() -> Results:
     return Results(json.loads((DOCS / "results.json").read_text("utf-8")))
 
 
-def test_the_saved_run_is_complete(saved: Results) -> None:
+def test_published_results_include_every_measurement_and_no_problems(
+    saved: Results,
+) -> None:
     assert saved.record["problems"] == []
     for group in PUBLISHED.values():
         for measurement in group:
             assert saved.contenders(measurement.name), measurement.name
 
 
-def test_the_tables_are_up_to_date(saved: Results) -> None:
+def test_published_tables_match_the_saved_results(saved: Results) -> None:
     assert (DOCS / "figures.rst").read_text("utf-8") == as_rst(saved), HINT
 
 
-def test_the_readme_is_up_to_date(saved: Results) -> None:
+def test_readme_headline_matches_the_saved_results(saved: Results) -> None:
     assert headline(saved) in (ROOT / "README.rst").read_text("utf-8"), HINT

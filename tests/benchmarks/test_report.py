@@ -63,7 +63,7 @@ def everything() -> Results:
     )
 
 
-def test_ratios_are_taken_within_a_round() -> None:
+def test_ratios_compare_results_from_the_same_round() -> None:
     """A round that is slow for both changes nothing; an incomplete one is ignored."""
     rounds = [(9000, 3000), (900, 300), (4000, 2000), (10, 0)]
     found = results(
@@ -95,7 +95,7 @@ def test_verdict_names_the_winner_or_says_if_the_target_is_met(
     assert table.rows[1][-1] == verdict
 
 
-def test_a_client_meets_its_target_by_using_less_processor_time() -> None:
+def test_client_target_is_met_only_if_cpu_time_is_within_the_limit() -> None:
     times = {REFERENCE: 100.0, "blocking": 101.0, "asyncio": 140.0, "aetcd": 50.0}
     [table] = tables(
         results(*(turn("client-get", name, cpu_us=us) for name, us in times.items()))
@@ -122,7 +122,7 @@ def test_numbers_are_rounded_and_formatted_for_display(value: float, text: str) 
     assert number(value) == text
 
 
-def test_problems_are_reported() -> None:
+def test_report_lists_errors_elections_and_skipped_systems() -> None:
     found = results(
         turn("post", "hraftd", 1, rate=1.0, errors=5),
         turn("post", "hraftd", 2, rate=1.0, errors=7),
@@ -175,7 +175,7 @@ def test_only_the_headline_of_the_readme_is_replaced(tmp_path: Path) -> None:
     assert readme.read_text() == f"Before.\n\n{headline(everything())}\n\nAfter.\n"
 
 
-def test_the_same_figures_give_the_same_files(tmp_path: Path) -> None:
+def test_report_files_are_identical_for_identical_results(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib", reason='pip install ".[bench]"')
     written = []
     for _ in range(2):

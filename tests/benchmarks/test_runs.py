@@ -59,7 +59,7 @@ class Flaky(Measurement):
         raise TimeoutError("no leader")
 
 
-def test_a_failure_is_recorded_and_the_run_continues(tmp_path: Path) -> None:
+def test_failed_measurement_is_recorded_and_the_run_continues(tmp_path: Path) -> None:
     plan = Plan(
         (Flaky("x", "", ("a", "b")), Flaky("y", "", ("b",))),
         (Present("a"), Present("b")),
@@ -109,7 +109,7 @@ def planned(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> dict[str, list[
     return found
 
 
-def test_a_full_run_uses_the_other_checkout_only_for_regression_targets(
+def test_full_run_measures_the_baseline_checkout_only_for_regressions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     found = planned(monkeypatch, "--beside", str(ROOT))
@@ -118,7 +118,7 @@ def test_a_full_run_uses_the_other_checkout_only_for_regression_targets(
     assert compared == ["post", "get", "single-client"]
 
 
-def test_other_checkout_is_included_in_every_named_measurement(
+def test_baseline_checkout_is_included_in_explicitly_named_measurements(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     options = ("--systems", "hraftd", "--beside", str(ROOT))
@@ -178,7 +178,7 @@ def is_alive(pid: int) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_interrupted_run_leaves_no_servers_behind(tmp_path: Path, number: int) -> None:
+def test_interrupted_run_stops_all_its_servers(tmp_path: Path, number: int) -> None:
     """Their data is removed too, unless the run is killed with SIGKILL."""
     process = subprocess.Popen(
         [
@@ -210,7 +210,7 @@ def test_interrupted_run_leaves_no_servers_behind(tmp_path: Path, number: int) -
         assert list(tmp_path.glob("hraftd-bench-*")) == []
 
 
-def test_signal_while_a_server_starts_still_ends_the_run(tmp_path: Path) -> None:
+def test_sigterm_during_server_startup_ends_the_benchmark_run(tmp_path: Path) -> None:
     """It does so even where Python ignores exceptions."""
     code = f"""
 import os, signal, sys

@@ -35,7 +35,7 @@ def test_the_schedule_is_repeatable_and_has_the_requested_rate() -> None:
     assert schedule[-1] < 4
 
 
-def test_failed_requests_count_as_the_slowest() -> None:
+def test_percentiles_treat_failed_requests_as_infinitely_slow() -> None:
     samples = [Sample(0, latency) for latency in (FAILED, FAILED, *range(1, 99))]
     assert percentile(samples, 50) == 50
     assert percentile(samples, 98) == 98
@@ -64,7 +64,7 @@ def test_an_unlimited_link_delays_data_by_half_a_round_trip() -> None:
     assert list(Shaper().schedule(Link(500), data, 7)) == [(7.25, data)]
 
 
-def test_a_limited_link_queues_data_and_saves_no_credit_while_idle() -> None:
+def test_bandwidth_limited_link_queues_data_and_allows_no_bursts() -> None:
     shaper, link = Shaper(), Link(500, mbit_per_second=1)
     one_second = bytes(range(250)) * 500
 
@@ -80,7 +80,7 @@ def test_a_limited_link_queues_data_and_saves_no_credit_while_idle() -> None:
     assert last_delivery(one_second, 10) == pytest.approx(11.25)
 
 
-def test_an_exceeded_limit_is_stored_as_valid_json(tmp_path: Path) -> None:
+def test_infinite_outage_is_stored_in_json_as_never(tmp_path: Path) -> None:
     class Endless(Scenario):
         def run(self, system: System, trial: Trial) -> dict[str, float]:
             return {"outage_s": math.inf, "elections": 2}
@@ -89,7 +89,7 @@ def test_an_exceeded_limit_is_stored_as_valid_json(tmp_path: Path) -> None:
     assert json.dumps(only.figures) == '{"outage_s": "never", "elections": 2}'
 
 
-def test_each_system_has_a_column() -> None:
+def test_scenario_table_has_one_column_per_system() -> None:
     found = results(
         turn("disk-hung", "hraftd", outage_s="never"),
         turn("disk-hung", "etcd", 1, outage_s=1.5),
@@ -101,6 +101,6 @@ def test_each_system_has_a_column() -> None:
     assert list(row[2:]) == ["never", "2.50 (1.50 to never)"]
 
 
-def test_every_failover_of_a_round_counts() -> None:
+def test_failover_summary_includes_every_sample_of_a_round() -> None:
     [table] = tables(results(turn("failover", "hraftd", failover_s=[0.5, 0.9, 0.7])))
     assert table.rows[1][2] == "0.70 (0.50 to 0.90)"

@@ -92,7 +92,7 @@ def split(data: bytes) -> tuple[list[str], bytes]:
 
 @pytest.mark.parametrize("count", [1, 100])
 @pytest.mark.parametrize("name", ["hraftd", "etcd", "pysyncobj"])
-def test_request_body_has_the_right_length_keys_and_value(
+def test_write_request_has_the_expected_content_length_keys_and_values(
     name: str, count: int
 ) -> None:
     """The body is JSON, in the form that each system expects."""
@@ -187,7 +187,7 @@ def recorder() -> Iterator[Recorder]:
 
 
 @needs_wrk
-def test_all_keys_are_used_and_errors_are_counted(recorder: Recorder) -> None:
+def test_wrk_requests_every_key_and_counts_error_responses(recorder: Recorder) -> None:
     request = Request("POST", "/txn", item=f'["{KEY}", "{KEY}"]')
     result = run_wrk(recorder.port, request, one_client(Keys(10)))
     sent = recorder.requests
@@ -201,7 +201,9 @@ def test_all_keys_are_used_and_errors_are_counted(recorder: Recorder) -> None:
 
 
 @needs_wrk
-def test_a_response_without_the_expected_content_is_bad(recorder: Recorder) -> None:
+def test_response_without_the_expected_content_counts_as_failed(
+    recorder: Recorder,
+) -> None:
     request = Request("GET", f"/?prefix={PREFIX}", expected="item", expected_count=2)
     result = run_wrk(recorder.port, request, one_client(Keys(10, first=120)))
     assert result.good > 0
@@ -211,7 +213,7 @@ def test_a_response_without_the_expected_content_is_bad(recorder: Recorder) -> N
 
 @pytest.mark.slow
 @needs_wrk
-def test_idempotency_keys_are_fresh_in_every_run(recorder: Recorder) -> None:
+def test_idempotency_keys_are_unique_across_runs(recorder: Recorder) -> None:
     request = Request("DELETE", f"/{KEY}", headers=(f"Idempotency-Key: {TOKEN}",))
     for _ in range(2):
         run_wrk(recorder.port, request, one_client(Keys(1)))
@@ -222,7 +224,7 @@ def test_idempotency_keys_are_fresh_in_every_run(recorder: Recorder) -> None:
 
 @pytest.mark.slow
 @needs_wrk
-def test_handshakes_are_not_measured() -> None:
+def test_tls_warm_up_requests_are_excluded_from_the_measurement() -> None:
     """With TLS, the requests of an extra first second are counted separately."""
     authority, key = new_authority()
     pem = new_certificate(authority, key, ["localhost"]).pem

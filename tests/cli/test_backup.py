@@ -188,7 +188,7 @@ def test_restoring_an_invalid_backup_fails_and_keeps_all_keys(
     ],
     ids=["empty", "gzip", "crlf", "bom", "utf16", "json"],
 )
-def test_mangled_backup_is_diagnosed_before_the_confirmation_prompt(
+def test_corrupt_backup_is_reported_before_the_confirmation_prompt(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     change: Callable[[bytes], bytes],

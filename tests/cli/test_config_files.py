@@ -70,7 +70,7 @@ def test_export_is_sorted_with_one_key_per_line(shell: Shell) -> None:
     assert shell.run("export").status == USAGE
 
 
-def test_import_reads_an_export_back_exactly(shell: Shell) -> None:
+def test_export_and_import_round_trip_exactly(shell: Shell) -> None:
     names = [
         "",
         "/",
@@ -94,7 +94,7 @@ def test_import_reads_an_export_back_exactly(shell: Shell) -> None:
     }
 
 
-def test_import_writes_only_what_differs(shell: Shell) -> None:
+def test_import_writes_only_the_keys_that_changed(shell: Shell) -> None:
     load(shell, {"app": {"same": 1, "changed": 1, "extra": 1}, "apple": 1})
     before = shell.run("get app/same --json").out
     document = {"same": 1, "changed": 2, "new": 3}
@@ -125,7 +125,7 @@ def test_import_compares_correctly_when_other_keys_are_interleaved(
     assert done.out.endswith("2 added, 0 changed, 0 deleted, 4 unchanged\n")
 
 
-def test_dry_run_shows_a_diff(shell: Shell) -> None:
+def test_import_dry_run_prints_a_diff_and_changes_nothing(shell: Shell) -> None:
     load(shell, {"a": 1, "b": 1, "text": "x\ny"}, "--prefix p/")
     before = stored(shell)
     document = {"a": 2, "c": "1\n2", "text": "x\nz"}
@@ -144,7 +144,9 @@ def test_dry_run_shows_a_diff(shell: Shell) -> None:
     assert stored(shell) == before
 
 
-def test_control_characters_do_not_reach_a_terminal(shell: Shell) -> None:
+def test_import_and_export_escape_control_characters_on_a_terminal(
+    shell: Shell,
+) -> None:
     shell.output = Terminal
     document = {"\x1b[2J": "\x9b2J"}
     assert "+ \\x1b[2J = \\x9b2J" in load(shell, document, "--dry-run").out
@@ -180,7 +182,7 @@ def test_prune_refuses_an_empty_prefix_or_an_empty_document(
     assert stored(shell) == {"app/key": "1"}
 
 
-def test_changed_key_keeps_its_ttl(shell: Shell) -> None:
+def test_import_preserves_the_ttl_of_a_changed_key(shell: Shell) -> None:
     shell.run("set brief 1 --ttl 1h")
     shell.run("set permanent 1")
     load(shell, {"brief": 2, "permanent": 2})
@@ -221,7 +223,7 @@ def test_import_gives_up_on_a_contended_key(
     assert stored(shell) == {"a": "other"}
 
 
-def test_only_changes_count_towards_the_limit(
+def test_only_changed_keys_count_towards_the_import_limit(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "_LIMITS", Limits(max_operations=3))
@@ -242,7 +244,9 @@ def test_import_over_the_size_limit_changes_nothing(shell: Shell) -> None:
 
 
 @pytest.mark.parametrize("is_key", [True, False])
-def test_oversized_setting_is_named_with_its_line(shell: Shell, is_key: bool) -> None:
+def test_oversized_key_or_value_is_reported_with_its_line_number(
+    shell: Shell, is_key: bool
+) -> None:
     line = f"{'K' * 1025}=1" if is_key else f"B={'x' * (1 << 20)}x"
     Path("a.env").write_text(f"A=1\n{line}\n", "utf-8")
     assert "warning: a.env, line 2: " in shell.run("import a.env --dry-run").err
@@ -266,7 +270,7 @@ def test_export_is_consistent_despite_a_write_before_every_page(
     assert exported == {"a": "3", "z": "3", **dict.fromkeys("cdefg", "old")}
 
 
-def test_export_finishes_when_entries_have_no_events(
+def test_export_is_not_delayed_by_concurrent_no_op_writes(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The export must not have to wait for the watch's keep-alive."""

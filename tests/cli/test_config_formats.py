@@ -119,7 +119,7 @@ list: [1.10, 0755, no, "1", !!str 2, null, {a: }]
 
 
 @pytest.mark.usefixtures("either_loader")
-def test_yaml_merges_prefer_own_keys_and_then_the_first_source() -> None:
+def test_yaml_merge_gives_precedence_to_local_keys_then_the_first_anchor() -> None:
     text = """
 a: &a {x: 1, y: &one 1}
 b: &b {x: 2, z: 2}
@@ -178,7 +178,7 @@ def test_only_json_is_recognized_without_an_extension() -> None:
     assert stop.value.status == USAGE
 
 
-def test_errors_in_standard_input_name_the_line(
+def test_parse_error_in_standard_input_includes_the_line_number(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"A=1\nA=2")))
@@ -302,7 +302,7 @@ BROKEN_YAML = [
     BROKEN,
     ids=[f"{case[0]}-{number}" for number, case in enumerate(BROKEN)],
 )
-def test_error_names_file_and_line(
+def test_parse_error_includes_the_file_name_and_line_number(
     extension: str, content: str | bytes, line: int, reason: str
 ) -> None:
     message = error(f"a.{extension}", content)
@@ -314,7 +314,9 @@ def test_error_names_file_and_line(
 @pytest.mark.parametrize(
     ("content", "line", "reason"), BROKEN_YAML, ids=range(len(BROKEN_YAML))
 )
-def test_yaml_error_names_file_and_line(content: str, line: int, reason: str) -> None:
+def test_yaml_error_includes_the_file_name_and_line_number(
+    content: str, line: int, reason: str
+) -> None:
     message = error("a.yaml", content)
     assert message.startswith(f"a.yaml, line {line}: ")
     assert reason in message

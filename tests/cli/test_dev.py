@@ -144,7 +144,7 @@ def test_commands_give_the_output_and_exit_status_that_scripts_expect(
         ("2>&-", ["get", "no/such"], NOT_MET, ""),
     ],
 )
-def test_full_or_closed_streams_cause_at_most_one_error_line(
+def test_full_or_closed_standard_stream_prints_at_most_one_error_line(
     cluster: tuple[Process, str], streams: str, words: list[str], status: int, said: str
 ) -> None:
     line = shlex.join(command(*words, "--endpoint", cluster[1]))
@@ -392,7 +392,7 @@ def test_all_nodes_stop_if_one_fails_to_start(
 
 
 @pytest.mark.skipif(sys.platform != "win32", reason="only Windows has cmd.exe")
-def test_cmd_exe_passes_quotes_and_paths_and_redirects_as_utf8(
+def test_commands_run_from_cmd_exe_preserve_quotes_paths_and_unicode(
     cluster: tuple[Process, str], tmp_path: Path
 ) -> None:
     path = f"{Path(sys.executable).parent};{os.environ['PATH']}"

@@ -13,7 +13,7 @@ from .real import ROOT
 TEXT = (ROOT / "docs" / "command-line.rst").read_text("utf-8")
 
 
-def test_every_command_is_described() -> None:
+def test_every_command_is_documented() -> None:
     """None is missing, and none is made up."""
     written = set(re.findall(r"``(?:hraftd )?([a-z]+)(?: [^`]*)?``", TEXT))
     typed = set(re.findall(r"hraftd ([a-z]+)", TEXT))

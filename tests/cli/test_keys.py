@@ -129,7 +129,7 @@ def test_list_prints_an_aligned_table_and_truncates_nothing_in_a_pipe(
     assert len(listed[1].partition("x")[0]) == len(listed[3].partition("w")[0]) + 2
 
 
-def test_list_supports_keys_json_after_and_limit_options(shell: Shell) -> None:
+def test_list_supports_the_keys_json_after_and_limit_flags(shell: Shell) -> None:
     for number in range(5):
         shell.run(f"set s/{number} {number}")
     assert shell.run("list s/ --keys").out == "s/0\ns/1\ns/2\ns/3\ns/4\n"
@@ -192,7 +192,7 @@ def test_watch_prints_one_line_per_change_until_ctrl_c(shell: Shell) -> None:
 # Failures.
 
 
-def test_slow_request_prints_one_notice_and_only_on_a_terminal() -> None:
+def test_slow_request_notice_is_printed_once_and_only_on_a_terminal() -> None:
     told = "no response yet from localhost:11000; retrying for up to 8 s\n"
     shell = Shell(output=Terminal)
     assert "no response yet" not in shell.run("set a b").err
@@ -203,7 +203,7 @@ def test_slow_request_prints_one_notice_and_only_on_a_terminal() -> None:
 
 
 @pytest.mark.parametrize("command", ["get a", "set a b", "watch", "status", "list"])
-def test_command_fails_before_its_timeout_when_nothing_listens(
+def test_command_fails_fast_when_no_node_is_listening(
     shell: Shell, command: str
 ) -> None:
     began = shell.group.clock.seconds()
@@ -309,7 +309,7 @@ def test_delete_prefix_removes_only_the_matching_keys(shell: Shell) -> None:
     assert json.loads(shell.run("delete --prefix tree/ --json").out)["deleted"] == 0
 
 
-def test_ttl_can_be_shown_changed_and_kept() -> None:
+def test_ttl_can_be_displayed_changed_and_preserved_on_set() -> None:
     shell = Shell()
     assert shell.run("ttl a").status == shell.run("ttl a 1h").status == NOT_MET
     shell.run("set a 1")
@@ -327,7 +327,7 @@ def test_ttl_can_be_shown_changed_and_kept() -> None:
     assert "TTL" not in shell.run("list").out
 
 
-def test_get_waits_for_a_key(shell: Shell) -> None:
+def test_get_wait_blocks_until_the_key_exists(shell: Shell) -> None:
     late = shell.run("get ready --wait 1s")
     assert late == Ran(NOT_MET, "", "key 'ready' not found after 1 s")
     waiting = shell.begin("get ready --wait 60s")
@@ -338,7 +338,7 @@ def test_get_waits_for_a_key(shell: Shell) -> None:
     assert shell.ended(waiting) == Ran(0, "yes\n", "")
 
 
-def test_get_wait_also_waits_for_an_unreachable_cluster() -> None:
+def test_get_wait_keeps_retrying_while_the_cluster_is_unreachable() -> None:
     shell = Shell()
     shell.run("set ready yes")
     site = shell.network.sites.pop("localhost:11000")

@@ -35,7 +35,7 @@ def rows_of(out: str) -> dict[str, list[str]]:
     return {row[0]: row[1:] for row in rows if row and row[0].startswith("node")}
 
 
-def test_status_lists_all_members_and_marks_the_leader() -> None:
+def test_status_lists_all_members_and_identifies_the_leader() -> None:
     shell = Shell()
     shell.run("set a b")
     # The leader's view is shown, whichever node is queried.
@@ -176,7 +176,7 @@ def test_status_says_no_cluster_yet_before_the_node_has_joined() -> None:
     assert shell.run("status").out.startswith("No cluster yet\nLeader: none")
 
 
-def test_status_believes_the_later_term_when_two_nodes_claim_to_lead() -> None:
+def test_status_picks_the_leader_with_the_higher_term_if_two_claim_it() -> None:
     shell = Shell()
     old = json.loads(shell.run("status --json").out)["members"][0]["status"]
     assert old["role"] == "leader"
@@ -237,7 +237,7 @@ def test_status_shows_how_many_more_failures_are_tolerated(
     assert document["failures_tolerated"] == tolerated
 
 
-def test_a_member_whose_disk_hangs_is_not_reported_as_silent() -> None:
+def test_status_reports_a_hung_disk_rather_than_an_unresponsive_member() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status["failures_tolerated"], status["members"][1]["last_contact_ms"] = 0, 3000
@@ -253,7 +253,7 @@ def test_a_member_whose_disk_hangs_is_not_reported_as_silent() -> None:
     ]
 
 
-def test_status_names_slow_disks_and_links() -> None:
+def test_status_reports_slow_disks_and_network_links() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status["slow"] = [
@@ -268,7 +268,7 @@ def test_status_names_slow_disks_and_links() -> None:
     ]
 
 
-def test_status_uses_the_leaders_member_list_when_a_stale_node_is_asked() -> None:
+def test_status_via_a_stale_node_shows_the_leaders_member_list() -> None:
     shell = Shell()
     shell.group.cut("node2")
     shell.join(3)
@@ -277,7 +277,7 @@ def test_status_uses_the_leaders_member_list_when_a_stale_node_is_asked() -> Non
     assert "4 of 4 members reachable" in ran.out
 
 
-def test_another_node_at_a_members_address_is_not_mistaken_for_it() -> None:
+def test_different_node_at_a_members_address_is_not_shown_as_that_member() -> None:
     shell = Shell()
     sites = shell.network.sites
     sites["localhost:11001"] = sites["localhost:11002"]
@@ -308,7 +308,7 @@ def test_status_of_a_node_that_has_not_joined_shows_only_that_node() -> None:
     assert json.loads(document.out)["members"][0]["role"] == "learner"
 
 
-def test_nodes_lists_the_members_as_a_table_or_as_json() -> None:
+def test_nodes_command_lists_the_members_as_a_table_or_as_json() -> None:
     shell = Shell()
     ran = shell.run("nodes")
     assert ran.status == 0

@@ -64,14 +64,14 @@ class TestSettings:
         assert settings.limits.max_value_bytes == 1 << 20
         assert settings.limits.max_body_bytes == 8 << 20
 
-    def test_expect_sets_the_bootstrap_size_and_requires_join(self) -> None:
+    def test_expect_option_sets_the_bootstrap_size_and_requires_join(self) -> None:
         assert settings_of("--expect", "3", "--join", "a:1").expect == 3
         assert "--expect requires --join" in refusal_of("--expect", "3")
         assert "expected a number of nodes, not 'no'" in refusal_of(
             "--expect", "no", "--join", "a:1"
         )
 
-    def test_dead_after_and_forget_after_set_the_vote_policy(self) -> None:
+    def test_dead_after_and_forget_after_options_set_the_vote_policy(self) -> None:
         """They say when a silent member is demoted and removed; 0 means never."""
         settings = settings_of("--dead-after", "5m", "--forget-after", "0")
         assert settings.votes == VotePolicy(300, 0)
@@ -90,7 +90,7 @@ class TestSettings:
         ):
             assert reason in refusal_of("--election-timeout", value)
 
-    def test_each_option_reaches_its_setting(self) -> None:
+    def test_command_line_options_are_mapped_to_node_settings(self) -> None:
         settings = settings_of(
             *("--id", "node1", "--haddr", "0.0.0.0:1", "--raddr", "[::]:2"),
             *("--hadv", "db1.example.org:3", "--radv", "[2001:db8::1]:4"),
@@ -173,7 +173,7 @@ class TestSettings:
     ) -> None:
         assert Options().as_spelled(typed.split()) == meant.split()
 
-    def test_existing_or_default_data_directory_may_be_a_bare_name(
+    def test_bare_name_is_accepted_for_an_existing_or_default_data_directory(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.chdir(tmp_path)
@@ -194,7 +194,7 @@ class TestSettings:
         options.parseOptions(["--log-level", level.name])
         assert options.log_level is level
 
-    def test_inmem_ignores_the_data_directory(self) -> None:
+    def test_inmem_option_ignores_the_data_directory(self) -> None:
         assert settings_of("--inmem").data_dir is None
         assert settings_of("--inmem", "./there").data_dir is None
 
@@ -322,7 +322,7 @@ def test_version_option_prints_the_version_and_exits(
         ("twistd", "--help", "[options] [DATA_DIR]"),
     ],
 )
-def test_help_names_the_command_and_every_option(
+def test_help_shows_the_command_name_and_every_option(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     command: str,
@@ -351,7 +351,7 @@ class TestEnvironment:
         assert isinstance(options, Options)
         return options
 
-    def test_hraftd_secure_variable_is_the_default_for_a_standalone_node(
+    def test_hraftd_secure_variable_is_the_default_for_the_secure_option(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """An empty value is ignored."""
@@ -399,7 +399,7 @@ class TestEnvironment:
             *("HRAFTD_0_SERVICE_HOST", "HRAFTD_0_PORT_11000_TCP_PROTO", "HRAFTD_NAME"),
         ],
     )
-    def test_variables_of_systemd_clients_and_containers_are_accepted(
+    def test_systemd_client_and_container_variables_are_accepted(
         self, monkeypatch: pytest.MonkeyPatch, name: str
     ) -> None:
         monkeypatch.setenv(name, "x")
@@ -417,7 +417,7 @@ class TestEnvironment:
             ),
         ],
     )
-    def test_unit_variable_warns_unless_it_became_an_option(
+    def test_systemd_variable_causes_a_warning_unless_passed_as_an_option(
         self, monkeypatch: pytest.MonkeyPatch, name, value, arguments
     ) -> None:
         monkeypatch.setenv(name, value)

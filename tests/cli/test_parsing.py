@@ -45,7 +45,7 @@ def refusal_of(line: str) -> str:
     return text
 
 
-def test_listed_commands_are_exactly_the_implemented_ones() -> None:
+def test_command_list_matches_the_implemented_commands() -> None:
     others = {"shell", "lock", "run", *security.ACTIONS, *OF_NODES}
     assert set(ACTIONS) | others == set(COMMANDS)
     assert set(COMMANDS) > CHANGES
@@ -203,7 +203,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
         ("./gets", "node: ./gets"),
     ],
 )
-def test_arguments_decide_whether_a_command_or_a_node_runs(
+def test_arguments_select_between_running_a_command_and_starting_a_node(
     monkeypatch: pytest.MonkeyPatch, typed: str, meant: str | None
 ) -> None:
     meant = meant or "get: " + typed.replace(" get", "")

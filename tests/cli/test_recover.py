@@ -76,7 +76,7 @@ def operator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> _Operator:
     return _Operator(tmp_path, monkeypatch)
 
 
-def test_recover_explains_its_plan_and_proceeds_on_yes(
+def test_recover_prints_its_plan_and_proceeds_when_confirmed(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The command reports what it found, what it will do and what may go wrong."""
@@ -156,7 +156,7 @@ def test_recover_refuses_while_an_old_member_is_ready(
 
 
 @pytest.mark.parametrize("typed", ["", "\n", "y\n", "no\n", "YES\n", "yes please\n"])
-def test_any_answer_other_than_yes_changes_nothing(
+def test_recover_changes_nothing_unless_the_user_answers_yes(
     operator: _Operator, capsys: pytest.CaptureFixture[str], typed: str
 ) -> None:
     assert operator.recovers(types=typed) == FAILED

@@ -99,7 +99,7 @@ def test_man_page_renders_and_covers_every_command_and_option(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_manual_and_completion_write_to_stdout() -> None:
+def test_manual_and_completion_commands_print_to_stdout() -> None:
     """An unknown shell is an error."""
     assert real.run("manual").stdout.startswith(".TH HRAFTD 1 ")
     assert real.run("completion", "bash").stdout.endswith("-F _hraftd hraftd\n")

@@ -45,7 +45,7 @@ def directory(tmp_path: Path) -> Path:
     return made
 
 
-def test_secure_explains_each_file_and_shows_next_steps_on_a_terminal(
+def test_secure_command_lists_its_files_and_next_steps_on_a_terminal(
     tmp_path: Path,
 ) -> None:
     made = run("secure", str(tmp_path / "a"))
@@ -60,7 +60,9 @@ def test_secure_explains_each_file_and_shows_next_steps_on_a_terminal(
     assert set(json.loads(made.out)["files"]) == {Path(path).name for path in names}
 
 
-def test_secure_does_not_overwrite_an_existing_directory(directory: Path) -> None:
+def test_secure_command_does_not_overwrite_an_existing_directory(
+    directory: Path,
+) -> None:
     """A second call would lock everybody out."""
     before = (directory / "ca.key").read_bytes()
     again = run("secure", str(directory))
@@ -69,7 +71,7 @@ def test_secure_does_not_overwrite_an_existing_directory(directory: Path) -> Non
     assert (directory / "ca.key").read_bytes() == before
 
 
-def test_user_prints_the_credentials_and_does_not_store_the_password(
+def test_user_command_prints_credentials_without_storing_the_password(
     directory: Path,
 ) -> None:
     """The output can be used with curl and as HRAFTD_USER."""

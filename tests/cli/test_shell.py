@@ -69,7 +69,7 @@ def test_script_may_use_lf_crlf_or_cr_line_endings(run: Run, end: str) -> None:
     assert "line 6: hraftd get" in error
 
 
-def test_exit_ends_a_script(run: Run) -> None:
+def test_exit_command_ends_a_script(run: Run) -> None:
     assert run("exit\nget nothing\n") == (DONE, [], [])
 
 
@@ -121,7 +121,7 @@ def test_failure_to_write_output_reports_an_unknown_outcome(
     )
 
 
-def test_an_ignored_variable_causes_one_warning(
+def test_shell_warns_once_about_an_ignored_environment_variable(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HRAFTD_URL", "a:1")
@@ -130,7 +130,7 @@ def test_an_ignored_variable_causes_one_warning(
     assert warning.startswith("hraftd shell: warning: the environment variable")
 
 
-def test_each_line_may_have_its_own_options(run: Run) -> None:
+def test_each_script_line_accepts_its_own_options(run: Run) -> None:
     status, _, [line] = run("set a 1\nget a --json\nremove x --timeout 1m\n")
     assert status == 1
     assert line.startswith("hraftd shell: line 3: hraftd remove: ")

@@ -16,7 +16,7 @@ _LETTERS = "ab é\n\t'\"" + ("" if sys.platform == "win32" else "\\")
 
 @settings(deadline=None)
 @given(st.text(_LETTERS, max_size=12))
-def test_words_are_split_as_shlex_splits_them(text: str) -> None:
+def test_tokenizer_splits_words_like_shlex(text: str) -> None:
     """The only exception is a backslash at the end of a line."""
     text = text.rstrip("\\\n")
     try:

@@ -93,7 +93,7 @@ def test_cancelled_watch_iteration_resumes_without_a_gap(run: Run) -> None:
     run(work)
 
 
-def test_guarded_coroutine_finishes_before_lock_loss_is_raised(run: Run) -> None:
+def test_lock_loss_is_raised_only_after_the_guarded_coroutine_ends(run: Run) -> None:
     steps = []
 
     async def long() -> None:

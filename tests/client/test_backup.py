@@ -26,7 +26,7 @@ def serving(what: Any) -> Any:
     return answer
 
 
-def test_a_backup_avoids_a_node_whose_disk_hangs() -> None:
+def test_backup_skips_a_node_with_a_hung_disk() -> None:
     world = World(A, B)
     hung = {"me": {"id": "a"}, "slow": [{"problem": "hung_disk", "id": "a"}]}
     world[A].otherwise = Said(200, hung)
@@ -83,7 +83,7 @@ def test_cancelling_a_backup_closes_the_connection() -> None:
     assert not connection.is_open
 
 
-def test_backup_distinguishes_an_unsupported_node_from_a_busy_one() -> None:
+def test_backup_raises_refused_on_404_and_unavailable_on_503() -> None:
     """The node responds with 404 and 503 respectively."""
     world = World(A)
     world[A].otherwise = serving(Said(404, {"error": "nothing"}))
@@ -127,7 +127,7 @@ def test_restore_is_streamed_to_a_reachable_node() -> None:
         (Said(409, {"error": "overtaken"}), Refused),
     ],
 )
-def test_fully_sent_restore_has_unknown_outcome_unless_it_is_rejected(
+def test_fully_uploaded_restore_has_an_unknown_outcome_unless_rejected(
     answer: Any, error: type[Exception]
 ) -> None:
     world = World(A)
@@ -136,7 +136,7 @@ def test_fully_sent_restore_has_unknown_outcome_unless_it_is_rejected(
         world.result_of(world.client.restore(BytesIO(b"all").read, timeout=5), 6)
 
 
-def test_partly_sent_restore_definitely_fails() -> None:
+def test_partially_uploaded_restore_is_reported_as_a_definite_failure() -> None:
     """The connection may break or stall, or reading the source may fail."""
     world = World(A)
     world[A].otherwise = serving(SILENT)
@@ -160,7 +160,7 @@ def test_partly_sent_restore_definitely_fails() -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [True, False])
-def test_restore_that_ends_early_logs_no_error(is_cancelled: bool) -> None:
+def test_cancelled_or_rejected_restore_logs_no_error(is_cancelled: bool) -> None:
     """
     If a restore is cancelled, or a node rejects it early, the wait for the next chunk
     is cancelled too, and nothing is logged.

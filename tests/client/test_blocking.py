@@ -76,7 +76,7 @@ def test_keys_can_be_set_read_listed_and_deleted(client: blocking.Client) -> Non
     assert client.transact([Absent("a")], [Set("a", "2")], [Delete("a")]).succeeded
 
 
-def test_cluster_methods_return_results_or_raise_refused(
+def test_cluster_admin_methods_return_results_or_raise_refused(
     client: blocking.Client,
 ) -> None:
     assert client.leader().id == "node0"
@@ -89,7 +89,7 @@ def test_cluster_methods_return_results_or_raise_refused(
         client.transfer("nobody")
 
 
-def test_errors_match_the_twisted_client_and_point_to_the_caller(
+def test_errors_match_the_twisted_client_and_keep_the_callers_traceback(
     client: blocking.Client,
 ) -> None:
     client.set("there", "1")
@@ -105,7 +105,7 @@ def test_errors_match_the_twisted_client_and_point_to_the_caller(
         blocking.Client("nonsense")
 
 
-def test_next_address_of_a_host_name_is_tried_if_the_first_is_silent(
+def test_client_tries_a_hosts_next_address_if_the_first_does_not_respond(
     address: str,
 ) -> None:
     port = int(address.rpartition(":")[2])

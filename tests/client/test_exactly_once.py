@@ -79,7 +79,7 @@ class Model(World):
     st.lists(st.integers(0, 2), max_size=10),
     st.sampled_from(["treq", "sockets"]),
 )
-def test_reported_outcome_of_a_write_is_truthful_under_random_faults(
+def test_reported_write_outcomes_are_correct_under_random_faults(
     faults: list[Any], leaders: list[int], transport: str
 ) -> None:
     """

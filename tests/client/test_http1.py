@@ -96,7 +96,7 @@ def test_parser_agrees_with_the_standard_library(data: bytes) -> None:
     assert parse(*bytewise(data)) == expected
 
 
-def test_early_hints_are_skipped() -> None:
+def test_parser_skips_103_early_hints_responses() -> None:
     """``http.client`` cannot be the reference here: it skips only status 100."""
     hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
     parser = ResponseParser(LIMIT)
@@ -216,7 +216,7 @@ def outcome(*pieces: bytes) -> object:
     return response.status, response.headers, response.body
 
 
-def test_fuzzed_responses_parse_alike_however_they_are_split() -> None:
+def test_fuzzed_response_parses_the_same_regardless_of_chunking() -> None:
     """Every input gives either a response or a documented error."""
     random = Random(SEED)
     kinds = set()
@@ -246,7 +246,9 @@ def test_requests_are_encoded_with_the_required_headers() -> None:
 @pytest.mark.parametrize(
     ("path", "value"), [("/a b", ""), ("/a\r\nB: c", ""), ("/a", "b\nC: d")]
 )
-def test_nothing_can_be_injected_into_a_request(path: str, value: str) -> None:
+def test_request_encoder_rejects_characters_that_allow_injection(
+    path: str, value: str
+) -> None:
     ask = Request(RequestKind.READ, "GET", path, headers={"A": value})
     with pytest.raises(ValueError, match="not allowed in HTTP"):
         encode_request(ask, "a:1", None)

@@ -140,7 +140,9 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 
 
 @pytest.mark.slow
-def test_standby_takes_over_even_if_its_node_is_partitioned(tmp_path: Path) -> None:
+def test_standby_acquires_the_lock_even_if_its_node_is_partitioned(
+    tmp_path: Path,
+) -> None:
     """A watch also resumes on another node."""
     cluster = Cluster(tmp_path, seed=1)
     try:
@@ -168,7 +170,7 @@ def test_standby_takes_over_even_if_its_node_is_partitioned(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_lock_wait_limit_applies_without_a_majority(trio: list[Node]) -> None:
+def test_lock_wait_times_out_when_the_cluster_has_no_majority(trio: list[Node]) -> None:
     with Client([node.http for node in trio]) as client:
         client.set("a", "1")
         for node in trio[1:]:
@@ -180,7 +182,7 @@ def test_lock_wait_limit_applies_without_a_majority(trio: list[Node]) -> None:
             assert time.monotonic() - began < wait + 1.5
 
 
-def test_only_the_next_in_line_wakes_up(node: Node) -> None:
+def test_releasing_a_lock_wakes_only_the_next_waiter(node: Node) -> None:
     """
     Waiters get the lock in order, and each handover takes only a few requests, however
     many are waiting.
@@ -238,7 +240,7 @@ def test_local_lock_operations_do_not_block_the_event_loop(address: str) -> None
     asyncio.run(main())
 
 
-def test_presence_key_exists_for_as_long_as_its_block_runs(
+def test_presence_key_exists_only_inside_its_with_block(
     node: Node, tmp_path: Path
 ) -> None:
     """The key is restored if another client overwrites or deletes it."""

@@ -136,14 +136,14 @@ async def change_three_times(put):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", FAILING_CALLBACKS)
-def test_errors_of_on_change_are_printed_by_default(address: str, kind: str) -> None:
+def test_on_change_exceptions_are_printed_by_default(address: str, kind: str) -> None:
     program = [sys.executable, "-c", PRELUDE + FAILING_CALLBACKS[kind], address, kind]
     ran = subprocess.run(program, capture_output=True, text=True, timeout=60)
     assert ran.returncode == 0, ran.stderr
     assert ran.stderr.count("ValueError: a typo in the configuration") == 2
 
 
-def test_a_mirror_that_cannot_continue_reports_it_and_raises() -> None:
+def test_mirror_logs_a_fatal_error_and_raises_it_on_access() -> None:
     world = World(A)
     page = Said(200, {"index": 5, "keys": [], "more": False})
     world[A].script.extend([HEAD, page])
@@ -158,7 +158,7 @@ def test_a_mirror_that_cannot_continue_reports_it_and_raises() -> None:
         len(mirror)
 
 
-def test_on_change_may_exit_or_read_a_closed_mirror_without_harm(
+def test_on_change_can_safely_call_sys_exit_or_read_a_closed_mirror(
     address: str, monkeypatch: Any
 ) -> None:
     reported: list[type] = []
@@ -183,7 +183,7 @@ def test_on_change_may_exit_or_read_a_closed_mirror_without_harm(
     assert (reported, thread.is_alive()) == ([SystemExit], False)
 
 
-def test_awaiting_a_cancelled_task_does_not_end_a_mirror(address: str) -> None:
+def test_cancelled_error_in_on_change_does_not_stop_the_mirror(address: str) -> None:
     async def main() -> None:
         reported = asyncio.Queue()
         loop = asyncio.get_running_loop()
@@ -207,7 +207,7 @@ def test_awaiting_a_cancelled_task_does_not_end_a_mirror(address: str) -> None:
     asyncio.run(main())
 
 
-def test_the_configuration_recipe_starts_on_an_empty_store(address: str) -> None:
+def test_configuration_recipe_works_with_an_empty_store(address: str) -> None:
     applied = asyncio.Queue()
 
     async def main() -> None:
@@ -226,7 +226,7 @@ def test_the_configuration_recipe_starts_on_an_empty_store(address: str) -> None
 
 
 @pytest.mark.slow
-def test_concurrent_updates_lose_no_increment(address: str) -> None:
+def test_concurrent_updates_do_not_lose_increments(address: str) -> None:
     """Each update function is called in the thread that passed it."""
     with blocking.Client(address) as client:
         client.delete("count")
@@ -287,7 +287,7 @@ def test_durations_may_be_numbers_or_strings_with_units() -> None:
             world.client.get("a", timeout=wrong)
 
 
-def test_failovers_are_logged(caplog: Any) -> None:
+def test_client_logs_each_node_failure_and_recovery_once(caplog: Any) -> None:
     """Each node is logged once when it fails, and once when it recovers."""
     caplog.set_level("INFO", "hraftd.client")
     world = World(A, B)

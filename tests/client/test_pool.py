@@ -38,7 +38,9 @@ def test_an_idle_connection_is_closed_without_another_request(world: World) -> N
     assert not world.clock.getDelayedCalls()
 
 
-def test_an_expired_connection_is_not_used_before_the_sweep(world: World) -> None:
+def test_expired_idle_connection_is_not_reused_even_before_cleanup(
+    world: World,
+) -> None:
     world.pass_time(1)
     write(world)
     world.pass_time(IDLE_SECONDS + 1, step=1)
@@ -47,7 +49,7 @@ def test_an_expired_connection_is_not_used_before_the_sweep(world: World) -> Non
     assert len(world[A].connections) == 2
 
 
-def test_closing_leaves_no_connection_and_no_timer(world: World) -> None:
+def test_closing_the_client_closes_connections_and_cancels_timers(world: World) -> None:
     world.result_of(world.client.close())
     assert not world[A].open
     assert not world.clock.getDelayedCalls()
@@ -59,7 +61,9 @@ def test_the_number_of_idle_connections_is_bounded(world: World) -> None:
     assert len(world[A].open) == MAX_IDLE
 
 
-def test_a_write_to_a_stopped_node_fails_definitely(world: World) -> None:
+def test_write_to_a_stopped_node_raises_unavailable_not_outcome_unknown(
+    world: World,
+) -> None:
     """If it were sent on the dead connection, its outcome would be unknown."""
     del world.network.sites[A]
     world[A].open[0].say(LOST)
@@ -82,14 +86,14 @@ def test_connection_close_header_is_honoured(world: World) -> None:
     assert not world[A].open
 
 
-def test_a_membership_change_gets_its_own_connection(world: World) -> None:
+def test_membership_change_does_not_reuse_a_pooled_connection(world: World) -> None:
     """It cannot be retried if the node closes an idle connection at that moment."""
     world.result_of(world.client.remove("node3"))
     world.pass_time()
     assert [each.is_open for each in world[A].connections] == [True, False]
 
 
-def test_stray_bytes_on_a_reused_connection_give_an_unknown_outcome(
+def test_unexpected_bytes_on_a_reused_connection_raise_outcome_unknown(
     world: World,
 ) -> None:
     """Such bytes do not prove that the server speaks another protocol."""

@@ -99,7 +99,7 @@ NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
         (write, {A: [Said(200, {})]}, OutcomeUnknown, None),
     ],
 )
-def test_node_responses_determine_the_retries_and_the_outcome(
+def test_client_retries_succeeds_or_fails_according_to_node_responses(
     request_: Callable[[Client], Any],
     nodes: dict[str, list[Any]],
     outcome: Any,
@@ -132,7 +132,7 @@ def test_node_responses_determine_the_retries_and_the_outcome(
         assert [one.address for one in world.asked] == asked[-1:]
 
 
-def test_client_waits_for_nodes_to_start_unless_told_not_to() -> None:
+def test_client_waits_for_nodes_to_start_unless_wait_for_nodes_is_false() -> None:
     world = World(A, B)
     del world.network.sites[A], world.network.sites[B]
     patient = world.client.set("k", "v")
@@ -193,7 +193,7 @@ def test_retry_after_header_is_honoured() -> None:
     assert world.result_of(writing, 0.3) == 1
 
 
-def test_unavailable_is_raised_on_time_with_each_nodes_reason() -> None:
+def test_unavailable_is_raised_at_the_timeout_and_lists_each_nodes_error() -> None:
     world = World(A, B, timeout=4.0)
     del world.network.sites[A]
     world[B].otherwise = busy(2)
@@ -205,7 +205,7 @@ def test_unavailable_is_raised_on_time_with_each_nodes_reason() -> None:
 
 
 @pytest.mark.parametrize("writes", [True, False])
-def test_client_moves_on_from_a_silent_node_after_a_second(writes: bool) -> None:
+def test_client_skips_an_unresponsive_node_after_one_second(writes: bool) -> None:
     """A write is retried with the same token."""
     world = World(A, B, C)
     world[B].otherwise = done(4) if writes else found("k", "v", 4)
@@ -219,7 +219,7 @@ def test_client_moves_on_from_a_silent_node_after_a_second(writes: bool) -> None
     assert (first.token == second.token is not None) == writes
 
 
-def test_attempt_timeout_grows_for_large_requests_and_after_slow_nodes() -> None:
+def test_attempt_timeout_grows_with_request_size_and_after_each_timeout() -> None:
     world = World(A, B, C)
     writing = world.client.set("k", "v" * (1 << 20))
     for seconds, asked in ((1.9, 1), (0.2, 2), (2.8, 2), (0.2, 3)):
@@ -302,7 +302,7 @@ def test_error_explains_that_the_port_belongs_to_another_server(
         world.result_of(world.client.set("k", "v"), 1.0)
 
 
-def test_response_may_omit_its_length_but_not_exceed_the_limit() -> None:
+def test_response_without_content_length_is_accepted_up_to_the_size_limit() -> None:
     """
     A proxy may omit the length and close the connection instead. An oversized response
     is not read to its end.
@@ -335,7 +335,9 @@ INDEX = b'{"index": 7}'
     ],
     ids=["chunked", "1xx", "close", "gzip", "repeated length", "bare line feeds"],
 )
-def test_a_proxy_may_reframe_a_response(response: Said | bytes) -> None:
+def test_client_accepts_chunked_gzipped_and_other_proxied_responses(
+    response: Said | bytes,
+) -> None:
     world = World(A)
     world[A].otherwise = response
     for _ in range(2):
@@ -343,7 +345,7 @@ def test_a_proxy_may_reframe_a_response(response: Said | bytes) -> None:
     assert len(world.asked) == 2
 
 
-def test_a_slow_body_gets_the_whole_timeout() -> None:
+def test_slow_response_body_is_allowed_the_full_request_timeout() -> None:
     """Only the head has to arrive within a second. A body that never ends times out."""
     world = World(A, timeout=5.0)
     world[A].otherwise = HEAD

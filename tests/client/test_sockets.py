@@ -118,7 +118,7 @@ def caller(
     caller.start("close").result(DEADLINE)
 
 
-def test_a_connection_serves_one_request_after_another(
+def test_connection_is_reused_for_consecutive_requests(
     caller: Caller, listener: Listener
 ) -> None:
     """With asyncio, each of these requests runs on a new event loop."""
@@ -155,7 +155,7 @@ def test_large_bodies_are_sent_and_received_intact(
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows buffers a send of any size")
-def test_a_refusal_is_read_while_the_body_is_being_sent(
+def test_error_response_is_read_while_the_request_body_is_still_being_sent(
     caller: Caller, listener: Listener
 ) -> None:
     """The rest of that body must not precede the next request."""
@@ -168,7 +168,7 @@ def test_a_refusal_is_read_while_the_body_is_being_sent(
     assert reading.result(DEADLINE) == {"a": 1}
 
 
-def test_a_silent_node_times_out(caller: Caller) -> None:
+def test_request_to_an_unresponsive_node_times_out(caller: Caller) -> None:
     error = caller.start("get", "k", timeout=0.2).exception(DEADLINE)
     assert isinstance(error, Unavailable)
     assert "no response within" in str(error)
@@ -185,7 +185,7 @@ def test_a_huge_timeout_does_not_overflow(caller: Caller, listener: Listener) ->
 @pytest.mark.parametrize(
     ("method", "error"), [("status", Closed), ("transfer", OutcomeUnknown)]
 )
-def test_closing_wakes_a_caller_in_another_thread(
+def test_closing_the_client_unblocks_a_caller_in_another_thread(
     kind: str, method: str, error: type, listener: Listener, threads: ThreadPoolExecutor
 ) -> None:
     caller = Caller(kind, listener.address, threads)
@@ -253,7 +253,7 @@ def test_an_error_from_a_signal_handler_reaches_the_caller(
         signal.signal(signal.SIGUSR1, previous)
 
 
-def test_an_alarm_during_a_read_is_not_mistaken_for_a_broken_connection() -> None:
+def test_sigalrm_during_a_read_is_not_mistaken_for_a_broken_connection() -> None:
     """Both raise a ``TimeoutError``, but only the system's has an error number."""
     sock = Mock(socket.socket)
     connection = Connection(sock, "a:1", lambda: 0.0)
@@ -273,7 +273,7 @@ def receive_once(sock: Mock) -> bytes:
 
 
 @pytest.mark.parametrize("end", [BlockingIOError, b""])
-def test_everything_that_has_arrived_is_read_after_one_wait(end: object) -> None:
+def test_receive_reads_all_available_data_after_a_single_wait(end: object) -> None:
     """On a busy event loop each wait takes long, so a large response would time out."""
     sock = Mock(socket.socket)
     sock.recv.side_effect = [b"one ", b"two ", b"three", end]
@@ -287,7 +287,9 @@ def test_an_endless_response_does_not_monopolize_the_event_loop() -> None:
 
 
 @not_on_windows
-def test_file_descriptors_above_1023_work(caller: Caller, listener: Listener) -> None:
+def test_client_works_with_file_descriptors_above_1023(
+    caller: Caller, listener: Listener
+) -> None:
     """``select`` cannot wait for them."""
     resource = pytest.importorskip("resource")
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -305,7 +307,7 @@ def test_file_descriptors_above_1023_work(caller: Caller, listener: Listener) ->
 @pytest.mark.parametrize(
     "kind", ["blocking", pytest.param("aio", marks=not_on_windows)]
 )
-def test_a_request_does_not_need_the_background_thread(
+def test_request_on_an_open_connection_bypasses_the_background_thread(
     kind: str, address: str, threads: ThreadPoolExecutor
 ) -> None:
     """Only opening the connection needs that thread."""
@@ -335,7 +337,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 @not_on_windows
-def test_a_response_that_arrived_while_the_loop_was_blocked_is_used(
+def test_response_received_while_the_event_loop_was_blocked_is_accepted(
     listener: Listener, clock: Clock
 ) -> None:
     """The deadline has passed by then, but the outcome of the write is known."""
@@ -353,7 +355,7 @@ def test_a_response_that_arrived_while_the_loop_was_blocked_is_used(
 
 
 @not_on_windows
-def test_a_node_is_not_skipped_because_the_loop_was_blocked_while_connecting(
+def test_event_loop_stall_while_connecting_does_not_cause_a_failover(
     listener: Listener, clock: Clock
 ) -> None:
     """Otherwise a loop that is often blocked would discard every new connection."""

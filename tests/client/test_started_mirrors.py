@@ -57,7 +57,7 @@ def in_child(work: Callable[[], object]) -> str:
     return result
 
 
-def test_a_mirror_outlives_the_reference_to_its_client(
+def test_mirror_keeps_updating_without_a_reference_to_its_client(
     client: blocking.Client, address: str
 ) -> None:
     mirror = blocking.Client(address).mirror("k").start()
@@ -71,7 +71,9 @@ def test_a_mirror_outlives_the_reference_to_its_client(
             use()
 
 
-def test_threads_may_start_the_same_mirror(client: blocking.Client) -> None:
+def test_several_threads_can_start_the_same_mirror_concurrently(
+    client: blocking.Client,
+) -> None:
     seen: Queue[str] = Queue()
     mirror = client.mirror("k", on_change=lambda keys: seen.put(keys["k"]))
     with ThreadPoolExecutor(4) as pool:
@@ -82,7 +84,7 @@ def test_threads_may_start_the_same_mirror(client: blocking.Client) -> None:
         assert seen.get(timeout=DEADLINE) == value
 
 
-def test_twisted_starts_share_one_watch_and_a_failed_start_can_be_repeated() -> None:
+def test_twisted_mirror_start_can_be_retried_and_opens_only_one_watch() -> None:
     world = World(A)
     world[A].otherwise = "lost"
     mirror = world.client.mirror("k")
@@ -109,7 +111,7 @@ def test_closing_a_mirror_fails_its_pending_start() -> None:
         world.result_of(starting)
 
 
-def test_an_asyncio_mirror_outlives_its_loop_and_moves_to_another(
+def test_asyncio_mirror_can_be_reused_on_another_event_loop(
     client: blocking.Client, address: str
 ) -> None:
     seen: asyncio.Queue[str] = asyncio.Queue()
@@ -175,7 +177,9 @@ def test_on_change_reports_changes_that_a_forked_child_missed(
 
 
 @forks
-def test_a_fork_neither_starts_nor_reopens_a_mirror(client: blocking.Client) -> None:
+def test_unstarted_or_closed_mirror_stays_that_way_after_a_fork(
+    client: blocking.Client,
+) -> None:
     new, closed = client.mirror("k"), client.mirror("k").start()
     closed.close()
     assert "has not been started" in in_child(new.items)
@@ -183,7 +187,7 @@ def test_a_fork_neither_starts_nor_reopens_a_mirror(client: blocking.Client) -> 
 
 
 @forks
-def test_a_twisted_mirror_fails_clearly_after_a_fork() -> None:
+def test_twisted_mirror_raises_a_clear_error_after_a_fork() -> None:
     world = World(A)
     world[A].script.extend([HEAD, page("1")])
     mirror = world.result_of(world.client.mirror("k").start())

@@ -84,7 +84,7 @@ def test_resumed_watch_sends_the_cluster_id_with_its_index() -> None:
     assert names == [None, "one", "one", "two"]
 
 
-def test_changes_of_one_log_entry_are_delivered_all_or_nothing() -> None:
+def test_events_of_one_log_entry_are_delivered_atomically() -> None:
     """
     If the connection is lost in the middle of an entry, all of its changes are still
     delivered once. The watch's index advances only when all of them have been consumed,
@@ -107,7 +107,7 @@ def test_changes_of_one_log_entry_are_delivered_all_or_nothing() -> None:
     assert (world.result_of(watch.__anext__()).key, watch.index) == ("p/b", 6)
 
 
-def test_progress_markers_do_not_pile_up() -> None:
+def test_watch_keeps_only_the_latest_progress_notification() -> None:
     """After days without changes, a watch keeps only the latest index."""
     world = World(A)
     world[A].otherwise = HEAD
@@ -121,7 +121,7 @@ def test_progress_markers_do_not_pile_up() -> None:
     assert watch.index == 999
 
 
-def test_silent_connection_is_treated_as_lost() -> None:
+def test_watch_treats_a_silent_connection_as_lost() -> None:
     """A connection that carries nothing, not even a progress marker, is dropped."""
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = HEAD
@@ -191,7 +191,7 @@ def test_resync_lists_all_keys_and_then_continues_with_changes() -> None:
         assert world.result_of(watch.__anext__()) == Event("set", key, value, index)
 
 
-def test_resync_survives_a_lost_leader() -> None:
+def test_resync_keeps_retrying_until_a_leader_is_available() -> None:
     """The watch keeps retrying while no node can list the keys."""
     world = World(A, timeout=1.0)
     is_back = False
@@ -248,7 +248,7 @@ def test_watch_backs_off_from_a_node_that_disconnects_immediately() -> None:
     assert 10 < len(world.asked) < 60
 
 
-def test_slow_consumer_applies_backpressure() -> None:
+def test_slow_watch_consumer_applies_backpressure() -> None:
     """The connection is not read, so changes do not fill the program's memory."""
     world = World(A)
     world[A].otherwise = HEAD

@@ -70,7 +70,7 @@ def test_each_host_and_kind_of_error_is_throttled_separately() -> None:
     assert log.read() == ["a x", "b x", "a y"]
 
 
-def test_lines_and_memory_are_bounded_for_any_number_of_hosts() -> None:
+def test_log_volume_and_memory_are_bounded_for_any_number_of_hosts() -> None:
     log = Log()
     for number in range(5_000):
         log.mistake(f"host{number}", first=1)
@@ -80,7 +80,7 @@ def test_lines_and_memory_are_bounded_for_any_number_of_hosts() -> None:
     assert len(log.limits._topics) <= MAX_TOPICS + 1
 
 
-def test_only_topics_idle_for_a_minute_are_evicted() -> None:
+def test_throttle_evicts_only_entries_that_were_idle_for_a_minute() -> None:
     log = Log()
     for number in range(MAX_TOPICS):
         log.mistake(f"host{number}", first=1)

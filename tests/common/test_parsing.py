@@ -67,12 +67,12 @@ def test_long_input_is_truncated_in_the_error() -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "true", "True", "YES", "on", " yes\n"])
-def test_words_for_true_are_accepted_in_any_case(text: str) -> None:
+def test_true_values_are_parsed_case_insensitively(text: str) -> None:
     assert parse_truth(text) is True
 
 
 @pytest.mark.parametrize("text", ["0", "false", "FALSE", "no", "off"])
-def test_words_for_false_are_accepted_in_any_case(text: str) -> None:
+def test_false_values_are_parsed_case_insensitively(text: str) -> None:
     assert parse_truth(text) is False
 
 

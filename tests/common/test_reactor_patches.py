@@ -112,13 +112,15 @@ def line() -> Iterator[Line]:
     line.close()
 
 
-def test_data_that_fits_the_socket_is_sent_without_the_reactor(line: Line) -> None:
+def test_data_that_fits_the_socket_buffer_is_sent_immediately(line: Line) -> None:
     send_at_once(line.transport, b"answer")
     assert line.read() == b"answer"
     assert not line.waits
 
 
-def test_data_that_does_not_fit_the_socket_is_sent_later_in_order(line: Line) -> None:
+def test_data_that_overflows_the_socket_buffer_is_sent_later_in_order(
+    line: Line,
+) -> None:
     much = b"".join(b"%08d" % number for number in range(1 << 16))
     send_at_once(line.transport, much)
     assert line.waits
@@ -131,7 +133,7 @@ def test_data_that_does_not_fit_the_socket_is_sent_later_in_order(line: Line) ->
     assert line.read() == b"!"
 
 
-def test_very_large_write_is_left_to_the_transport(line: Line) -> None:
+def test_very_large_write_is_buffered_instead_of_sent_directly(line: Line) -> None:
     """Copying it just to send a small part would be wasteful."""
     much = b"x" * (1 << 20) + b"y"
     send_at_once(line.transport, much)
@@ -155,7 +157,7 @@ def test_full_socket_buffer_is_not_an_error(line: Line) -> None:
     assert line.drain().endswith(b"xend")
 
 
-def test_write_to_a_closed_peer_is_left_for_the_reactor_to_notice(line: Line) -> None:
+def test_direct_send_to_a_closed_peer_does_not_raise(line: Line) -> None:
     line.client.close()
     # On Windows this is a TCP connection, which still accepts the first bytes.
     while not line.waits:
@@ -229,7 +231,7 @@ def test_data_sent_just_before_a_close_is_read(reactor: Any) -> None:
     assert receiver.ends == [ConnectionDone]
 
 
-def test_responses_are_still_written_by_the_patched_reactor(reactor: Any) -> None:
+def test_patched_reactor_writes_responses(reactor: Any) -> None:
     """Events other than readable data are left to Twisted."""
     receiver, client = connect(reactor)
     with client:
@@ -274,7 +276,7 @@ def test_follow_up_work_is_deferred_only_if_several_sockets_are_ready(
         client.close()
 
 
-def test_queued_calls_run_in_order_with_sockets_polled_before_each(
+def test_reactor_polls_sockets_before_running_each_queued_call(
     reactor: Any,
 ) -> None:
     """Polling first ensures that the next turn sees all input."""
@@ -295,7 +297,7 @@ def test_queued_calls_run_in_order_with_sockets_polled_before_each(
     assert done == ["served", "result", "served", "turn"]
 
 
-def test_queued_calls_wake_the_reactor_even_after_one_fails(reactor: Any) -> None:
+def test_queued_calls_still_run_after_one_raises_an_exception(reactor: Any) -> None:
     done: list[int] = []
     for number in range(3):
         wake = Timer(0.01, reactor.callFromThread, (done.append, number))
@@ -325,7 +327,7 @@ def test_connection_closed_earlier_in_the_same_iteration_is_not_read(
     assert sorted([len(one.ends), len(other.ends)]) == [0, 1]
 
 
-def test_peers_and_skipped_clients_go_first_after_a_slow_iteration(
+def test_peers_and_skipped_clients_are_read_first_after_a_slow_iteration(
     reactor: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes: list[Receiver] = []

@@ -39,7 +39,7 @@ def read(*parts: bytes) -> list[bytes]:
     pieces=st.lists(st.binary(min_size=1, max_size=50), min_size=1, max_size=5),
     cuts=st.lists(st.integers(0, 400), max_size=8),
 )
-def test_backup_is_read_correctly_however_it_is_split(
+def test_backup_is_parsed_correctly_regardless_of_chunking(
     pieces: list[bytes], cuts: list[int]
 ) -> None:
     whole = backup_of(*pieces)
@@ -48,7 +48,7 @@ def test_backup_is_read_correctly_however_it_is_split(
     assert read(*parts) == pieces
 
 
-def test_header_is_available_before_any_piece() -> None:
+def test_backup_header_is_parsed_before_any_data_arrives() -> None:
     reader = BackupReader()
     header = header_of(b"some", b"pieces")
     assert reader.feed(header.encode()) == []

@@ -94,7 +94,7 @@ class ForwardTests(Scripted):
         assert seconds == 10
         assert_quiet(self.clock)
 
-    def test_write_of_many_keys_yields_to_the_reactor(self) -> None:
+    def test_write_with_many_keys_yields_to_the_reactor(self) -> None:
         command = Idempotent(
             "t", Set(tuple((str(n), "") for n in range(MANY_PARTS + 1)))
         )
@@ -125,7 +125,7 @@ class ForwardTests(Scripted):
         assert steps > 2
         assert not store.free_garbage()
 
-    def test_forwarded_backup_piece_has_a_timestamp_placeholder(self) -> None:
+    def test_forwarded_backup_chunk_has_a_timestamp_placeholder(self) -> None:
         """A 0.1.0 leader only fills in a timestamp; it does not add the field."""
         self.server.leaders_outcome = Applied(42, {"keys": 1})
         piece = BackupPiece("r", 0, b"piece")
@@ -212,7 +212,9 @@ class ForwardTests(Scripted):
         assert asked.called
         assert_quiet(self.clock)
 
-    def test_drain_waits_for_forwarded_writes_and_forwards_no_more(self) -> None:
+    def test_drain_waits_for_forwarded_writes_and_stops_forwarding_new_ones(
+        self,
+    ) -> None:
         written = self.requests.write(SET)
         drained = self.requests.drain(1.0)
         self.assertNoResult(drained)
@@ -259,7 +261,7 @@ class ReadTests(Scripted):
 class LateFailureTests(Scripted):
     """A server whose Deferred fails with its own error when it is cancelled."""
 
-    def test_late_failure_is_logged(self) -> None:
+    def test_write_failure_after_the_timeout_is_logged(self) -> None:
         outcome = self.requests.write(SET)
         [(_, answer)] = self.server.proposed
         answer._canceller = lambda deferred: deferred.errback(RuntimeError("late"))

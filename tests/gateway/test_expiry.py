@@ -150,7 +150,7 @@ class LifetimeTests(SynchronousTestCase):
             began = self.cluster.put(key, ttl)
             self.assert_lives(key, began, ttl, POLL_SECONDS + STEP)
 
-    def test_no_entries_or_timers_while_no_key_has_a_ttl(self) -> None:
+    def test_expiry_adds_no_log_entries_or_timers_while_no_key_has_a_ttl(self) -> None:
         self.cluster.do(Set((("stays", "v"),)))
         self.cluster.put("a", 1)
         self.cluster.do(Delete("a"))
@@ -160,7 +160,7 @@ class LifetimeTests(SynchronousTestCase):
         assert self.cluster.length == length
         assert self.cluster.looks == []
 
-    def test_leader_logs_the_time_once_a_second_while_expiry_is_far_off(self) -> None:
+    def test_leader_appends_one_timestamp_per_second_while_no_key_is_due(self) -> None:
         self.cluster.put("a", 1000)
         for name in "bc":
             self.group.servers[name].propose = None
@@ -171,7 +171,7 @@ class LifetimeTests(SynchronousTestCase):
         assert added >= 15
         assert_never_back(self.group.leader())
 
-    def test_mass_expiry_is_spread_over_back_to_back_entries(self) -> None:
+    def test_mass_expiry_is_split_across_consecutive_log_entries(self) -> None:
         pairs = tuple((f"{number:05}", "v") for number in range(3 * EXPIRED_AT_ONCE))
         began = self.cluster.do(Set(pairs, 2000))
         self.cluster.pass_time(1.9)
@@ -215,7 +215,7 @@ class ChangeTests(SynchronousTestCase):
         cluster.group.kill("a")
         self.assert_lives(cluster, "a", began, 10, 4 * POLL_SECONDS)
 
-    def test_new_leader_holds_ttl_writes_until_it_knows_the_time(self) -> None:
+    def test_new_leader_delays_ttl_writes_until_it_is_established(self) -> None:
         cluster = Expiring()
         cluster.put("long", 100)
         leader = cluster.group.servers["b"]
@@ -295,7 +295,7 @@ class ChangeTests(SynchronousTestCase):
     ("leads", "is_established_leader", "now"),
     [(False, False, 5000), (True, False, 5000), (True, True, 9000)],
 )
-def test_only_an_established_leader_trusts_its_clock_over_the_log(
+def test_only_an_established_leader_advances_time_by_its_own_clock(
     leads: bool, is_established_leader: bool, now: int
 ) -> None:
     """Only such a leader has seen every timestamp of its predecessor."""
@@ -353,14 +353,16 @@ class RefusalTests(SynchronousTestCase):
         assert min(pauses) >= POLL_SECONDS - 1e-6
         assert self.failures() == []
 
-    def test_unexpected_error_is_logged_and_retried(self) -> None:
+    def test_timestamp_proposal_is_retried_after_logging_an_unexpected_error(
+        self,
+    ) -> None:
         self.refuse(RuntimeError("surprise"))
         self.cluster.pass_time(3)
         assert self.cluster.has("a") == {False}
         assert len(self.failures()) == 1
         assert len(self.flushLoggedErrors(RuntimeError)) == 1
 
-    def test_stopped_service_proposes_nothing_and_leaves_no_timer(self) -> None:
+    def test_stopped_expiry_service_proposes_nothing_and_has_no_timer(self) -> None:
         asked = self.refuse()
         before = self.cluster.looks
         for expiry in self.cluster.expiries.values():
@@ -390,7 +392,7 @@ class RefusalTests(SynchronousTestCase):
         self.cluster.pass_time(1)
         assert len(pending) == 2
 
-    def test_result_that_arrives_after_stopping_is_ignored(self) -> None:
+    def test_proposal_result_is_ignored_after_the_service_stops(self) -> None:
         pending: Deferred[object] = Deferred()
         server = self.group.servers["a"]
         server.propose = lambda _: pending

@@ -143,7 +143,7 @@ class ReadinessTests(SynchronousTestCase):
         assert self.ask(self.leader) == "this node is stopping"
         assert not self.dead(self.leader)
 
-    def test_check_in_progress_fails_when_the_node_begins_to_stop(self) -> None:
+    def test_pending_readiness_check_fails_when_the_node_begins_to_stop(self) -> None:
         self.group.join("node1")
         asked = self.readiness(self.leader).until_ready()
         assert not asked.called
@@ -162,7 +162,7 @@ class ReadinessTests(SynchronousTestCase):
         assert self.dead(self.leader)
         assert "has failed" in self.ask(self.leader)
 
-    def test_cancelled_check_leaves_nothing_behind(self) -> None:
+    def test_cancelled_readiness_check_leaves_no_pending_read(self) -> None:
         follower = self.group.join("node1")
         self.group.holds = lambda message: isinstance(message.request, ReadIndex)
         asked = self.begin(follower)

@@ -69,7 +69,7 @@ class ReadGroupTests(SynchronousTestCase):
         self.failureResultOf(second, Refusal)
         assert [question.called for question in self.questions] == [True, True]
 
-    def test_requests_to_a_distant_leader_overlap_after_the_batch_gap(self) -> None:
+    def test_read_batches_to_a_distant_leader_are_pipelined(self) -> None:
         self.turns.batch_gap = 0.002
         [first] = self.add(1)
         self.turns.take()
@@ -93,7 +93,9 @@ class ReadGroupTests(SynchronousTestCase):
         self.turns.take()
         assert len(self.questions) == MAX_QUESTIONS + 1
 
-    def test_reads_that_arrive_during_a_request_share_the_next_one(self) -> None:
+    def test_reads_arriving_during_a_leader_request_are_batched_into_the_next(
+        self,
+    ) -> None:
         first = self.add(3)
         assert not self.questions
         self.turns.take()

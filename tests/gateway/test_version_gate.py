@@ -43,7 +43,9 @@ class GateTests(Cluster):
         self.group.ticks(8)
         return [gate.required for gate in self.gates.values()]
 
-    def test_no_batch_while_a_member_is_old_or_was_never_reached(self) -> None:
+    def test_batching_is_disabled_while_a_members_version_is_old_or_unknown(
+        self,
+    ) -> None:
         for version in (3, None):
             self.seen["a"]["c"] = version
             assert self.entries_for_two_deletes() == 2
@@ -52,7 +54,7 @@ class GateTests(Cluster):
         assert self.entries_for_two_deletes() == 1
         assert self.required() == [4, 4, 4]
 
-    def test_plain_sets_are_batched_for_old_members_too(self) -> None:
+    def test_simple_set_commands_are_batched_even_with_old_members(self) -> None:
         self.seen["a"]["c"] = self.seen["b"]["c"] = 1
         for at in "ab":
             for key in "kl":
@@ -60,17 +62,19 @@ class GateTests(Cluster):
             assert len({outcome.index for outcome in self.finish()}) == 1
         assert self.required() == [1, 1, 1]
 
-    def test_leader_overrules_a_follower_that_batches_too_early(self) -> None:
+    def test_followers_writes_are_not_batched_if_the_leader_sees_an_old_member(
+        self,
+    ) -> None:
         """The clients do not notice."""
         self.seen["a"]["c"] = 3
         assert self.entries_for_two_deletes(at="b") == 2
         assert self.required() == [1, 1, 1]
 
-    def test_new_member_counts_as_soon_as_it_is_in_the_log(self) -> None:
+    def test_newly_added_member_of_unknown_version_disables_batching(self) -> None:
         self.group.join("d")
         assert self.entries_for_two_deletes() == 2
 
-    def test_the_leader_requires_the_version_before_the_batch_is_committed(
+    def test_leader_raises_the_required_version_before_the_batch_commits(
         self,
     ) -> None:
         self.group.holds = lambda _: True

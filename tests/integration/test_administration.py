@@ -107,7 +107,7 @@ def test_documented_backup_commands_never_save_an_error_as_a_backup(
             assert (file.read_bytes() == b"precious") != is_done
 
 
-def test_options_trust_a_proxy_and_allow_a_cross_origin_page(
+def test_trust_proxy_and_allow_origin_options_take_effect(
     processes: Processes,
 ) -> None:
     """The proxy can pass on a client's address, and the page's script is allowed."""
@@ -132,7 +132,9 @@ def test_options_trust_a_proxy_and_allow_a_cross_origin_page(
     assert line["address"] == "10.1.2.3"
 
 
-def test_moved_member_needs_join_to_update_its_address(processes: Processes) -> None:
+def test_member_with_a_new_address_needs_the_join_option_to_update_it(
+    processes: Processes,
+) -> None:
     """Without ``--join`` it cannot hear from the leader, and says why."""
     nodes = processes.cluster(3)
     moved = nodes[0]
@@ -154,7 +156,7 @@ def test_moved_member_needs_join_to_update_its_address(processes: Processes) -> 
     moved.learns("after", "x")
 
 
-def test_one_prefix_can_be_restored_and_another_deleted(
+def test_documented_scripts_restore_one_prefix_and_delete_another(
     processes: Processes, tmp_path: Path
 ) -> None:
     node = processes.start("node0")

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.usefixtures("speaking_tls")
 PUBLIC = "kv.example.com"
 
 
-def test_public_certificate_does_not_break_joins_or_commands(
+def test_nodes_and_commands_connect_despite_a_public_http_certificate(
     processes: Processes, secure_directory: Path
 ) -> None:
     """Nodes and commands connect by address, whatever names the certificate has."""
@@ -54,7 +54,7 @@ def test_public_certificate_does_not_break_joins_or_commands(
     assert 99 < float(seconds) / 86_400 < 100
 
 
-def test_authority_can_be_replaced_without_interrupting_clients(
+def test_ca_can_be_rotated_without_interrupting_clients(
     processes: Processes, secure_directory: Path, tmp_path: Path
 ) -> None:
     """The steps are those in ``docs/security.rst``."""

@@ -32,7 +32,7 @@ def hello() -> bytes:
 
 @pytest.mark.skipif(sys.platform == "win32", reason="cannot stop a process for a while")
 @pytest.mark.parametrize("kind", ["requests", "handshakes"])
-def test_read_is_served_before_most_of_a_burst_of_slow_work(
+def test_quick_read_is_not_starved_by_a_burst_of_expensive_requests(
     processes: Processes, request: pytest.FixtureRequest, kind: str
 ) -> None:
     if kind == "handshakes":

@@ -72,7 +72,7 @@ def test_etcd3gw_methods_used_by_openstack_work(trio: list[Node]) -> None:
     assert not client.delete("g/a")
 
 
-def test_etcd3gw_watch_receives_a_burst(trio: list[Node]) -> None:
+def test_etcd3gw_watch_receives_a_burst_of_events(trio: list[Node]) -> None:
     """Its thread parses each HTTP chunk as one message, and dies if there are two."""
     client = etcd3gw.client("127.0.0.1", trio[2].http_port, api_path="/v3/", timeout=20)
     values = [b"%d" % number for number in range(20)]

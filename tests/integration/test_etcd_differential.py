@@ -137,7 +137,9 @@ def test_random_requests_get_the_same_responses_as_from_etcd(
     assert events > 500
 
 
-def test_malformed_requests_fail_and_documented_differences_remain(pair: Pair) -> None:
+def test_error_responses_match_etcd_except_for_documented_differences(
+    pair: Pair,
+) -> None:
     """If one of the differences is gone, remove it from the documentation too."""
     pair.compare("kv/put", {"key": b"a"})
     servers = pair.etcd, pair.hraftd

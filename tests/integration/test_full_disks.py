@@ -52,7 +52,7 @@ def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
         processes.end()
 
 
-def test_cluster_with_all_disks_full_starts_by_using_its_reserves(
+def test_cluster_restarts_with_all_disks_full_by_using_reserved_space(
     processes: Processes, disks: dict[str, SmallDisk]
 ) -> None:
     """The operator does not have to free any space first."""

@@ -23,7 +23,7 @@ def members_of(node: Node) -> list[tuple[str, str, str]]:
     ]
 
 
-def test_joiner_keeps_retrying_until_its_target_is_up(processes: Processes) -> None:
+def test_joining_node_retries_until_its_target_is_up(processes: Processes) -> None:
     """
     The joiner logs that it is waiting only once, not on every attempt.
 
@@ -95,7 +95,7 @@ def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> Non
     until(back.is_voter, "it has its vote")
 
 
-def test_node_with_its_own_cluster_explains_how_to_join_another(
+def test_node_that_already_has_a_cluster_logs_how_to_join_another(
     processes: Processes,
 ) -> None:
     first, second = nodes = [processes.start(name) for name in ("node0", "node1")]
@@ -112,7 +112,7 @@ def test_node_with_its_own_cluster_explains_how_to_join_another(
     assert len(members_of(first)) == 2
 
 
-def test_isolated_removed_node_suggests_join_before_recover(
+def test_isolated_removed_node_suggests_rejoining_before_recovery(
     processes: Processes,
 ) -> None:
     """
@@ -165,7 +165,9 @@ def test_removal_that_would_lose_the_majority_is_refused(processes: Processes) -
     assert leader.ask("DELETE", f"/nodes/{needed.id}").status == 200
 
 
-def test_node_that_missed_its_removal_finds_out_by_asking(processes: Processes) -> None:
+def test_node_removed_while_down_learns_of_its_removal_from_its_peers(
+    processes: Processes,
+) -> None:
     """Nobody notifies it, so it asks the others why it has no leader."""
     nodes = processes.cluster(3)
     removed, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))

@@ -67,7 +67,7 @@ def is_served_and_stops(node: Node) -> None:
     assert time.monotonic() - began < STOP_SECONDS
 
 
-def test_blocked_log_drops_lines_and_reports_how_many(
+def test_blocked_log_output_drops_lines_and_reports_the_count(
     processes: Processes, full_pipe: tuple[str, int]
 ) -> None:
     """The node keeps running while nobody reads its log."""

@@ -23,7 +23,9 @@ def token_of(client: Client) -> int:
         return lock.token
 
 
-def test_restored_cluster_continues_after_the_old_indexes(processes: Processes) -> None:
+def test_restored_cluster_uses_higher_indexes_than_the_original(
+    processes: Processes,
+) -> None:
     """
     All nodes do so, even after a restart, so clients of the old cluster never
     mistake a new value for one they have seen.

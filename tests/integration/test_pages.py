@@ -93,7 +93,9 @@ def parts() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("part", parts())
-def test_commands(tmp_path: Path, part: str) -> None:
+def test_documented_commands_run_and_print_the_documented_output(
+    tmp_path: Path, part: str
+) -> None:
     for attempt in range(_ATTEMPTS):
         terminal = Terminal(tmp_path / str(attempt))
         try:
@@ -181,7 +183,7 @@ def prepare(terminal: Terminal, part: str) -> None:
             start_cluster(terminal)
 
 
-def test_exceptions_are_needed() -> None:
+def test_every_skip_pattern_matches_a_documented_command() -> None:
     lines = [one.line for page in PAGES for one in commands(text_of(page))]
     for pattern in ELSEWHERE:
         assert any(re.match(pattern, line) for line in lines), pattern

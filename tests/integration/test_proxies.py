@@ -166,7 +166,7 @@ def test_nginx_verifies_nodes_and_passes_on_logins_and_watches(
 
 
 @needs("haproxy", "haproxy")
-def test_haproxy_finds_nodes_ready_and_proxies_in_tcp_and_http_mode(
+def test_haproxy_health_checks_and_proxying_work_in_tcp_and_http_mode(
     nodes: list[Node],
     secure_directory: Path,
     passwords: dict[str, str],

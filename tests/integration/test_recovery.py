@@ -89,7 +89,7 @@ def test_last_survivor_recovers_with_all_acknowledged_writes(
     assert "Traceback" not in left.log + fresh.log
 
 
-def test_tokens_and_terms_rise_each_time_a_copy_is_started(
+def test_fencing_tokens_and_terms_increase_after_each_recovery_from_a_copy(
     processes: Processes, tmp_path: Path
 ) -> None:
     """Patroni compares terms, and services compare fencing tokens."""

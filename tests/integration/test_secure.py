@@ -196,7 +196,7 @@ def requests(passwords: Sequence[str]) -> Iterator[bytes]:
                     yield f"{head}X-Long: {password * 2000}\r\n\r\n".encode("latin-1")
 
 
-def test_clients_that_wait_for_a_challenge_can_log_in(
+def test_clients_can_authenticate_after_a_401_challenge(
     processes: Processes, secure_directory: Path
 ) -> None:
     """They send their password only after the node has asked for it."""
@@ -316,7 +316,7 @@ def test_users_have_separate_idempotency_keys_and_are_audited(
     assert [(each["user"], each["keys"], each["status"]) for each in lines] == expected
 
 
-def test_a_joining_node_says_why_it_is_refused(
+def test_joining_node_reports_why_it_was_refused(
     processes: Processes, secure_directory: Path, tmp_path: Path
 ) -> None:
     outdated = shutil.copytree(secure_directory, tmp_path / "outdated")
@@ -333,7 +333,7 @@ def test_a_joining_node_says_why_it_is_refused(
         assert "is not from hraftd" not in node.log
 
 
-def test_weaknesses_appear_in_the_status_and_the_log(
+def test_security_warnings_appear_in_the_status_and_the_log(
     processes: Processes, secure_directory: Path
 ) -> None:
     """The log repeats them daily. A new cluster refuses to start with some."""

@@ -99,7 +99,7 @@ def test_signal_during_startup_exits_without_a_traceback(
     assert "Traceback" not in node.log
 
 
-def test_node_shuts_down_cleanly_as_process_1(processes: Processes) -> None:
+def test_node_shuts_down_cleanly_when_running_as_pid_1(processes: Processes) -> None:
     """``docker stop`` depends on this."""
     node = processes.prepare("node0")
     node.line = [*own_processes(), *node.arguments()]

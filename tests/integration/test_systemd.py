@@ -154,7 +154,7 @@ def test_documented_systemd_commands_work(tmp_path: Path) -> None:
         machine.end()
 
 
-def test_unit_always_restarts_the_node() -> None:
+def test_systemd_unit_always_restarts_the_node() -> None:
     """Even after signals that systemd counts as a clean exit, and without a limit."""
     unit = ConfigParser(interpolation=None)
     unit.read(UNIT)

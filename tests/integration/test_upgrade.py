@@ -207,7 +207,7 @@ def test_old_nodes_are_refused_once_writes_were_batched(
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
 
-def test_upgraded_node_learns_from_an_old_leader_that_it_has_caught_up(
+def test_upgraded_node_serves_requests_after_restart_under_an_old_leader(
     processes: Processes, released: Path
 ) -> None:
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
@@ -275,7 +275,7 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 """
 
 
-def test_programs_of_both_versions_share_a_lock(
+def test_old_and_new_clients_can_share_a_lock(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
     """

@@ -103,7 +103,7 @@ class Walkthrough(SynchronousTestCase):
             assert "Traceback" not in node.log
 
     @with_nodes
-    def test_single_dash_options_of_the_original_work(
+    def test_single_dash_options_of_the_original_hraftd_are_accepted(
         self, processes: Processes
     ) -> None:
         node0 = processes.prepare("node0")
@@ -133,7 +133,7 @@ class Walkthrough(SynchronousTestCase):
         assert "data in memory" in node1.log
 
     @with_nodes
-    def test_twistd_runs_the_plugin(self, processes: Processes) -> None:
+    def test_node_runs_as_a_twistd_plugin(self, processes: Processes) -> None:
         """The data directory defaults to the node's id."""
         node = processes.prepare("node0")
         node.line = [

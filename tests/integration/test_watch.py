@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
-def test_hundreds_of_watchers_are_notified_and_leave_nothing_open(
+def test_hundreds_of_watchers_are_notified_without_leaking_connections(
     processes: Processes,
 ) -> None:
     node = processes.start("node0")

@@ -21,7 +21,7 @@ def test_send_and_receive_reports_merge_into_one_event() -> None:
     assert moments.past() == [role, message]
 
 
-def test_lost_message_is_marked_and_not_matched_with_a_later_one() -> None:
+def test_lost_message_is_flagged_and_not_paired_with_a_later_delivery() -> None:
     moments = EventMerger()
     first, second = ({**VOTE, "words": words} for words in ("vote?", "+1"))
     moments.add({"kind": "sent", "at": 1.0, **first})

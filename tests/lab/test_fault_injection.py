@@ -48,7 +48,7 @@ class TestWires(SynchronousTestCase):
         self.clock.advance(SLOW_SECONDS)
         assert self.successResultOf(answer) == "yes"
 
-    def test_cut_link_sends_nothing_and_times_out(self) -> None:
+    def test_partitioned_link_sends_nothing_and_requests_time_out(self) -> None:
         self.wires.change("b", Wire.CUT)
         answer = self.carry()
         self.clock.advance(1.9)

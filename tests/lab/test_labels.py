@@ -16,5 +16,5 @@ from hraftd.raft.messages import Entry
         (Delete("x"), "write"),
     ],
 )
-def test_every_kind_of_entry_has_a_label(command, label):
+def test_every_log_entry_type_has_a_label(command, label):
     assert in_words(Entry(1, 1, encode_command(command))) == label

@@ -59,7 +59,7 @@ def test_node_count_and_base_port_can_be_chosen() -> None:
 
 
 @pytest.mark.parametrize("taken", [11000, 11002, 12001])
-def test_any_required_port_that_is_in_use_is_named_in_the_error(taken: int) -> None:
+def test_error_reports_which_required_port_is_in_use(taken: int) -> None:
     stop = refusal(DevOptions(), taken)
     assert stop.status == FAILED
     assert f"port {taken} is already in use" in stop.line

@@ -216,7 +216,7 @@ def test_killing_the_parent_stops_all_nodes_even_a_paused_one() -> None:
     until(lambda: not any(map(is_running, pids.values())), "all ended")
 
 
-def test_secure_lab_prints_usage_and_its_page_can_write() -> None:
+def test_secure_lab_accepts_writes_from_its_ui_and_its_curl_example() -> None:
     laboratory = Laboratory("--nodes", "1", "--secure", "--no-browser")
     try:
         write = {"then": [{"set": "k", "value": "v"}]}

@@ -110,7 +110,7 @@ def test_lines_are_buffered_while_a_named_pipe_has_no_reader(tmp_path: Path) -> 
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs /dev/stdout")
-def test_standard_output_is_shared_with_the_log(tmp_path: Path) -> None:
+def test_audit_log_can_share_stdout_with_the_main_log(tmp_path: Path) -> None:
     node = Node(tmp_path, "node0", options=["--inmem", "--audit-log", "/dev/stdout"])
     try:
         until(node.start().leads, "it leads")

@@ -50,7 +50,7 @@ INFINITY = resource.RLIM_INFINITY
         (INFINITY, INFINITY, None, None),
     ],
 )
-def test_limit_is_raised_and_divided_between_clients_and_peers(
+def test_descriptor_limit_is_raised_and_split_between_clients_and_peers(
     limits: list[int], soft: int, hard: int, clients: int | None, peers: int | None
 ) -> None:
     """The node also reserves some descriptors for itself."""

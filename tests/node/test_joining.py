@@ -234,7 +234,7 @@ class TogetherTests(SynchronousTestCase):
         self.seconds(10)
         assert leader.status().configuration.voter_ids == set("abcd"), "it came later"
 
-    def test_bootstrap_waits_for_a_lost_founder_until_it_is_replaced(self) -> None:
+    def test_bootstrap_waits_until_a_failed_founding_node_is_replaced(self) -> None:
         """
         The other nodes wait for the founder that they are pledged to, and log what to
         do. A new node with the same id can take its place.
@@ -436,12 +436,12 @@ class NotJoinedTests(Joining):
             assert words in self.warned()
             assert len(member.server.newcomers) > 1
 
-    def test_warns_if_the_target_has_not_joined_a_cluster_itself(self) -> None:
+    def test_node_warns_if_its_join_target_is_not_in_a_cluster(self) -> None:
         self.member().server.cluster_id = None
         assert "not a member of any cluster" in self.warned()
         assert self.newcomer.expected == []
 
-    def test_joining_its_own_address_warns_without_sending_a_request(self) -> None:
+    def test_node_warns_and_sends_no_request_when_joining_its_own_address(self) -> None:
         agent = SilentAgent()
         assert "own address" in self.warned(NEWCOMER.http, agent=agent)
         assert agent.asked == []
@@ -467,7 +467,7 @@ class NotJoinedTests(Joining):
         members[1].server.outcome = NotLeader(ME)
         assert "too many redirects" in self.warned()
 
-    def test_warns_if_the_target_is_not_a_hraftd_node(self) -> None:
+    def test_node_warns_if_its_join_target_is_not_a_hraftd_node(self) -> None:
         for code, body in (
             (200, b"<html>"),
             (200, b"[]"),
@@ -579,7 +579,7 @@ class MovingTests(Joining):
             self.successResultOf(joiner.stopService())
             self.network.settle()
 
-    def test_own_api_with_the_old_address_is_not_mistaken_for_another_node(
+    def test_moved_node_recognizes_itself_as_the_join_target(
         self,
     ) -> None:
         requests = Gateway(self.newcomer, KeyValueStore(), self.clock)
@@ -604,7 +604,7 @@ class MovingTests(Joining):
         assert member.server.newcomers == []
         assert len(self.newcomer.newcomers) == 1
 
-    def test_leader_that_fails_to_change_its_addresses_asks_another_member(
+    def test_leader_retries_a_failed_address_change_through_another_member(
         self,
     ) -> None:
         """It does the same if it has lost the leadership."""
@@ -649,7 +649,7 @@ class MemberTests(Joining):
         self.newcomer.cluster_id = "cluster"
         self.newcomer.last_contact = None
 
-    def test_member_that_hears_from_a_leader_sends_no_request(self) -> None:
+    def test_member_in_contact_with_a_leader_sends_no_join_request(self) -> None:
         """It logs nothing either."""
         self.be_member()
         member = self.member()
@@ -690,7 +690,7 @@ class MemberTests(Joining):
         self.network.settle()
         assert [newcomer for newcomer, _ in member.server.newcomers] == [NEWCOMER]
 
-    def test_member_that_hears_from_no_leader_asks_to_join(self) -> None:
+    def test_member_without_leader_contact_sends_a_join_request(self) -> None:
         """It may have been removed while it was down, and no node would tell it."""
         self.be_member()
         member = self.member()
@@ -722,7 +722,7 @@ class PauseTests(Joining):
         self.network.settle(*[0.05] * (seconds * 20))
         return dialled
 
-    def test_retries_back_off_up_to_ten_seconds(self) -> None:
+    def test_join_retries_back_off_up_to_ten_seconds(self) -> None:
         times = self.times(120)
         pauses = [later - earlier for earlier, later in pairwise(times)]
         assert 0.2 <= pauses[0] <= 0.5
@@ -731,7 +731,7 @@ class PauseTests(Joining):
         assert pauses[:5] == sorted(pauses[:5])
         assert len(set(pauses[-6:])) > 1
 
-    def test_retry_waits_as_long_as_a_busy_member_asks(self) -> None:
+    def test_join_retry_uses_the_delay_requested_by_a_busy_member(self) -> None:
         member = self.member()
         member.server.outcome = ChangeInProgress("another change")
         self.joiner()

@@ -41,7 +41,7 @@ def logged(tmp_path: Path, level: str, log: Callable[[Logger], object]) -> str:
     return file.read_text("utf-8")
 
 
-def test_line_has_the_time_the_level_unless_info_and_the_message(
+def test_log_line_has_a_timestamp_and_omits_the_level_for_info(
     tmp_path: Path,
 ) -> None:
     text = logged(tmp_path, "info", lambda log: log.info("{id} leads", id="nöde"))

@@ -260,7 +260,7 @@ reactor.run()
 """
 
 
-def test_node_responds_before_it_has_imported_everything() -> None:
+def test_node_serves_requests_before_importing_unneeded_modules() -> None:
     """Modules that only other requests need are imported later."""
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],
@@ -420,7 +420,7 @@ class TestOnDisk:
         self.wait(reactor, storage.close())
         return evolve(SETTINGS, data_dir=tmp_path)
 
-    def test_node_once_told_to_join_never_bootstraps_its_own_cluster(
+    def test_node_with_an_unfinished_join_never_bootstraps_its_own_cluster(
         self, tmp_path: Path
     ) -> None:
         settings = evolve(SETTINGS, data_dir=tmp_path / "new")
@@ -433,7 +433,7 @@ class TestOnDisk:
             del node
             gc.collect()
 
-    def test_removed_node_refuses_to_start_and_says_what_to_do(
+    def test_removed_node_refuses_to_start_and_explains_the_fix(
         self, removed: Settings
     ) -> None:
         with pytest.raises(CannotStart) as error:

@@ -32,7 +32,7 @@ def test_pid_file_with_own_pid_or_no_pid_is_stale(tmp_path: Path, content: str) 
     ("name", "is_stale"), [("twistd", False), ("twistd -n hraftd", True), ("x", True)]
 )
 @pytest.mark.parametrize("has_proc", [True, False])
-def test_pid_file_of_a_running_process_is_kept_only_for_twistd(
+def test_pid_file_is_stale_unless_its_process_is_twistd(
     tmp_path: Path,
     name: str,
     is_stale: bool,

@@ -114,7 +114,7 @@ def members_of(tmp_path: Path, document: object) -> Configuration:
     return read_members(file)
 
 
-def test_members_need_an_id_and_a_raft_address_and_vote_by_default(
+def test_members_file_is_parsed_and_members_are_voters_by_default(
     tmp_path: Path,
 ) -> None:
     """The HTTP address is optional. Addresses have the usual syntax."""
@@ -279,7 +279,9 @@ def test_index_and_term_rise_even_if_the_clock_is_wrong(data_dir: Path) -> None:
     assert recovered(data_dir, ALONE, NOW - 3600) == (index + 10**9, term + 10**6)
 
 
-def test_several_members_get_the_same_snapshot(data_dir: Path, tmp_path: Path) -> None:
+def test_recovering_identical_copies_produces_the_same_snapshot(
+    data_dir: Path, tmp_path: Path
+) -> None:
     other = shutil.copytree(data_dir, tmp_path / "other")
     recovered(data_dir, NEW, NOW)
     recovered(other, NEW, NOW + 60)

@@ -123,7 +123,9 @@ def test_node_refuses_to_start_with_an_unusable_secure_directory(
     assert "\n" not in str(refused.value)
 
 
-def test_secure_node_does_not_restart_insecurely_unless_told_to(tmp_path: Path) -> None:
+def test_secure_node_needs_an_explicit_option_to_restart_insecurely(
+    tmp_path: Path,
+) -> None:
 
     def start(**options: Any) -> None:
         remember_security(evolve(SETTINGS, data_dir=tmp_path, **options))
@@ -171,7 +173,7 @@ def test_secure_node_reports_weak_or_outdated_credentials(directory: Path) -> No
     assert any("http.pem expired" in what for what in weak(opened(directory)))
 
 
-def test_weaknesses_are_logged_at_startup_and_then_daily() -> None:
+def test_security_warnings_are_logged_at_startup_and_then_daily() -> None:
     clock = MemoryReactorClock()
     service = reminders(clock, lambda: ["the port is open"])
     with capturedLogs() as events:

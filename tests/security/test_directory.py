@@ -78,7 +78,9 @@ def poll(node: NodeSecurity) -> list[str]:
 
 
 @posix
-def test_new_directory_has_private_secrets_and_a_usable_admin(directory: Path) -> None:
+def test_new_directory_has_owner_only_secrets_and_admin_credentials(
+    directory: Path,
+) -> None:
     assert directory.stat().st_mode & 0o777 == 0o700
     modes = {path.name: path.stat().st_mode & 0o777 for path in directory.iterdir()}
     assert modes == {
@@ -365,7 +367,7 @@ def test_certificate_stays_valid_after_a_fast_clock_is_corrected(
     assert not made.is_old
 
 
-def test_certificate_that_expires_with_its_authority_is_not_renewed(
+def test_certificate_that_expires_with_its_ca_is_not_renewed(
     monkeypatch: Any,
 ) -> None:
     """A new certificate would expire no later, so renewal would repeat endlessly."""

@@ -45,7 +45,7 @@ class Port:
             )
 
 
-def test_work_yields_after_two_milliseconds_and_keeps_its_order() -> None:
+def test_queued_tasks_run_in_order_and_yield_every_two_milliseconds() -> None:
     port = Port()
     for number in range(7):
         port.offer(number)
@@ -60,7 +60,7 @@ def test_work_yields_after_two_milliseconds_and_keeps_its_order() -> None:
     assert not port.clock.getDelayedCalls()
 
 
-def test_work_longer_than_a_time_slice_yields_after_each_piece() -> None:
+def test_scheduler_yields_after_each_task_that_exceeds_the_time_slice() -> None:
     port = Port(0.005)
     for number in range(3):
         port.offer(number)
@@ -78,7 +78,7 @@ def test_work_longer_than_a_time_slice_yields_after_each_piece() -> None:
     assert port.done == [0, 1, 2, 3, 4]
 
 
-def test_work_does_not_wait_under_light_load() -> None:
+def test_tasks_run_immediately_under_light_load() -> None:
     """Work runs at once if other tasks have already had an equal share of time."""
     port = Port()
     for number in range(6):
@@ -88,7 +88,7 @@ def test_work_does_not_wait_under_light_load() -> None:
     assert port.done == [0, 0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5]
 
 
-def test_failing_work_closes_only_its_own_connection() -> None:
+def test_failing_task_closes_only_its_own_connection() -> None:
     port = Port()
     bad = StringTransport()
     port.time_slicer.add(lambda: 1 // 0, bad)

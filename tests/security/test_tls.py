@@ -190,7 +190,7 @@ async def test_batched_responses_are_sent_before_later_writes_and_the_close(
 
 
 @ensureDeferred
-async def test_client_rejects_an_unknown_authority_or_a_wrong_host_name() -> None:
+async def test_client_rejects_an_unknown_ca_or_a_wrong_host_name() -> None:
     other, _ = new_authority()
     server = Server()
     await server.listen()
@@ -231,7 +231,7 @@ async def test_plaintext_client_is_refused_or_served_as_configured() -> None:
 
 
 @ensureDeferred
-async def test_peer_needs_a_node_certificate_from_the_cluster_authority() -> None:
+async def test_peer_needs_a_node_certificate_signed_by_the_cluster_ca() -> None:
     server = Server(owner=NODE_NAME)
     await server.listen()
     node = await server.connect(contexts.for_peers_out(CERTIFICATE, CA), NODE_NAME)

@@ -36,7 +36,7 @@ from hraftd.client.blocking import Client
 left = []
 
 @pytest.mark.parametrize("round", range(3))
-def test_leaves_everything_behind(hraftd_client, hraftd_endpoint, round):
+def test_no_state_leaks_from_earlier_tests(hraftd_client, hraftd_endpoint, round):
     client = hraftd_client
     assert client.list().items == ()
     client.set("session", "x", ttl=60)
@@ -50,7 +50,7 @@ def test_leaves_everything_behind(hraftd_client, hraftd_endpoint, round):
     if round == 1:
         client.close()
 
-def test_environment(hraftd_client, hraftd_endpoint):
+def test_fixture_points_the_environment_at_its_node(hraftd_client, hraftd_endpoint):
     assert hraftd_endpoint.startswith("127.0.0.1:")
     ours = {name for name in os.environ if name.startswith("HRAFTD_")}
     assert ours == {"HRAFTD_ENDPOINTS"}
@@ -58,7 +58,7 @@ def test_environment(hraftd_client, hraftd_endpoint):
         own.set("a", "1")
     assert hraftd_client.value("a") == "1"
 
-def test_environment_is_restored():
+def test_environment_is_restored_after_the_fixture_ends():
     assert os.environ["HRAFTD_ENDPOINTS"] == "not an address"
     assert os.environ["HRAFTD_SECURE"] == "missing"
 """
@@ -91,7 +91,7 @@ def is_listening(address: str) -> bool:
         return probe.connect_ex((host, int(port))) == 0
 
 
-def test_each_test_has_its_own_store(tmp_path: Path) -> None:
+def test_fixture_gives_each_test_a_fresh_store(tmp_path: Path) -> None:
     output = run(tmp_path, ISOLATION, PYTEST + ALONE, **NO_AUTOLOAD, **USERS_VARIABLES)
     assert output.splitlines()[-1].startswith("5 passed in"), output
     assert {path.name for path in tmp_path.iterdir()} <= {
@@ -101,12 +101,12 @@ def test_each_test_has_its_own_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_an_unused_plugin_imports_nothing_and_warns_of_nothing(tmp_path: Path) -> None:
+def test_unused_plugin_causes_no_extra_imports_or_warnings(tmp_path: Path) -> None:
     """The entry point finds the plugin, even if hraftd was imported before pytest."""
     suite = """
 import sys
 
-def test_modules():
+def test_only_the_plugin_modules_are_imported():
     loaded = {name for name in sys.modules if name.startswith(("hraftd", "twisted"))}
     assert loaded == {"hraftd", "hraftd.testing", "hraftd.testing.plugin"}
 """
@@ -125,16 +125,16 @@ from hraftd.client import Client, aio
 
 @pytest.mark.parametrize("round", range(4))
 @pytest_twisted.ensureDeferred
-async def test_twisted(hraftd_client, hraftd_endpoint, round):
+async def test_twisted_client_can_set_a_key(hraftd_client, hraftd_endpoint, round):
     async with Client(hraftd_endpoint) as client:
         await client.set("a", "1", if_absent=True)
     assert hraftd_client.value("a") == "1"
 
-def test_asyncio(hraftd_client):
+def test_asyncio_client_can_write_to_the_fixture_node(hraftd_client):
     asyncio.run(aio.Client.from_env().set("a", "1", if_absent=True))
     assert hraftd_client.value("a") == "1"
 
-def test_command(hraftd_client):
+def test_cli_can_write_to_the_fixture_node(hraftd_client):
     subprocess.run([sys.executable, "-m", "hraftd", "set", "a", "1"], check=True)
     assert hraftd_client.value("a") == "1"
 """
@@ -143,11 +143,11 @@ def test_command(hraftd_client):
 
 
 @pytest.mark.slow
-def test_the_node_ends_when_pytest_is_killed(tmp_path: Path) -> None:
+def test_fixture_node_exits_when_pytest_is_killed(tmp_path: Path) -> None:
     suite = """
 import os, pathlib, signal
 
-def test_killed(hraftd_client, hraftd_endpoint):
+def test_pytest_is_killed_while_the_node_is_running(hraftd_client, hraftd_endpoint):
     hraftd_client.set("a", "1")
     pathlib.Path("address").write_text(hraftd_endpoint)
     os.kill(os.getpid(), getattr(signal, "SIGKILL", signal.SIGTERM))
@@ -159,9 +159,12 @@ def test_killed(hraftd_client, hraftd_endpoint):
 
 @pytest.mark.slow
 @needs_pythonpath
-def test_a_node_that_cannot_start_fails_with_the_reason(tmp_path: Path) -> None:
+def test_fixture_reports_why_its_node_could_not_start(tmp_path: Path) -> None:
     (tmp_path / "sqlite3.py").write_text("raise ImportError('no SQLite here')")
-    suite = "def test_one(hraftd_client): pass\ndef test_two(hraftd_client): pass"
+    suite = """
+def test_first_use_of_the_fixture_fails(hraftd_client): pass
+def test_second_use_of_the_fixture_fails(hraftd_client): pass
+"""
     output = run(tmp_path, suite, PYTEST + ALONE, **NO_AUTOLOAD)
     assert "cannot start a hraftd node for this test: the host process exited" in output
     assert "ImportError: no SQLite here" in output
@@ -169,7 +172,7 @@ def test_a_node_that_cannot_start_fails_with_the_reason(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_killed_host_process_is_replaced() -> None:
+def test_controller_restarts_a_killed_host_process() -> None:
     nodes = Controller([str(ROOT)])
     try:
         nodes.start_node()
@@ -186,7 +189,9 @@ def test_a_killed_host_process_is_replaced() -> None:
 
 @pytest.mark.slow
 @needs_pythonpath
-def test_a_hanging_host_process_is_reported(tmp_path: Path, monkeypatch: Any) -> None:
+def test_controller_raises_if_the_host_process_does_not_respond(
+    tmp_path: Path, monkeypatch: Any
+) -> None:
     (tmp_path / "hraftd.py").write_text("input(); input()")
     monkeypatch.setattr(controller, "_RESPONSE_TIMEOUT", 0.1)
     with pytest.raises(HostError, match=r"did not respond within 0\.1 s"):

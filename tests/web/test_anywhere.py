@@ -209,7 +209,7 @@ class AnywhereTests(SynchronousTestCase):
         assert write(b"3") > 1.0
         assert seen == ["1", "2", "2"]
 
-    def test_large_results_are_forwarded(self) -> None:
+    def test_follower_relays_a_large_transaction_result_intact(self) -> None:
         cluster = Cluster()
         for key in "abcdefg":
             answer = cluster.ask("a", "PUT", f"/key/{key}", b"\x00" * (1 << 20))

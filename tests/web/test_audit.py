@@ -95,7 +95,7 @@ _IF = '{"if": [{"key": "a", "exists": %s}], "then": [{"set": "b", "value": "1"}]
         ("PUT /nothing", "", (), (None, "refused", 404)),
     ],
 )
-def test_line_records_the_keys_outcome_and_status(
+def test_audit_line_records_the_keys_the_outcome_and_the_status_code(
     plain: Audited, line: str, body: str, headers: tuple[str, ...], expected: object
 ) -> None:
     found = plain.ask(line, None, body, *headers)
@@ -194,7 +194,7 @@ def test_long_key_list_is_truncated_with_a_count_of_the_rest(plain: Audited) -> 
     assert plain.ask("POST /key", None, json.dumps({longest: ""}))["keys"] == [longest]
 
 
-def test_lines_stay_short_enough_not_to_be_cut_by_the_writer(plain: Audited) -> None:
+def test_audit_lines_stay_below_the_log_writers_length_limit(plain: Audited) -> None:
     for key in ("%01" * 1024, "%FF" * 2000, "%F0%9F%98%80" * 500, "x" * 6190):
         plain.ask(f"{'X' * 5000} /key/{key}")
         assert len(plain.text[0]) < MAX_LENGTH
@@ -202,6 +202,6 @@ def test_lines_stay_short_enough_not_to_be_cut_by_the_writer(plain: Audited) -> 
     assert len(plain.text[0]) < MAX_LENGTH
 
 
-def test_missing_lines_are_exposed_as_a_metric(plain: Audited) -> None:
+def test_dropped_audit_lines_are_exposed_as_a_metric(plain: Audited) -> None:
     _, text = plain.node.site.metrics.exposition("")
     assert b"\nhraftd_audit_lines_missing_total 3.0\n" in text

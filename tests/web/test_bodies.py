@@ -119,7 +119,7 @@ def test_whitespace_escapes_and_unicode_are_accepted() -> None:
     assert pairs(body, LIMITS) == (("b", "\U0001f5ddx"), ("a", ""), ("\0", "é\n"))
 
 
-def test_json_object_does_not_apply_key_limits() -> None:
+def test_generic_json_object_parser_accepts_an_empty_key() -> None:
     assert json_object(b'{"": "x"}') == {"": "x"}
 
 

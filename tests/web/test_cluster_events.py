@@ -51,7 +51,9 @@ def story(page: Stream) -> list[str]:
     ]
 
 
-def test_follower_gets_the_log_positions_from_the_leader(cluster: Cluster) -> None:
+def test_web_page_on_a_follower_gets_log_positions_from_the_leader(
+    cluster: Cluster,
+) -> None:
     """Its page shows every member's log, or unknown if the leader is unreachable."""
     page = Stream(cluster.network.sites["b:11000"], "/events")
     assert last_of(page)["c"]["last"] is None
@@ -66,7 +68,7 @@ def test_follower_gets_the_log_positions_from_the_leader(cluster: Cluster) -> No
     assert last_of(page)["b"]["last"] == index
 
 
-def test_leader_report_reconnects_after_its_password_is_refused() -> None:
+def test_leader_poller_reconnects_after_an_authentication_failure() -> None:
     """An open page keeps working after the nodes get new passwords."""
     member = {"id": "b", "match_index": 1, "last_contact_ms": 2}
     answers = [{"error": "authentication required"}, {"nodes": [member], "leader": "a"}]
@@ -92,7 +94,7 @@ def test_leader_report_reconnects_after_its_password_is_refused() -> None:
     assert answers == []
 
 
-def test_open_and_new_pages_show_the_same_history_of_a_failover(
+def test_existing_and_new_event_streams_show_the_same_failover_history(
     cluster: Cluster,
 ) -> None:
     page = Stream(cluster.network.sites["b:11000"], "/events")
@@ -108,7 +110,7 @@ def test_open_and_new_pages_show_the_same_history_of_a_failover(
     assert last_of(later)["a"]["state"] == "lost"
 
 
-def test_member_outage_is_recorded_while_no_page_is_open(cluster: Cluster) -> None:
+def test_member_outage_is_recorded_even_without_subscribers(cluster: Cluster) -> None:
     """A removed node does not go on recording such events."""
     pass_time(cluster, 2.0)
     cluster.group.kill("c")
@@ -126,7 +128,9 @@ def test_member_outage_is_recorded_while_no_page_is_open(cluster: Cluster) -> No
     )
 
 
-def test_open_page_adds_no_prefix_matching_to_writes(cluster: Cluster) -> None:
+def test_event_subscriber_adds_no_prefix_matching_cost_to_writes(
+    cluster: Cluster,
+) -> None:
     """A write's keys are matched against prefixes only if a client watches keys."""
     site = cluster.network.sites["a:11000"]
     prefixes = cluster.group.stores["a"].history.prefixes
@@ -151,7 +155,9 @@ def test_event_history_is_bounded(cluster: Cluster) -> None:
     assert times == sorted(times)
 
 
-def test_slow_page_misses_status_reports_but_not_changes(cluster: Cluster) -> None:
+def test_slow_subscriber_skips_status_updates_but_gets_cluster_events(
+    cluster: Cluster,
+) -> None:
     """A page that keeps failing to read is eventually disconnected."""
     page = Stream(cluster.network.sites["b:11000"], "/events")
     page.pause()

@@ -145,7 +145,7 @@ class TokenTests(AgainstOneNode):
             assert self.node.store.get("a") == Versioned("other", others)
             self.ask("DELETE", "/key/a") if token == 4 else None
 
-    def test_retry_gets_the_original_412_and_value(self) -> None:
+    def test_retried_conditional_put_gets_the_original_412_response(self) -> None:
         self.set(a="1")
         headers = {"If-None-Match": "*", "Idempotency-Key": "t"}
         first = self.ask("PUT", "/key/a", b"2", headers)

@@ -136,7 +136,9 @@ def test_other_requests_fall_back_to_twisted_web(request_: bytes) -> None:
 
 
 @pytest.mark.parametrize("request_", [GET, SET])
-def test_split_request_falls_back_only_if_its_head_is_split(request_: bytes) -> None:
+def test_request_leaves_the_fast_lane_only_if_its_headers_are_fragmented(
+    request_: bytes,
+) -> None:
     """The following request takes the fast lane again."""
     head = request_.index(b"\r\n\r\n") + 4
     for end in range(1, len(request_)):
@@ -149,7 +151,7 @@ def test_split_request_falls_back_only_if_its_head_is_split(request_: bytes) -> 
         assert len(visitor.told()) == 2
 
 
-def test_pipelined_reads_stay_in_the_fast_lane_wherever_they_are_split() -> None:
+def test_pipelined_reads_stay_in_the_fast_lane_regardless_of_chunking() -> None:
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
     for end in range(1, len(GET)):
@@ -173,7 +175,9 @@ def test_pipelined_reads_stay_in_the_fast_lane_wherever_they_are_split() -> None
     ],
     ids=["listing", "long body"],
 )
-def test_requests_for_many_keys_take_turns(heavy: bytes) -> None:
+def test_burst_of_multi_key_requests_does_not_delay_single_key_reads(
+    heavy: bytes,
+) -> None:
     """A flood of them does not delay single-key reads or the Raft server."""
     clock, store = Clock(), KeyValueStore()
     server = ScriptedServer(outcome=Applied(1, None))
@@ -199,7 +203,7 @@ def test_requests_for_many_keys_take_turns(heavy: bytes) -> None:
     assert reader.seen == 0
 
 
-def test_first_request_is_already_counted_under_its_route_name() -> None:
+def test_first_request_to_a_route_is_counted_under_the_route_name() -> None:
     clock = Clock()
     site = OneNode(clock).site
     Visitor(site).ask(post(b'{"then": [{"get": "a"}]}').replace(b"/key", b"/txn"))
@@ -319,7 +323,7 @@ class TimeoutTests(Wire):
         self.lose()
         assert_quiet(self.clock)
 
-    def test_trickling_bytes_do_not_extend_the_timeout_of_a_read(self) -> None:
+    def test_slowly_sent_bytes_do_not_extend_the_request_timeout(self) -> None:
         self.send(GET + GET[:-3])
         self.clock.advance(TIMEOUT - 1)
         self.send(GET[-3:-2])
@@ -482,7 +486,9 @@ def test_response_cache_is_bounded() -> None:
 @pytest.mark.parametrize(
     "text", ["", "bar", '"\\', "\n\x00\x7f", "é\u2028\U0001f600", "</"]
 )
-def test_read_response_is_standard_json_in_both_lanes(text: str) -> None:
+def test_read_response_is_standard_json_with_or_without_the_fast_lane(
+    text: str,
+) -> None:
     node, key = OneNode(Clock()), f"k{text}"
     node.store.apply(9, set_command(key, text))
     visitor = Visitor(node.site)
@@ -491,7 +497,7 @@ def test_read_response_is_standard_json_in_both_lanes(text: str) -> None:
     assert answer.body == json.dumps({key: text}, ensure_ascii=False).encode() + b"\n"
 
 
-def test_new_route_can_use_the_fast_lane_without_changes_to_it() -> None:
+def test_fast_lane_serves_newly_added_routes_automatically() -> None:
     """The route may respond immediately or with a Deferred."""
     later: Deferred[bytes] = Deferred()
 

@@ -50,7 +50,7 @@ def test_entity_tags_are_parsed_into_indexes(
     assert found.all == (NotChangedAt("k", indexes),)
 
 
-def test_weak_tags_count_only_for_if_none_match() -> None:
+def test_weak_etags_are_used_by_if_none_match_but_ignored_by_if_match() -> None:
     """If-Match compares strongly, If-None-Match weakly (RFC 9110, 13.1)."""
     tags = b'W/"1", "2"'
     assert preconditions(with_header("If-Match", tags), "k").all == (
@@ -71,14 +71,14 @@ def test_if_match_with_only_weak_tags_is_refused() -> None:
 
 @pytest.mark.parametrize("name", ["If-Match", "If-None-Match"])
 @pytest.mark.parametrize("tags", [b'"*"', b'W/"*"', b'"1", "*"'])
-def test_quoted_star_is_refused(name: str, tags: bytes) -> None:
+def test_quoted_wildcard_etag_is_refused(name: str, tags: bytes) -> None:
     """As a tag, ``"*"`` would match nothing, so a lock could be overwritten."""
     with pytest.raises(Refusal, match=r"send \* without quotes") as refused:
         preconditions(with_header(name, tags), "k")
     assert refused.value.code == 400
 
 
-def test_star_tests_whether_the_key_exists() -> None:
+def test_wildcard_etag_is_parsed_as_a_key_existence_condition() -> None:
     assert preconditions(with_header("If-Match", b"*"), "k").all == (Exists("k"),)
     assert preconditions(with_header("If-None-Match", b" * "), "k").all == (
         Absent("k"),

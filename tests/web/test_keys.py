@@ -131,7 +131,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert all(method == "read_barrier" for method, _, _ in self.server.asked)
         return [assurance for _, (assurance,), _ in self.server.asked]
 
-    def test_each_read_level_requests_the_matching_confirmation(self) -> None:
+    def test_each_read_level_uses_the_matching_leadership_check(self) -> None:
         for level, assurance in (
             ("weak", ReadConfirmation.NONE),
             ("linearizable", ReadConfirmation.MAJORITY),
@@ -162,7 +162,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.assurances == [ReadConfirmation.MAJORITY, ReadConfirmation.NONE]
         assert self.get("?freshness=1s", **strict).code == 400
 
-    def test_auto_level_asks_the_leader_only_on_a_voter(self) -> None:
+    def test_auto_read_level_contacts_the_leader_only_on_voters(self) -> None:
         """Other nodes read their local state."""
         assert self.get("?level=auto").code == 200
         assert self.assurances == [ReadConfirmation.NONE]
@@ -203,7 +203,7 @@ class ReadLevelTests(SynchronousTestCase):
 
 
 class FullDiskTests(AgainstOneNode):
-    def test_deletes_stop_before_they_use_up_the_disk(self) -> None:
+    def test_large_delete_is_refused_when_the_disk_is_nearly_full(self) -> None:
         server = self.node.server
         server.free_disk_bytes = 5000
         deletes = [{"delete": f"{number:0100}"} for number in range(30)]
@@ -214,7 +214,7 @@ class FullDiskTests(AgainstOneNode):
         assert self.ask("DELETE", "/key/a").code == 200
         assert self.ask("POST", "/snapshot").code == 200
 
-    def test_a_snapshot_stops_when_the_disk_fills_up(self) -> None:
+    def test_snapshot_fails_if_the_disk_fills_up_while_it_is_written(self) -> None:
         for key in "abc":
             self.set(**{key: "x" * 900_000})
         taking = self.node.server.take_snapshot()

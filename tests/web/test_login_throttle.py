@@ -29,7 +29,7 @@ def test_failed_logins_are_throttled_after_an_initial_burst() -> None:
         guesses.add("a")
 
 
-def test_thousands_of_addresses_share_a_limit_in_bounded_memory() -> None:
+def test_addresses_beyond_the_tracking_limit_share_one_throttle() -> None:
     clock = Clock()
     guesses = LoginThrottle(clock)
     answered = 0

@@ -84,13 +84,13 @@ def test_metric_names_follow_the_prometheus_conventions() -> None:
             assert family.name.endswith("_seconds")
 
 
-def test_every_role_has_a_series() -> None:
+def test_role_metric_has_one_series_per_role() -> None:
     role = families()["hraftd_role"]
     assert [one.labels["role"] for one in role.samples] == list(ROLES)
     assert sum(one.value for one in role.samples) == 1
 
 
-def test_unanswered_bytes_are_reported_per_peer() -> None:
+def test_unacknowledged_bytes_metric_is_reported_per_peer() -> None:
     unanswered = families()["hraftd_peer_unanswered_bytes"]
     assert {one.labels["peer"]: one.value for one in unanswered.samples} == {
         "node1": 1024,

@@ -62,7 +62,7 @@ def references(value: object) -> Iterator[str]:
                 yield from references(one)
 
 
-def test_every_route_is_described() -> None:
+def test_every_route_is_in_the_openapi_document() -> None:
     """The document lists every route with its methods, and nothing else."""
     site = OneNode(Clock()).site
     for_etcd = {("POST", f"/v3/{name}") for name in site.root.etcd.methods}
@@ -81,7 +81,7 @@ def test_validator_rejects_an_invalid_document() -> None:
         validate(broken)
 
 
-def test_every_component_is_used() -> None:
+def test_every_openapi_component_is_referenced() -> None:
     used = set(references(DESCRIPTION))
     for kind, components in DESCRIPTION["components"].items():
         # Security schemes are referred to by name, not with ``$ref``.
@@ -96,7 +96,7 @@ def test_operation_ids_are_unique() -> None:
     assert all(operation["summary"] for _, _, operation in operations())
 
 
-def test_every_path_parameter_is_described() -> None:
+def test_every_path_parameter_is_documented() -> None:
     for path, described in DESCRIPTION["paths"].items():
         named = [one["$ref"] for one in described.get("parameters", [])]
         assert [name.rpartition("/")[2] for name in named] == re.findall(

@@ -241,7 +241,9 @@ class SlowTests(SynchronousTestCase):
         answer = Browser(self.site, self.clock).start("GET", "/metrics")
         return samples(self.successResultOf(answer).body.decode())
 
-    def test_duration_runs_from_end_of_request_to_end_of_response(self) -> None:
+    def test_request_duration_is_measured_from_request_end_to_response_end(
+        self,
+    ) -> None:
         [(_, proposed)] = self.server.proposed
         proposed.callback(Applied(7, None))
         self.browser.network.settle()
@@ -309,7 +311,7 @@ def test_every_route_has_its_own_metric_label() -> None:
     assert len(rules) > len(list(KeyAPI.app.url_map.iter_rules()))
 
 
-def test_streams_are_not_timed() -> None:
+def test_streaming_routes_are_counted_but_not_timed() -> None:
     """Backups and watches are counted, but their duration is not measured."""
     rules = [rule for api in APIS for rule in api.app.url_map.iter_rules()]
     traffic = HttpMetrics()

@@ -61,7 +61,7 @@ LOCAL = "Host: localhost:11000"
         ("DELETE /nodes/node0", ""),
     ],
 )
-def test_pages_from_other_origins_cannot_change_anything(
+def test_cross_origin_pages_cannot_make_changes(
     node: OneNode, headers: tuple[str, ...], line: str, body: str
 ) -> None:
     """Every route refuses them, and the error names the relevant option."""
@@ -99,7 +99,7 @@ def test_pages_from_other_origins_cannot_change_anything(
         (LOCAL, "Sec-Fetch-Site: none"),
     ],
 )
-def test_programs_proxies_and_same_origin_pages_are_allowed(
+def test_non_browser_clients_proxies_and_same_origin_pages_are_allowed(
     node: OneNode, headers: tuple[str, ...]
 ) -> None:
     assert request(node, "PUT /key/foo", *headers, body="bar").code == 200

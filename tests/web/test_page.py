@@ -24,7 +24,7 @@ class PageTests(SynchronousTestCase):
     def get(self, path: str, headers: dict[str, str]) -> Answer:
         return self.successResultOf(self.browser.start("GET", path, None, headers))
 
-    def test_a_browser_gets_the_page(self) -> None:
+    def test_browser_gets_the_web_page_and_all_of_its_assets(self) -> None:
         """The page may load the node's own files, and all that it refers to exist."""
         page = self.get("/", HTML)
         assert (page.code, page.body[:15]) == (200, b"<!doctype html>")
@@ -43,7 +43,7 @@ class PageTests(SynchronousTestCase):
                 for name in re.findall(rb'from "\./(.*?)"', file.body)
             } - seen
 
-    def test_script_lines_are_short_enough_to_read(self) -> None:
+    def test_web_page_scripts_respect_the_line_length_limit(self) -> None:
         lines = [
             line
             for file in FILES.values()
@@ -56,7 +56,7 @@ class PageTests(SynchronousTestCase):
         assert self.get("/", {"Accept": "*/*"}).code == 404
         assert self.get("/", {}).code == 404
 
-    def test_only_the_files_of_the_page_are_served(self) -> None:
+    def test_only_the_static_files_of_the_web_page_are_served(self) -> None:
         """In particular, the script that kills processes is not served."""
         for name in (
             "stage.js",

@@ -144,7 +144,9 @@ def test_every_route_has_an_explicit_access_rule(nodes: SecureNodes) -> None:
     assert free == known - {"OPTIONS /key"} | of_the_page
 
 
-def test_denial_says_what_to_do_or_names_the_user_and_key(nodes: SecureNodes) -> None:
+def test_denial_message_gives_advice_or_identifies_the_user_and_key(
+    nodes: SecureNodes,
+) -> None:
     """The message is the same whether or not the key exists."""
     for user, sentence in (
         (None, "authentication required; use -u NAME:PASSWORD"),
@@ -271,7 +273,7 @@ def test_restore_is_aborted_if_the_admin_password_changes() -> None:
         assert connection.transport.producerState == "producing"
 
 
-def test_watch_is_closed_when_its_user_loses_the_right_to_read() -> None:
+def test_watch_is_closed_when_its_user_loses_read_permission() -> None:
     nodes = SecureNodes(app="read:app/", web="read:app/")
     app, web, admin = (nodes.connect()[0] for _ in range(3))
     for connection, user in ((app, "app"), (web, "web"), (admin, "admin")):
@@ -359,7 +361,7 @@ def test_follower_checks_rights_before_forwarding_a_request(nodes: SecureNodes) 
     assert group.stores["node0"].get("app/x").value == "1"
 
 
-def test_insecure_too_option_gives_full_access_without_tls_or_a_user() -> None:
+def test_insecure_too_gives_full_access_to_plaintext_or_anonymous_clients() -> None:
     nodes = SecureNodes(insecure_too=True, app="write:app/")
     body = '{"other/x": "1"}'
     for user in (None, "app", "app:wrong"):
@@ -443,7 +445,7 @@ def test_denial_is_logged_with_user_and_address_but_no_password(
     ]
 
 
-def test_flood_of_wrong_passwords_fills_neither_log_nor_cache() -> None:
+def test_flood_of_wrong_passwords_does_not_fill_the_log_or_the_cache() -> None:
     """They cause only a few log lines, and the fast lane does not cache them."""
     nodes = SecureNodes(app="write:app/")
     connection = nodes.connect()[0]

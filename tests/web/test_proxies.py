@@ -41,7 +41,7 @@ PROXIES = [parse_proxy(text) for text in ("10.0.0.5", " 10.1.0.0/16", "fd00::1")
         ("10.0.0.5", "192.0.2.1, \x1b[2J, 10.1.2.3", "10.1.2.3"),
     ],
 )
-def test_client_is_the_last_address_that_is_not_a_trusted_proxy(
+def test_client_address_is_the_last_hop_that_is_not_a_trusted_proxy(
     peer: str, forwarded: str, found: str
 ) -> None:
     assert client_address(peer, forwarded, PROXIES) == found

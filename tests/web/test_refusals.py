@@ -220,7 +220,7 @@ def test_removed_node_serves_only_local_reads() -> None:
         (OnFollower.FORWARD, "?redirect", 307),
     ],
 )
-def test_query_overrides_the_followers_default_write_handling(
+def test_query_parameter_overrides_the_on_follower_setting(
     default: OnFollower, query: str, code: int
 ) -> None:
     for method, path, body in (
@@ -242,7 +242,9 @@ def test_query_overrides_the_followers_default_write_handling(
 
 
 @pytest.mark.parametrize("http", ["", "läader:11000"])
-def test_no_redirect_to_a_leader_without_a_usable_http_address(http: str) -> None:
+def test_follower_does_not_redirect_to_a_leader_without_an_http_address(
+    http: str,
+) -> None:
     """If the address cannot go in a header, the response only names the leader."""
     server = ScriptedServer(outcome=NotLeader(evolve(LEADER, http=http)))
     answer = ask(server, ("DELETE", "/key/foo?redirect", None))

@@ -205,7 +205,7 @@ def test_invalid_freshness_is_refused(duration: str) -> None:
         ("redirect", ReadLevel.NONE, "unknown query parameter 'redirect'"),
     ],
 )
-def test_invalid_level_or_freshness_on_a_non_local_read_is_refused(
+def test_invalid_or_conflicting_level_and_freshness_are_refused(
     query: str, default: ReadLevel, part: str
 ) -> None:
     with pytest.raises(Refusal) as refused:

@@ -123,7 +123,9 @@ class EventTests(Watched):
 
 
 class PlaceTests(Watched):
-    def test_after_replays_past_changes_and_then_streams_new_ones(self) -> None:
+    def test_after_parameter_replays_past_changes_and_then_streams_new_ones(
+        self,
+    ) -> None:
         index = self.put(a="1")
         self.put(a="2")
         self.put(b="x")
@@ -140,7 +142,7 @@ class PlaceTests(Watched):
         self.put(a="3")
         assert stream.changes == [("set", "a", "2"), ("set", "a", "3")]
 
-    def test_last_event_id_header_overrides_after(self) -> None:
+    def test_last_event_id_header_overrides_the_after_parameter(self) -> None:
         """A client that reconnects sends both."""
         index = self.put(a="1")
         self.put(a="2")
@@ -271,7 +273,7 @@ class RefusedTests(Watched):
         assert len(self.watchers) == 0
         assert self.watch("/watch?prefix=" + "a" * 10).code == 200
 
-    def test_head_returns_the_headers_without_starting_a_stream(self) -> None:
+    def test_head_request_returns_the_headers_without_starting_a_stream(self) -> None:
         stream = self.watch("/watch?after=0", method="HEAD")
         assert stream.code == 200
         assert stream.headers["Content-Type"] == "text/event-stream"
@@ -346,7 +348,7 @@ class SlowTests(Watched):
         assert len(slow.transport.value()) == before
         assert len(self.watchers._queue) == 0
 
-    def test_client_that_missed_changes_is_told_once_and_disconnected(self) -> None:
+    def test_lagging_watcher_gets_a_compacted_event_and_is_disconnected(self) -> None:
         self.history._max_changes = 16
         resumed, silent, behind = (self.watch() for _ in range(3))
         for stream in (resumed, silent):
@@ -378,7 +380,7 @@ class SlowTests(Watched):
         assert len(self.watchers) == 0
         assert self.dropped() == {"compacted": 3, "stalled": 0}
 
-    def test_client_is_kept_if_only_unwatched_changes_were_compacted(self) -> None:
+    def test_watch_stays_open_if_only_unwatched_changes_were_compacted(self) -> None:
         self.history._max_changes = 16
         stream = self.watch("/watch?prefix=a")
         self.put(a="1")
@@ -442,7 +444,7 @@ class AliveTests(Watched):
         assert stream.received[-1] == Event(None, index, None)
         assert len(stream.received) == 3
 
-    def test_index_is_sent_only_after_all_changes_up_to_it(self) -> None:
+    def test_keepalive_never_reports_an_index_ahead_of_the_sent_events(self) -> None:
         stream = self.watch()
         self.clock.advance(ALIVE_SECONDS - 0.001)
         self.settle()
@@ -489,7 +491,7 @@ class AliveTests(Watched):
         assert [one() for one in left] == [None] * 6
         assert self.flushLoggedErrors() == []
 
-    def test_watcher_is_removed_even_if_its_producer_is_not_notified(self) -> None:
+    def test_watcher_is_removed_on_disconnect_even_without_stop_producing(self) -> None:
         stream = self.watch()
         stream.channel._requestProducer = None
         stream.lose()
@@ -519,7 +521,7 @@ class AliveTests(Watched):
         self.node.server.stopService()
         assert_quiet(self.clock)
 
-    def test_new_watch_gets_503_after_stopping(self) -> None:
+    def test_new_watch_gets_503_after_the_node_stops(self) -> None:
         self.watchers.stop()
         stream = self.watch()
         assert (stream.code, stream.headers["Retry-After"]) == (503, "1")
@@ -561,7 +563,7 @@ class CutOffTests(SynchronousTestCase):
         self.lose_leader(CUT_OFF_SECONDS + ALIVE_SECONDS)
         assert stream.is_over
 
-    def test_no_stream_stays_open_during_a_long_leader_outage(self) -> None:
+    def test_watches_are_refused_or_closed_during_a_long_leader_outage(self) -> None:
         """That holds even if nobody was watching when the outage began."""
         self.lose_leader(CUT_OFF_SECONDS)
         for _ in range(3):
@@ -598,7 +600,7 @@ class ClusterTests(SynchronousTestCase):
         assert answer.code == 200
         return answer.json["index"]
 
-    def test_a_follower_whose_disk_hangs_sends_its_watchers_elsewhere(self) -> None:
+    def test_follower_with_a_hung_disk_closes_and_refuses_watches(self) -> None:
         stream = self.watch("c")
         self.group.disk("c").hold()
         for second in range(7):
@@ -629,7 +631,7 @@ class ClusterTests(SynchronousTestCase):
         self.group.turn()
         assert again.events == streams["a"].events[5:]
 
-    def test_watch_after_a_restart_can_start_no_earlier_than_the_snapshot(self) -> None:
+    def test_watch_from_before_the_snapshot_gets_410_after_a_restart(self) -> None:
         """An index before the snapshot gets a 410, but the snapshot's own is valid."""
         self.put("a", "1")
         index = self.put("a", "2")

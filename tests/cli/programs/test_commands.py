@@ -33,7 +33,7 @@ def waiters(client: Client, key: str) -> list[str]:
     return [other for other in keys if key in other and other != key]
 
 
-def test_lock_passes_the_token_in_and_the_exit_status_out(
+def test_lock_exports_the_fencing_token_and_returns_the_exit_status(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     holder = hraftd("lock", key, "--ttl", "10m", "--", *job.line("child"))
@@ -55,7 +55,9 @@ def test_run_sets_environment_variables_from_keys(
 
 @slow
 @linux_only
-def test_python_adds_no_locale_to_a_bare_environment(address: str, key: str) -> None:
+def test_wrapped_command_does_not_inherit_pythons_locale_variable(
+    address: str, key: str
+) -> None:
     line = real.command("lock", key, "--endpoint", address, "--", "/usr/bin/env")
     ran = real.run_line(line, env={})
     names = {variable.partition("=")[0] for variable in ran.stdout.splitlines()}
@@ -63,7 +65,7 @@ def test_python_adds_no_locale_to_a_bare_environment(address: str, key: str) -> 
 
 
 @slow
-def test_lock_is_shared_with_python_clients(
+def test_lock_command_and_python_client_locks_are_mutually_exclusive(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     with client.lock(key, 60, holder="python") as lock:
@@ -82,7 +84,7 @@ def test_lock_is_shared_with_python_clients(
 
 
 @slow
-def test_commands_under_a_lock_accept_its_variables(
+def test_nested_hraftd_command_accepts_the_lock_environment_variables(
     hraftd: Hraftd, address: str, key: str
 ) -> None:
     inner = real.command("get", key, "--endpoint", address)
@@ -91,7 +93,7 @@ def test_commands_under_a_lock_accept_its_variables(
 
 
 @slow
-def test_a_deleted_lock_stops_the_command(
+def test_deleting_the_lock_key_stops_the_wrapped_command(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     holder = hraftd("lock", key, "--ttl", "3s", "--", *job.line("child", "stubborn"))
@@ -104,7 +106,7 @@ def test_a_deleted_lock_stops_the_command(
 
 @slow
 @posix_only
-def test_a_signal_ends_the_wait_for_a_lock(
+def test_signal_interrupts_waiting_for_a_lock(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     with client.lock(key, 600):
@@ -118,7 +120,9 @@ def test_a_signal_ends_the_wait_for_a_lock(
 
 @slow
 @posix_only
-def test_lock_forwards_signals(hraftd: Hraftd, job: Job, key: str) -> None:
+def test_lock_forwards_signals_to_the_wrapped_command(
+    hraftd: Hraftd, job: Job, key: str
+) -> None:
     holder = hraftd("lock", key, "--", *job.line("stubborn"))
     job.wait_for("start")
     names = ["SIGINT", "SIGHUP", "SIGUSR1", "SIGTERM"]
@@ -140,7 +144,7 @@ def terminal() -> Iterator[tuple[int, int]]:
 
 @slow
 @linux_only
-def test_the_command_reads_the_terminal_and_gets_ctrl_c_once(
+def test_wrapped_command_reads_the_terminal_and_receives_ctrl_c_once(
     address: str, job: Job, key: str, terminal: tuple[int, int], tmp_path: Path
 ) -> None:
     keyboard, device = terminal
@@ -172,7 +176,7 @@ def test_the_command_reads_the_terminal_and_gets_ctrl_c_once(
 
 @slow
 @pytest.mark.parametrize("command", ["lock a", "run --env a/"])
-def test_an_unreachable_cluster_exits_with_125(
+def test_exit_status_is_125_if_the_cluster_is_unreachable(
     hraftd: Hraftd, job: Job, command: str
 ) -> None:
     nowhere = f"localhost:{free_port()}"
@@ -182,7 +186,7 @@ def test_an_unreachable_cluster_exits_with_125(
 
 @slow
 @pytest.mark.parametrize("command", ["lock", "run --env", "watch"])
-def test_a_missing_program_exits_with_127(
+def test_exit_status_is_127_if_the_program_is_not_found(
     hraftd: Hraftd, key: str, command: str
 ) -> None:
     process = hraftd(*command.split(), key, "--", "no-such-program")
@@ -191,7 +195,7 @@ def test_a_missing_program_exits_with_127(
 
 
 @slow
-def test_run_starts_nothing_if_names_collide(
+def test_run_fails_if_two_keys_map_to_the_same_variable(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     client.set(f"{key}db/host", "a")
@@ -202,7 +206,7 @@ def test_run_starts_nothing_if_names_collide(
 
 
 @slow
-def test_run_restarts_only_for_usable_new_values(
+def test_run_restarts_the_command_only_for_valid_changed_values(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     client.set(f"{key}db/host", "a")
@@ -224,7 +228,7 @@ def test_run_restarts_only_for_usable_new_values(
 
 @slow
 @posix_only
-def test_run_survives_an_outage_and_a_reload_signal(
+def test_run_forwards_sighup_and_survives_a_cluster_outage(
     hraftd: Hraftd, processes: Processes, job: Job
 ) -> None:
     node = processes.start("node0")
@@ -255,7 +259,7 @@ def start_watch(
 
 @slow
 @posix_only
-def test_watch_runs_again_after_changes_during_a_run(
+def test_watch_reruns_the_command_if_keys_change_while_it_runs(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     watcher = start_watch(hraftd, client, key, job.line("exclusive"))
@@ -271,7 +275,7 @@ def test_watch_runs_again_after_changes_during_a_run(
 
 
 @slow
-def test_watch_runs_after_a_restore(
+def test_watch_reruns_the_command_after_a_backup_is_restored(
     hraftd: Hraftd, client: Client, job: Job, key: str, tmp_path: Path
 ) -> None:
     backup = str(tmp_path / "backup")

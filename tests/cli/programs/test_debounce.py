@@ -22,19 +22,19 @@ class DebouncerTests(SynchronousTestCase):
             self.changes.record()
             self.clock.advance(1)
 
-    def test_a_burst_ends_after_a_quiet_period(self) -> None:
+    def test_debouncer_fires_after_a_quiet_period(self) -> None:
         waiting = self.wait()
         self.change_each_second(5)
         self.assertNoResult(waiting)
         self.clock.advance(1)
         self.successResultOf(waiting)
 
-    def test_continuous_changes_do_not_postpone_the_run_forever(self) -> None:
+    def test_debouncer_eventually_fires_despite_continuous_changes(self) -> None:
         waiting = self.wait()
         self.change_each_second(20)
         self.successResultOf(waiting)
 
-    def test_changes_during_a_run_cause_exactly_one_more(self) -> None:
+    def test_changes_during_a_run_trigger_exactly_one_more_run(self) -> None:
         for _ in range(3):
             self.changes.record()
             self.clock.advance(60)

@@ -101,7 +101,7 @@ def proxy(address: str) -> Iterator[Proxy]:
     proxy.close()
 
 
-def test_the_test_job_detects_overlapping_runs(
+def test_helper_job_detects_overlapping_runs(
     hraftd: Hraftd, job: Job, key: str
 ) -> None:
     """Check the detector that the other tests rely on, using two different locks."""
@@ -111,7 +111,7 @@ def test_the_test_job_detects_overlapping_runs(
     assert job.events("overlap")
 
 
-def test_no_overlap_when_the_job_leaves_a_daemon_behind(
+def test_jobs_do_not_overlap_when_the_first_spawns_a_daemon(
     contest: Contest, job: Job
 ) -> None:
     holder = contest.begin(ttl="10m")
@@ -120,26 +120,30 @@ def test_no_overlap_when_the_job_leaves_a_daemon_behind(
     assert holder.ended() == 7
 
 
-def test_no_overlap_when_the_holder_is_killed(contest: Contest) -> None:
+def test_jobs_do_not_overlap_when_the_lock_holder_is_killed(contest: Contest) -> None:
     os.killpg(contest.begin().pid, signal.SIGKILL)
     contest.assert_clean_handover()
 
 
-def test_no_overlap_when_the_guard_is_killed(contest: Contest, job: Job) -> None:
+def test_jobs_do_not_overlap_when_the_guard_process_is_killed(
+    contest: Contest, job: Job
+) -> None:
     holder = contest.begin()
     os.kill(int(job.events("parent")[0]), signal.SIGKILL)
     contest.assert_clean_handover()
     assert holder.ended() == 125
 
 
-def test_no_overlap_when_the_holder_is_paused(contest: Contest, job: Job) -> None:
+def test_jobs_do_not_overlap_when_the_lock_holder_is_paused(
+    contest: Contest, job: Job
+) -> None:
     holder = contest.begin()
     with holder.standing_still():
         contest.assert_clean_handover()
     assert (holder.ended(), job.events("signal")) == (123, ["SIGTERM"])
 
 
-def test_no_overlap_when_the_holder_is_partitioned(
+def test_jobs_do_not_overlap_when_the_lock_holder_is_partitioned(
     contest: Contest, proxy: Proxy, job: Job
 ) -> None:
     holder = contest.begin(holder_endpoint=proxy.address)
@@ -148,7 +152,7 @@ def test_no_overlap_when_the_holder_is_partitioned(
     assert (holder.ended(), job.events("signal")) == (123, ["SIGTERM"])
 
 
-def test_no_overlap_when_holder_is_partitioned_and_guard_is_paused(
+def test_jobs_do_not_overlap_when_holder_is_partitioned_and_guard_paused(
     contest: Contest, proxy: Proxy, job: Job
 ) -> None:
     holder = contest.begin(holder_endpoint=proxy.address)

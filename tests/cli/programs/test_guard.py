@@ -73,7 +73,7 @@ each_kind_of_tree = pytest.mark.parametrize(
 
 
 @each_kind_of_tree
-def test_leftover_processes_are_gone_before_the_exit_is_reported(
+def test_child_processes_are_stopped_before_the_exit_is_reported(
     guard: Guard, job: Job
 ) -> None:
     job.finish()
@@ -82,7 +82,9 @@ def test_leftover_processes_are_gone_before_the_exit_is_reported(
     assert (len(job.events("pid")), job.running()) == (2, [])
 
 
-def test_leftover_processes_can_be_kept(guard: Guard, job: Job) -> None:
+def test_keep_leftovers_option_leaves_child_processes_running(
+    guard: Guard, job: Job
+) -> None:
     job.finish()
     guard.start(job.line("child"), keep_leftovers=True)
     assert guard.outcome() == Outcome(7)
@@ -116,7 +118,7 @@ def test_the_process_tree_is_terminated_when_hraftd_dies(
 
 
 @each_kind_of_tree
-def test_the_deadline_kills_a_program_that_ignores_sigterm(
+def test_program_that_ignores_sigterm_is_killed_at_the_deadline(
     guard: Guard, job: Job
 ) -> None:
     guard.start(job.line("child", "stubborn"), deadline=[now() + 100] * 2)
@@ -126,7 +128,7 @@ def test_the_deadline_kills_a_program_that_ignores_sigterm(
 
 
 @posix_only
-def test_sigterm_comes_first_and_a_late_renewal_changes_nothing(
+def test_deadline_sends_sigterm_and_a_late_renewal_is_ignored(
     guard: Guard, job: Job
 ) -> None:
     guard.start(job.line("stubborn"))
@@ -139,13 +141,13 @@ def test_sigterm_comes_first_and_a_late_renewal_changes_nothing(
     assert job.events("signal") == ["SIGTERM"]
 
 
-def test_nothing_starts_after_the_deadline(guard: Guard, job: Job) -> None:
+def test_program_is_not_started_after_its_deadline(guard: Guard, job: Job) -> None:
     guard.start(job.line(), deadline=[now(), now() + 100])
     assert guard.outcome() == Outcome(None, expired=True)
 
 
 @posix_only
-def test_death_by_signal_exits_with_128_plus_the_signal_number(
+def test_exit_status_of_a_killed_program_is_128_plus_the_signal(
     guard: Guard, job: Job
 ) -> None:
     guard.start(job.line())
@@ -155,7 +157,7 @@ def test_death_by_signal_exits_with_128_plus_the_signal_number(
 
 
 @posix_only
-def test_ctrl_c_is_forwarded_to_a_program_in_another_group(
+def test_ctrl_c_is_forwarded_to_a_program_in_another_process_group(
     guard: Guard, job: Job
 ) -> None:
     code = "import os, sys; os.setpgid(0, 0); os.execv(sys.argv[1], sys.argv[1:])"
@@ -171,13 +173,13 @@ def test_the_program_does_not_inherit_pythons_ignored_sigpipe(guard: Guard) -> N
     assert guard.outcome() == Outcome(141)
 
 
-def test_a_missing_program_exits_with_127(guard: Guard) -> None:
+def test_exit_status_is_127_if_the_program_is_not_found(guard: Guard) -> None:
     guard.start(["no-such-program"])
     assert guard.outcome() == Outcome(127, error="command not found")
 
 
 @posix_only
-def test_a_non_executable_file_exits_with_126(guard: Guard) -> None:
+def test_exit_status_is_126_if_the_file_is_not_executable(guard: Guard) -> None:
     guard.start([__file__])
     assert guard.outcome() == Outcome(126, error="Permission denied")
 
@@ -200,7 +202,7 @@ def test_arguments_do_not_pass_through_a_shell(guard: Guard, tmp_path: Path) -> 
 
 @windows_only
 @pytest.mark.parametrize(("argument", "status"), [("plain", 5), ("%DB_HOST%", 126)])
-def test_a_batch_file_gets_only_plain_arguments(
+def test_batch_file_is_not_run_with_unsafe_arguments(
     guard: Guard, tmp_path: Path, argument: str, status: int
 ) -> None:
     (tmp_path / "job.cmd").write_text("@exit 5\n")

@@ -74,7 +74,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     return world
 
 
-def test_run_ignores_changes_that_leave_the_same_variables(world: World) -> None:
+def test_run_does_not_restart_if_the_variables_are_unchanged(world: World) -> None:
     world.type("set app/x 1")
     world.begin("run --env app/ --restart")
     world.type("set app/x 1")
@@ -86,7 +86,9 @@ def test_run_ignores_changes_that_leave_the_same_variables(world: World) -> None
     assert program.is_stopping
 
 
-def test_a_restart_uses_changes_made_while_stopping(world: World) -> None:
+def test_restarted_program_sees_changes_made_while_it_was_stopping(
+    world: World,
+) -> None:
     world.type("set app/x 1")
     world.begin("run --env app/ --restart")
     world.type("set app/x 2")
@@ -96,7 +98,7 @@ def test_a_restart_uses_changes_made_while_stopping(world: World) -> None:
     assert not world.programs[-1].is_stopping
 
 
-def test_watch_runs_once_per_burst_and_again_for_changes_during_a_run(
+def test_watch_runs_the_command_once_per_burst_of_changes(
     world: World,
 ) -> None:
     world.begin("watch app/")

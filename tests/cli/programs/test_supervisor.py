@@ -39,7 +39,7 @@ class Reactor:
         ("deadline", Outcome(None, expired=True)),
     ],
 )
-def test_early_signal_stop_or_deadline_keeps_the_program_from_starting(
+def test_program_is_not_started_after_an_early_signal_stop_or_deadline(
     event: str, expected: Outcome
 ) -> None:
     reactor = Reactor()

@@ -17,7 +17,7 @@ from hraftd.cli.programs.variables import (
 from . import linux_only, posix_only
 
 
-def test_names_are_upper_case_with_underscores() -> None:
+def test_keys_become_upper_case_variable_names_with_underscores() -> None:
     values = {"app/db/host": "$(a)\n", "app/log-level": "", "app/tls.cert": "c"}
     expected = {"DB_HOST": "$(a)\n", "LOG_LEVEL": "", "TLS_CERT": "c"}
     assert to_variables(values, "app/") == expected
@@ -46,7 +46,7 @@ def test_a_prefix_without_a_separator_gets_a_trailing_slash(
         ({"a/hraftd/user": "secret"}, "--allow HRAFTD_USER"),
     ],
 )
-def test_the_error_names_unusable_keys_but_not_their_values(
+def test_error_lists_invalid_keys_without_revealing_their_values(
     values: dict[str, str], message: str
 ) -> None:
     with pytest.raises(UnusableKeys, match=message) as refused:
@@ -54,12 +54,12 @@ def test_the_error_names_unusable_keys_but_not_their_values(
     assert "secret" not in str(refused.value)
 
 
-def test_a_protected_variable_can_be_allowed() -> None:
+def test_protected_variable_is_set_if_explicitly_allowed() -> None:
     assert to_variables({"a/path": "/bin"}, "a/", ["PATH"]) == {"PATH": "/bin"}
 
 
 @linux_only
-def test_the_largest_accepted_value_can_be_passed() -> None:
+def test_value_size_limit_matches_the_operating_system_limit() -> None:
     value = "x" * (131_071 - len("X="))
     subprocess.run(["/bin/true"], env=to_variables({"x": value}, ""), check=True)
     with pytest.raises(UnusableKeys, match="'x' is too large"):
@@ -67,7 +67,7 @@ def test_the_largest_accepted_value_can_be_passed() -> None:
 
 
 @posix_only
-def test_the_total_size_is_limited() -> None:
+def test_environment_larger_than_arg_max_is_refused() -> None:
     count = os.sysconf("SC_ARG_MAX") // 100_000 + 1
     with pytest.raises(UnusableKeys, match="too large for the environment"):
         check_total_size(["true"], {f"V{n}": "x" * 100_000 for n in range(count)})

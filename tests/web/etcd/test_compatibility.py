@@ -11,19 +11,21 @@ A = b64("a")
 
 
 class CompatibilityTests(WithNode):
-    def test_missing_lease_is_reported_first_only_outside_a_transaction(self) -> None:
+    def test_missing_lease_error_takes_precedence_only_outside_a_transaction(
+        self,
+    ) -> None:
         put = {"key": A, "ignore_value": True, "lease": 5}
         assert "lease not found" in self.ask("kv/put", **put).json["error"]
         answer = self.ask("kv/txn", success=[{"request_put": put}])
         assert "key not found" in answer.json["error"]
 
-    def test_base64_may_have_line_breaks(self) -> None:
+    def test_base64_with_line_breaks_is_accepted(self) -> None:
         value = bytes(range(256))
         self.told("kv/put", key=f"{A}\r\n", value=encodebytes(value).decode())
         [found] = self.told("kv/range", key=A, rangeEnd=b64("b") + "\n")["kvs"]
         assert (found["key"], found["value"]) == (A, b64(value))
 
-    def test_watch_accepts_fragment_and_the_default_id(self) -> None:
+    def test_watch_accepts_the_fragment_flag_and_only_watch_id_zero(self) -> None:
         stream = self.watch(key=A, fragment=True, watch_id="0")
         self.told("kv/put", **kv("a"))
         _, line = stream.text.splitlines()

@@ -27,7 +27,7 @@ class CostTests(WithNode):
         self.told("kv/put", **kv("a"))
         assert "etcd" in vars(root)
 
-    def test_requests_are_counted_by_path_and_unknown_paths_together(self) -> None:
+    def test_request_metrics_are_labelled_only_with_known_paths(self) -> None:
         for _ in range(3):
             self.told("kv/put", **kv("a"))
         self.ask("kv/none")
@@ -102,7 +102,7 @@ def test_writes_are_audited_and_reads_are_not() -> None:
         assert line_of(audited, method, fields) is None
 
 
-def test_a_wrong_password_is_audited() -> None:
+def test_failed_login_is_written_to_the_audit_log() -> None:
     guess = {"name": "app", "password": "guess"}
     line = line_of(Audited(is_secure=True), "auth/authenticate", guess)
     assert (line["user"], line["outcome"]) == (None, "refused")

@@ -24,7 +24,7 @@ class KeyTests(WithNode):
     def propose(self, command: Set | Delete) -> None:
         self.node.server.propose(encode_command(command))
 
-    def test_nesting_of_transactions_is_limited(self) -> None:
+    def test_transaction_nesting_depth_is_limited(self) -> None:
         def nested(levels: int) -> bytes:
             opening = b'{"success": [{"request_txn": ' * (levels - 1)
             return opening + b"{}" + b"}]}" * (levels - 1)
@@ -47,7 +47,7 @@ class KeyTests(WithNode):
         [a] = self.told("kv/range", key=A)["kvs"]
         assert (a["version"], a["value"]) == ("50", b64("49"))
 
-    def test_request_sees_an_earlier_entry_that_is_not_yet_applied(self) -> None:
+    def test_put_observes_an_earlier_delete_that_is_not_yet_applied(self) -> None:
         self.told("kv/put", **kv("a", "1"))
         self.propose(Delete("etcd/key/a"))
         assert self.told("kv/put", **kv("a", "2", prev_kv=True)) == {}
@@ -66,7 +66,7 @@ class KeyTests(WithNode):
         self.browser.network.finish_steps()
         return names
 
-    def test_a_long_read_sees_one_state(self) -> None:
+    def test_long_range_read_returns_a_consistent_snapshot(self) -> None:
         """Writes continue during the read, and do not make it restart."""
         names = self.fill(10 * STEP)
         last = {"key": b64(names[-1][9:])}
@@ -125,7 +125,7 @@ class KeyTests(WithNode):
         [found] = told["responses"][0]["response_range"]["kvs"]
         assert (found["value"], found["version"]) == (b64("1"), "2")
 
-    def test_a_put_and_a_delete_of_one_key_are_refused_in_either_branch(self) -> None:
+    def test_transaction_that_puts_and_deletes_the_same_key_is_refused(self) -> None:
         put = {"request_put": kv("b")}
         delete = {"request_delete_range": {"key": A, "range_end": Z}}
         either = {"request_txn": {"success": [put], "failure": [delete]}}
@@ -277,7 +277,7 @@ class AmongOldMembersTests(SynchronousTestCase):
         body = json.dumps(fields).encode()
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
-    def test_each_value_is_overwritten_once(self) -> None:
+    def test_concurrent_puts_each_see_a_different_previous_version(self) -> None:
         pending = [
             self.start(name, "kv/put", **kv("a", f"{name}{number}", prev_kv=True))
             for number in range(5)
@@ -287,7 +287,7 @@ class AmongOldMembersTests(SynchronousTestCase):
         versions = [each.get("prev_kv", {}).get("version", 0) for each in answers]
         assert sorted(map(int, versions)) == list(range(15))
 
-    def test_only_one_concurrent_transaction_finds_a_range_empty(self) -> None:
+    def test_only_one_concurrent_create_if_empty_transaction_succeeds(self) -> None:
         is_empty = {"key": A, "range_end": Z, "target": "CREATE"}
         pending = [
             self.start(

@@ -35,7 +35,7 @@ class LeaseTests(WithNode):
         self.clock.pump([0.1] * 102)
         assert self.keys() == ["b"]
 
-    def test_orphaned_keys_from_0_3_0_are_removed_without_a_request(self) -> None:
+    def test_keys_orphaned_by_version_0_3_0_are_removed_automatically(self) -> None:
         keys = [(f"etcd/key/{n:04}", "0 1 7 text\nx") for n in range(1200)]
         keys += [(f"etcd/leased/7/{n:04}", "") for n in range(1200)]
         self.node.server.propose(encode_command(Set((*keys, ("etcd/key/z", "free")))))
@@ -77,7 +77,7 @@ class LeaseTests(WithNode):
             assert len(ended["result"]["events"]) == 1500
             stream.lose()
 
-    def test_lease_does_not_run_down_while_the_node_is_suspended(self) -> None:
+    def test_lease_ttl_is_paused_while_the_node_is_suspended(self) -> None:
         """The TTL of an ordinary key does keep running."""
         self.told("lease/grant", TTL=10, ID=1)
         self.told("kv/put", **kv("a", lease=1))
@@ -92,7 +92,7 @@ class LeaseTests(WithNode):
         self.clock.pump([0.1] * 20)
         assert self.keys() == []
 
-    def test_a_renewal_after_an_outage_gets_no_extra_time(self) -> None:
+    def test_lease_renewed_after_an_outage_gets_only_its_normal_ttl(self) -> None:
         self.told("lease/grant", TTL=2, ID=1)
         self.clock.advance(60)
         assert self.told("lease/keepalive", ID=1)["result"]["TTL"] == "2"
@@ -109,7 +109,7 @@ class LeaseTests(WithNode):
         self.browser.network.settle(*[0.025] * 20)
         assert self.successResultOf(pending).code == 200
 
-    def test_a_restore_neither_revives_a_lease_nor_ends_one(self) -> None:
+    def test_restoring_a_backup_leaves_the_current_leases_unchanged(self) -> None:
         for lease in (1, 2):
             self.told("lease/grant", TTL=10, ID=lease)
         self.told(
@@ -162,7 +162,7 @@ class ClusterTests(SynchronousTestCase):
             left += count
         return not left
 
-    def test_time_without_a_majority_does_not_count(self) -> None:
+    def test_lease_ttl_is_paused_while_the_cluster_has_no_majority(self) -> None:
         group = self.cluster.group
         self.ask("lease/grant", TTL=3, ID=2)
         group.cut("b", "c")

@@ -60,7 +60,7 @@ class RightsTests(SynchronousTestCase):
         code, answer = self.ask(None, "auth/authenticate", name=name, password="wrong")
         assert (code, answer["code"]) == (400, 3)
 
-    def test_a_lease_gives_no_access_to_the_keys_of_others(self) -> None:
+    def test_lease_gives_no_access_to_other_users_keys(self) -> None:
         self.nodes = SecureNodes(
             one="write:etcd/key/a write:etcd/key/c write:etcd/lease/",
             two="write:etcd/key/a write:etcd/lease/",
@@ -84,7 +84,7 @@ class RightsTests(SynchronousTestCase):
             ):
                 assert self.ask(user, method, **fields)[0] == expected, (user, method)
 
-    def test_leases_of_others_cannot_be_changed_through_the_native_api(self) -> None:
+    def test_other_users_leases_cannot_be_changed_through_the_native_api(self) -> None:
         self.nodes = SecureNodes(
             all="write:etcd/", some="write:etcd/key/a write:etcd/lease/"
         )
@@ -97,7 +97,7 @@ class RightsTests(SynchronousTestCase):
             ):
                 assert self.nodes.ask(line, user, body).code == expected
 
-    def test_reading_leases_needs_only_the_right_to_read(self) -> None:
+    def test_reading_leases_requires_only_read_permission(self) -> None:
         self.nodes = SecureNodes(reader="read:etcd/")
         assert self.ask("reader", "lease/leases")[0] == 200
         assert self.ask("reader", "lease/timetolive", ID=1)[0] == 200

@@ -16,7 +16,7 @@ def results(stream: Any) -> list[Any]:
 
 
 class WatchTests(WithNode):
-    def test_all_events_of_a_revision_are_sent_in_one_line(self) -> None:
+    def test_all_events_of_a_revision_are_sent_in_one_message(self) -> None:
         stream = self.watch(key=A, range_end=Z)
         many = [{"request_put": kv(f"m{n}", "x" * 1000)} for n in range(100)]
         self.told("kv/txn", success=many)
@@ -49,7 +49,7 @@ class WatchTests(WithNode):
             _, progress = results(stream)
             assert list(progress) == ["header"]
 
-    def test_each_chunk_is_one_message(self) -> None:
+    def test_each_http_chunk_contains_exactly_one_watch_message(self) -> None:
         revision = self.ask("kv/put", **kv("a")).json["header"]["revision"]
         for _ in range(2):
             self.told("kv/put", **kv("a"))
