@@ -132,7 +132,7 @@ async def restore(
         upload.over()
     if reply.status in (500, 504):
         raise OutcomeUnknown(
-            f"the backup may or may not have been restored: {reply.sentence}"
+            f"the backup may or may not have been restored: {reply.message}"
         )
     _raise_for_status(address, reply)
 
@@ -140,8 +140,8 @@ async def restore(
 def _raise_for_status(address: str, reply: Reply) -> NoReturn:
     """Raise the error for an unsuccessful response."""
     if 400 <= reply.status < 500 and reply.status != 421 and reply.is_error:
-        raise refusal(reply.sentence, reply.status)
-    raise Unavailable(f"{address}: {reply.sentence}", retry_after(reply))
+        raise refusal(reply.message, reply.status)
+    raise Unavailable(f"{address}: {reply.message}", retry_after(reply))
 
 
 @implementer(IBodyProducer)

@@ -143,7 +143,7 @@ class Reply:
         return isinstance(self.content.get("error"), str)
 
     @property
-    def sentence(self) -> str:
+    def message(self) -> str:
         """The human-readable error message."""
         error = self.content.get("error")
         if isinstance(error, str):

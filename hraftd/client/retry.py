@@ -304,7 +304,7 @@ class RetryingRequest(Generic[_T]):
             endpoints.has_answered(address)
             return result
         if not reply.is_error:
-            raise InvalidResponse(reply.sentence)
+            raise InvalidResponse(reply.message)
         match reply.status:
             case 421 | 307:
                 leader = named_leader(reply)
@@ -318,22 +318,22 @@ class RetryingRequest(Generic[_T]):
                 raise _RedirectToLeader(leader)
             case 503:
                 endpoints.does_not_lead(address)
-                self._record(address, reply.sentence)
+                self._record(address, reply.message)
                 raise _RetryLater(retry_after(reply))
             case 412:
                 # This is definite even if an earlier response was lost: the cluster
                 # answers all attempts with the same idempotency key alike.
                 endpoints.has_answered(address)
-                raise PreconditionFailed(reply.sentence, found_or_none(reply.content))
+                raise PreconditionFailed(reply.message, found_or_none(reply.content))
             case status if 400 <= status < 500:
                 # Only this node has refused. If an earlier response was lost, another
                 # node may have applied the request.
-                self._record(address, reply.sentence)
+                self._record(address, reply.message)
                 if self._unknown_since is not None:
                     self._give_up()
-                raise refusal(reply.sentence, status)
+                raise refusal(reply.message, status)
             case _:
-                raise InvalidResponse(reply.sentence)
+                raise InvalidResponse(reply.message)
 
     def _outcome_unknown(self, address: str, reason: str, since: float) -> NoReturn:
         """

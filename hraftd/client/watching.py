@@ -435,7 +435,7 @@ def _raise_for_status(reply: Reply) -> NoReturn:
         first = None
         if "first" in reply.content:
             first = index_in(reply.content, "first")
-        raise Compacted(reply.sentence, first)
+        raise Compacted(reply.message, first)
     if 400 <= reply.status < 500 and reply.is_error:
-        raise refusal(reply.sentence, reply.status)
-    raise Unavailable(reply.sentence)
+        raise refusal(reply.message, reply.status)
+    raise Unavailable(reply.message)

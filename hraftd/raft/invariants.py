@@ -27,16 +27,16 @@ class InvariantViolated(Exception):
     """The servers are in a state that correct servers never reach."""
 
 
-def require(holds: bool, sentence: str | Callable[[], str]) -> None:
+def require(holds: bool, message: str | Callable[[], str]) -> None:
     """
     Raise an error unless a condition holds.
 
-    :param sentence: the text of the error, or a function that returns it, which saves
+    :param message: the text of the error, or a function that returns it, which saves
         time in checks that are made often.
     :raises InvariantViolated: if the condition does not hold.
     """
     if not holds:
-        raise InvariantViolated(sentence if isinstance(sentence, str) else sentence())
+        raise InvariantViolated(message if isinstance(message, str) else message())
 
 
 def name(entry: Entry) -> str:
@@ -134,6 +134,6 @@ def state_machine_safety(servers: Sequence[ConsensusModule]) -> None:
         ):
             if mine != theirs:
                 raise InvariantViolated(
-                    f"State Machine Safety: {name(mine)} is committed for "
-                    f"{one.server_id}, and {name(theirs)} for {other.server_id}"
+                    f"State Machine Safety: {one.server_id} has committed "
+                    f"{name(mine)}, but {other.server_id} has committed {name(theirs)}"
                 )

@@ -47,7 +47,7 @@ class Refusal(Exception):
     may do so later, or may never do so. After any other refusal, nothing has changed.
 
     :ivar code: the HTTP status.
-    :ivar sentence: the error message.
+    :ivar message: the error message.
     :ivar leader: the leader to send the request to instead, or ``None`` if it was
         refused for another reason.
     :ivar retry_after: how many seconds the client should wait before retrying, or
@@ -58,15 +58,15 @@ class Refusal(Exception):
     def __init__(
         self,
         code: int,
-        sentence: str,
+        message: str,
         *,
         leader: Server | None = None,
         retry_after: int | None = None,
         **more: object,
     ) -> None:
-        super().__init__(sentence)
+        super().__init__(message)
         self.code = code
-        self.sentence = sentence
+        self.message = message
         self.leader = leader
         self.retry_after = retry_after
         self.more = more
@@ -77,14 +77,14 @@ class Refusal(Exception):
         return "outcome" in self.more
 
 
-def unavailable(sentence: str) -> Refusal:
+def unavailable(message: str) -> Refusal:
     """Return a 503 refusal: nothing was done, and the client should retry."""
-    return Refusal(503, sentence, retry_after=1)
+    return Refusal(503, message, retry_after=1)
 
 
-def unknown(sentence: str) -> Refusal:
+def unknown(message: str) -> Refusal:
     """Return a 504 refusal: the request may or may not take effect."""
-    return Refusal(504, sentence, outcome="unknown")
+    return Refusal(504, message, outcome="unknown")
 
 
 class ErrorMapping(msgspec.Struct, frozen=True):
@@ -95,7 +95,7 @@ class ErrorMapping(msgspec.Struct, frozen=True):
     #: The HTTP status for the client.
     status: int
     #: The message for the client, or ``None`` to use the error's own message.
-    sentence: str | None = None
+    message: str | None = None
 
 
 #: The mapping for each error class. The codes are part of the protocol between servers,
@@ -143,12 +143,12 @@ def refusal_of(error: BaseException | None) -> Refusal | None:
     for kind in type(error).__mro__:
         mapping = ERROR_MAPPINGS.get(kind)
         if mapping is not None:
-            sentence = mapping.sentence or str(error)
+            message = mapping.message or str(error)
             match mapping.status:
                 case 503:
-                    return unavailable(sentence)
+                    return unavailable(message)
                 case 504:
-                    return unknown(sentence)
+                    return unknown(message)
                 case status:
-                    return Refusal(status, sentence)
+                    return Refusal(status, message)
     return None

@@ -79,7 +79,7 @@ PUZZLES = (
         "A server votes only once in a term (Raft 5.2)",
         ConsensusModule,
         {name: _forgetful(name) for name in ("handle", "why_no_vote")},
-        r"(s\d) was in (term \d+) with a vote for (s\d), and is .* one for (s\d)",
+        r"(s\d) went from (term \d+) with a vote for (s\d) to .* vote for (s\d)",
         r"In \2, \1 had voted for \3, and now it has voted for \4, too.",
         seed=47,
         servers=5,
@@ -111,7 +111,7 @@ PUZZLES = (
         "A leader counts replicas only for entries from its own term (Raft 5.4.2)",
         Leader,
         {"advance_commit_index": _commit_old_terms},
-        r"(s\d) leads (term \d+) and has committed (entry \d+) of (term \d+)",
+        r"(s\d), the leader of (term \d+), committed (entry \d+) of (term \d+)",
         r"\1 leads \2. It committed \3, which is from \4, because two servers have it. "
         "The next leader might still replace it, as in figure 8 of the paper.",
         seed=8,

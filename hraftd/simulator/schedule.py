@@ -260,7 +260,8 @@ class Schedule:
         for machine in self.cluster.running:
             require(
                 not machine.server.is_fresh() or machine.server.status().term >= term,
-                f"{leader_id} leads, and {machine.server_id} still has its lease",
+                f"{leader_id} became the leader while {machine.server_id} still has "
+                "its lease",
             )
 
     def _vote_policy(self) -> VotePolicy:
@@ -288,11 +289,11 @@ class Schedule:
             raise ScheduleFailed(self._explain(violation)) from violation
 
     def _explain(self, violation: BaseException) -> str:
-        sentence = f"{type(violation).__name__}: {violation}"
+        message = f"{type(violation).__name__}: {violation}"
         if not isinstance(violation, InvariantViolated):
-            sentence = "".join(format_exception(violation)).rstrip()
+            message = "".join(format_exception(violation)).rstrip()
         return (
-            f"seed {self.seed}, after {self.world.now:.4f} s: {sentence}\n"
+            f"seed {self.seed}, after {self.world.now:.4f} s: {message}\n"
             f"{self.command} --trace FILE --diagram FILE\n{origin()}".rstrip()
         )
 
@@ -385,7 +386,7 @@ class Schedule:
         while (reason := self._why_not_recovered()) is not None:
             require(
                 self.world.now < last,
-                f"{HEALING_TIMEOUTS} election timeouts after the last trouble {reason}",
+                f"{HEALING_TIMEOUTS} election timeouts after the last fault, {reason}",
             )
             self.operators.move_back()
             for machine in self.cluster.machines.values():
@@ -402,18 +403,18 @@ class Schedule:
             return f"there is no answer to {self.clients.waiting[0]}"
         mine = leader.server.status()
         if not mine.last_applied == mine.commit_index == mine.last_log_index:
-            return f"{leader.server_id} leads and has not committed everything"
+            return f"the leader {leader.server_id} has not committed everything"
         for member in mine.configuration.servers:
             running = self.cluster.machines[member.id].running
             if running is None:
-                return f"{member.id} does not run"
+                return f"{member.id} is not running"
             status = running.server.status()
             if status.term != mine.term or status.last_applied != mine.last_applied:
-                return f"{member.id} has not followed {leader.server_id}"
+                return f"{member.id} has not caught up with {leader.server_id}"
             if self.cluster.votes.dead_after and member.suffrage is Suffrage.LEARNER:
-                return f"{member.id} has not got its vote"
+                return f"{member.id} has not become a voter"
         if leader.store.deadlines:
-            return f"{leader.server_id} leads and has not let all keys expire"
+            return f"the leader {leader.server_id} has not expired all keys"
         return None
 
     def _check_end(self) -> None:
@@ -426,8 +427,8 @@ class Schedule:
             state = state_of(self.cluster.machines[member.id].store)
             require(
                 state == expected,
-                f"at the end {member.id} holds {state} and {leader.server_id} "
-                f"{expected}",
+                f"the final states differ: {member.id} holds {state}, but "
+                f"{leader.server_id} holds {expected}",
             )
         operations, committed = self.clients.operations, self.monitor.observer.committed
         self.transcript.seen += check_history(

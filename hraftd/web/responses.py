@@ -204,9 +204,9 @@ def send(request: Request, body: bytes) -> None:
     request.finish()
 
 
-def refuse(request: Reply, code: int, sentence: str, **more: object) -> bytes:
+def refuse(request: Reply, code: int, message: str, **more: object) -> bytes:
     """Like :func:`answer`, for an error; ``more`` adds fields to the body."""
-    return answer(request, code, {"error": sentence, **more})
+    return answer(request, code, {"error": message, **more})
 
 
 def refused(request: Reply, refusal: Refusal) -> bytes:
@@ -220,7 +220,7 @@ def refused(request: Reply, refusal: Refusal) -> bytes:
         more = {"leader": named(refusal.leader), **more}
     if refusal.retry_after is not None:
         request.setHeader(b"Retry-After", b"%d" % refusal.retry_after)
-    return refuse(request, refusal.code, refusal.sentence, **more)
+    return refuse(request, refusal.code, refusal.message, **more)
 
 
 def failed(request: Reply, failure: Failure) -> bytes:

@@ -51,7 +51,7 @@ UWSGI = [
     ("module", "line", "answer"),
     [
         ("gunicorn", GUNICORN, "red"),
-        ("gevent", [*GUNICORN, "-k", "gevent"], "patch_all() first"),
+        ("gevent", [*GUNICORN, "-k", "gevent"], "patch_all() before"),
         ("gevent", [*GUNICORN, "-k", "gevent", "-c", "patched.py"], "red"),
         ("pyuwsgi", UWSGI, "red"),
     ],

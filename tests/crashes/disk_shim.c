@@ -57,7 +57,7 @@ __attribute__((constructor)) static void begin(void)
                          O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
 }
 
-static void record(char operation, const char *path, uint64_t offset, const void *data,
+static void note(char operation, const char *path, uint64_t offset, const void *data,
                  size_t length)
 {
     struct header header = {0};
@@ -116,7 +116,7 @@ static int fails(char operation, const char *path)
     }
     if (failing_times > 0)
         failing_times--;
-    record('f', path, 0, &operation, 1);
+    note('f', path, 0, &operation, 1);
     errno = failing_error;
     return 1;
 }
@@ -149,7 +149,7 @@ static const char *below_of(int descriptor, char *buffer)
 /* Let the program say something between two records. */
 void disk_note(const char *text)
 {
-    record('n', text, 0, "", 0);
+    note('n', text, 0, "", 0);
 }
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
@@ -166,9 +166,9 @@ static int opened(int directory, const char *path, int flags, mode_t mode)
     }
     descriptor = syscall(SYS_openat, directory, path, flags, mode);
     if (descriptor >= 0 && is_new)
-        record('c', inside, 0, "", 0);
+        note('c', inside, 0, "", 0);
     else if (descriptor >= 0 && inside != NULL && (flags & O_TRUNC))
-        record('t', inside, 0, "", 0);
+        note('t', inside, 0, "", 0);
     return descriptor;
 }
 
@@ -221,7 +221,7 @@ static ssize_t written(int descriptor, const void *data, size_t length, off_t of
         count = syscall(SYS_pwrite64, descriptor, data, length, offset);
     }
     if (count > 0)
-        record('w', inside, offset, data, count);
+        note('w', inside, offset, data, count);
     return count;
 }
 
@@ -249,7 +249,7 @@ static int truncated(int descriptor, off_t length)
         return -1;
     if (syscall(SYS_ftruncate, descriptor, length) < 0)
         return -1;
-    record('t', inside, length, "", 0);
+    note('t', inside, length, "", 0);
     return 0;
 }
 
@@ -272,7 +272,7 @@ static int synced(int descriptor, int number)
         return -1;
     if (syscall(number, descriptor) < 0)
         return -1;
-    record('s', inside, 0, "", 0);
+    note('s', inside, 0, "", 0);
     return 0;
 }
 
@@ -295,7 +295,7 @@ int rename(const char *source, const char *target)
     if (syscall(SYS_renameat2, AT_FDCWD, source, AT_FDCWD, target, 0) < 0)
         return -1;
     if (inside != NULL && name != NULL)
-        record('r', inside, 0, name, strlen(name));
+        note('r', inside, 0, name, strlen(name));
     return 0;
 }
 
@@ -307,7 +307,7 @@ int unlink(const char *path)
         return -1;
     if (syscall(SYS_unlinkat, AT_FDCWD, path, 0) < 0)
         return -1;
-    record('u', inside, 0, "", 0);
+    note('u', inside, 0, "", 0);
     return 0;
 }
 
@@ -319,7 +319,7 @@ int mkdir(const char *path, mode_t mode)
         return -1;
     if (syscall(SYS_mkdirat, AT_FDCWD, path, mode) < 0)
         return -1;
-    record('m', inside, 0, "", 0);
+    note('m', inside, 0, "", 0);
     return 0;
 }
 
@@ -330,7 +330,7 @@ static void *mapped(void *real, void *address, size_t length, int protection, in
     char buffer[PATH_MAX];
 
     if (descriptor >= 0 && (flags & MAP_SHARED) && (protection & PROT_WRITE))
-        record('x', below_of(descriptor, buffer), 0, "", 0);
+        note('x', below_of(descriptor, buffer), 0, "", 0);
     return ((void *(*)(void *, size_t, int, int, int, off_t))real)(
         address, length, protection, flags, descriptor, offset);
 }

@@ -74,7 +74,7 @@ class WriteTests(Scripted):
     def test_write_timeout_is_configurable(self) -> None:
         outcome = self.door(write_timeout=1.5).write(SET)
         self.clock.advance(1.5)
-        assert "1.5 seconds" in self.refusal(outcome).sentence
+        assert "1.5 seconds" in self.refusal(outcome).message
 
 
 class ForwardTests(Scripted):

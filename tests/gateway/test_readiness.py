@@ -40,7 +40,7 @@ class ReadinessTests(SynchronousTestCase):
         began = self.group.clock.seconds()
         self.group.until(lambda: bool(asked.called))
         assert self.group.clock.seconds() - began < READY_SECONDS + 0.05
-        asked.addErrback(lambda failure: failure.value.sentence)
+        asked.addErrback(lambda failure: failure.value.message)
         return self.successResultOf(asked)
 
     def dead(self, server: RaftServer) -> bool:
@@ -150,7 +150,7 @@ class ReadinessTests(SynchronousTestCase):
         self.leader.drain(1.0)
         self.group.until(lambda: bool(asked.called))
         refusal = self.failureResultOf(asked, Refusal).value
-        assert refusal.sentence == "this node is stopping"
+        assert refusal.message == "this node is stopping"
 
     def test_node_with_a_failed_disk_is_neither_ready_nor_alive(self) -> None:
         assert not self.dead(self.leader)

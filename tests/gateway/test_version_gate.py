@@ -114,7 +114,7 @@ class GateTests(Cluster):
         """Old members would reject its pieces while the others accepted them."""
         self.seen["a"]["c"] = 3
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
-        assert (refusal.code, refusal.sentence) == (
+        assert (refusal.code, refusal.message) == (
             503,
             "this request requires wire version 4 on every member; upgrade or start c",
         )

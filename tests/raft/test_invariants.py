@@ -73,5 +73,5 @@ def test_state_machine_safety_violation_is_detected() -> None:
     """No two servers apply different entries at the same index (figure 3)."""
     a, b, c = trio((1, 3), (1, 2), (1, 2))
     a.commit_index = b.commit_index = 2
-    with violated("State Machine Safety: entry 2 of term 3 is committed for a"):
+    with violated("State Machine Safety: a has committed entry 2 of term 3"):
         check_group([a, b, c])

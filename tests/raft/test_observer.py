@@ -64,7 +64,7 @@ def test_leader_must_have_a_majority_of_votes_on_disk(
 def test_server_may_restart_empty_only_if_its_disk_was_wiped() -> None:
     observer, *_ = watched((1, 1), (1,), (1,))
     empty = server("a", (), voters="")
-    with violated("a did not start with what its disk holds"):
+    with violated("a started with a state that differs"):
         observer.observe(empty)
     observer.forget("a")
     observer.observe(empty)
@@ -89,7 +89,7 @@ def test_stale_match_index_for_a_wiped_server_is_allowed_only_if_deposed(
     if is_deposed:
         observer.observe(a)
     else:
-        with violated("a takes entry 2 to be on the disk of b, and knew of 0 before"):
+        with violated("a has an invalid match index of 2 for b; it was 0 before"):
             observer.observe(a)
 
 
@@ -114,7 +114,7 @@ def test_log_matching_is_checked_for_each_new_entry() -> None:
     """The entry is compared, and so is the term of the entry before it."""
     observer, _, b, _ = watched((1, 1, 3), (1, 2), (1,))
     b.log.append([Entry(3, 3, b"3 of 3")])
-    with violated("Log Matching: there are two of entry 3 of term 3"):
+    with violated("Log Matching: b holds a different version of entry 3 of term 3"):
         observer.observe(b)
 
 
@@ -122,7 +122,7 @@ def test_log_matching_is_checked_for_each_new_entry() -> None:
 def test_entry_terms_must_not_decrease_or_be_in_the_future(term: int) -> None:
     observer, a, *_ = watched((1, 2), (1,), (1,))
     a.log.append([Entry(3, term, b"")])
-    with violated(f"a holds entry 3 of term {term} after one of term 2, in term 4"):
+    with violated(f"entry 3 of term {term} follows an entry from term 2"):
         observer.observe(a)
 
 
@@ -142,7 +142,7 @@ def test_term_must_not_decrease_and_vote_must_not_change(
     a = server(term=4, voted_for=before.voted_for)
     observer.observe(a)
     a.current_term, a.voted_for = after.current_term, after.voted_for
-    with violated("a was in term 4 with a vote for"):
+    with violated("a went from term 4 with a vote for"):
         observer.observe(a)
 
 
@@ -160,7 +160,9 @@ def test_commit_index_must_not_decrease() -> None:
 def test_commit_index_must_lie_within_the_log() -> None:
     observer, a, *_ = watched((1,), (1,), (1,))
     a.commit_index = 2
-    with violated("the commit index of a went from 0 to 2, .* from behind 0 to 1"):
+    with violated(
+        "the commit index of a went from 0 to 2, .* at 0 and a log that ends at 1"
+    ):
         observer.observe(a)
 
 
@@ -168,7 +170,7 @@ def test_follower_must_not_commit_an_entry_before_its_leader() -> None:
     """A follower learns of a commit only after its leader has decided it."""
     observer, a, *_ = watched((1, 1), (1, 1), (1, 1))
     a.commit_index = 2
-    with violated("a takes entry 1 of term 1 for committed, which no leader"):
+    with violated("a considers entry 1 of term 1 committed, but no leader"):
         observer.observe(a)
 
 
@@ -186,7 +188,7 @@ def test_leader_commits_by_counting_only_entries_of_its_own_term() -> None:
     observer, a, *_ = watched((1, 2), (1, 2), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
-    with violated(r"a leads term 4 and has committed entry 2 of term 2 by counting"):
+    with violated(r"term 4, committed entry 2 of term 2 by counting"):
         observer.observe(a)
 
 
@@ -197,7 +199,7 @@ def test_committed_entries_must_agree_across_servers() -> None:
     a.commit_index = 2
     observer.observe(a)
     c.commit_index = 2
-    with violated("entry 2 of term 3 is committed for c, and entry 2 of term 4 was"):
+    with violated("c considers entry 2 of term 3 committed, but entry 2 of term 4"):
         observer.observe(c)
 
 
@@ -247,7 +249,7 @@ def test_active_configuration_must_come_from_the_log() -> None:
     observer.observe(a)
     for index in (2, 3):
         a.log.configuration_index, a.log.configuration = index, newer
-        with violated(f"a goes by a configuration of entry {index} that is not in"):
+        with violated(f"a uses a configuration from entry {index} that is not in"):
             observer.observe(a)
 
 
@@ -276,7 +278,7 @@ def test_membership_must_not_change_before_the_leaders_first_commit(
         observer.observe(a)
     else:
         with violated(
-            f"a leads term 4 and has begun .* up to {commit_index} committed"
+            f"started a membership change .* up to {commit_index} were committed"
         ):
             observer.observe(a)
 
@@ -290,7 +292,7 @@ def test_overlapping_membership_changes_are_detected() -> None:
     a.log.append([Entry(3, 4, a.configuration.with_server(member("d")))])
     observer.observe(a)
     a.log.append([Entry(4, 4, a.configuration.with_server(member("e")))])
-    with violated("a leads term 4 and has begun a change at entry 4, .* up to 2 comm"):
+    with violated("started a membership change at entry 4 .* up to 2 were"):
         observer.observe(a)
 
 
@@ -299,7 +301,7 @@ def test_entries_reported_as_stable_must_be_on_disk() -> None:
     observer, a, *_ = watched((1,), (1,), (1,))
     a.log.append([Entry(2, 4, b"")])
     a.stable_index = 2
-    with violated("a takes entry 2 of term 4 to be on its disk, where it is not"):
+    with violated("a wrongly believes that entry 2 of term 4 is on its disk"):
         observer.observe(a)
 
 
@@ -312,7 +314,7 @@ def test_restarted_server_state_must_match_its_disk() -> None:
         server(log=(1, 1, 1), term=4),
     ):
         observer, *_ = watched((1, 1), (1,), (1,))
-        with violated("a did not start with what its disk holds"):
+        with violated("a started with a state that differs"):
             observer.observe(again)
     observer, *_ = watched((1, 1), (1,), (1,))
     observer.observe(server(log=(1, 1), term=4))
@@ -352,7 +354,7 @@ def test_applied_entries_must_be_on_disk() -> None:
 def test_saved_vote_must_not_be_overwritten_in_the_same_term() -> None:
     observer, *_ = watched((1,), (1,), (1,))
     observer.saved("a", evolve(NOTHING, hard_state=HardState(5, "b")))
-    with violated("a was in term 5 with a vote for b, and is in term 5 with one for c"):
+    with violated("a went from term 5 .* for b to term 5 with a vote for c"):
         observer.saved("a", evolve(NOTHING, hard_state=HardState(5, "c")))
 
 
@@ -363,7 +365,9 @@ def test_committed_entries_must_not_be_truncated_on_disk() -> None:
     observer.observe(a)
     observer.saved("b", evolve(NOTHING, entries=(Entry(3, 5, b""),)))
     observer.saved("b", evolve(NOTHING, entries=a.log.between(2, 2)))
-    with violated("b has deleted entry 2 of term 4 from its disk, which is committed"):
+    with violated(
+        "b deleted entry 2 of term 4 from its disk, although it is committed"
+    ):
         observer.saved("b", evolve(NOTHING, entries=(Entry(2, 5, b""),)))
 
 
@@ -383,7 +387,7 @@ def test_requests_must_not_use_a_term_that_is_not_on_disk(
     for saved in (None, HardState(5, None), HardState(5, "b")):
         observer, *_ = watched((1,), (1,), (1,))
         observer.saved("a", evolve(NOTHING, hard_state=saved))
-        with violated("a speaks in term 5, but its disk holds term"):
+        with violated("a sent a request in term 5, but its disk holds term"):
             observer.called("a", request_)
     observer, *_ = watched((1,), (1,), (1,))
     observer.called("a", RequestVote(5, "a", 1, 1, pre_vote=True))
@@ -398,7 +402,7 @@ def test_vote_must_be_on_disk_before_it_is_granted() -> None:
     observer, *_ = watched((1,), (1,), (1,))
     request = RequestVote(5, "b", 1, 1)
     observer.answered("a", request, RequestVoteResponse(5, False))
-    with violated("a grants b its vote in term 5, which is not on its disk"):
+    with violated("a voted for b in term 5, but the vote is not on its disk"):
         observer.answered("a", request, RequestVoteResponse(5, True))
     pre_vote = RequestVote(5, "b", 1, 1, pre_vote=True)
     observer.answered("a", pre_vote, RequestVoteResponse(4, True))
@@ -423,7 +427,9 @@ def test_entries_must_be_on_disk_before_they_are_acknowledged() -> None:
         AppendEntries(4, "b", 2, 4, (), 0),
         AppendEntries(5, "b", 2, 2, (), 0),
     ):
-        with violated("a accepts entries of b in term . that are not on its disk"):
+        with violated(
+            "a acknowledged entries from b in term . that are not on its disk"
+        ):
             observer.answered("a", request, yes)
     observer.saved("a", evolve(NOTHING, entries=(new,)))
     observer.answered("a", AppendEntries(4, "b", 2, 2, (new,), 0), yes)
@@ -431,7 +437,7 @@ def test_entries_must_be_on_disk_before_they_are_acknowledged() -> None:
 
 def test_gap_in_the_log_on_disk_is_detected() -> None:
     observer, *_ = watched((1, 1), (1,), (1,))
-    with violated("a leaves a gap on its disk behind entry 2"):
+    with violated("a left a gap on its disk after entry 2"):
         observer.saved("a", evolve(NOTHING, entries=(Entry(4, 1, b""),)))
 
 

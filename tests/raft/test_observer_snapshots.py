@@ -90,11 +90,11 @@ def test_canonical_raft_250_a_snapshot_has_a_committed_configuration() -> None:
     older = a.configuration
     newer = older.with_server(member("d"))
     snapshot, pieces = snapshot_at(a, 4, newer)
-    with violated("the snapshot of a at 4 is not with the configuration"):
+    with violated("the snapshot of a at index 4 does not have the configuration"):
         observer.compacted("a", snapshot, pieces, 5)
     b.log.install(snapshot)
     b.commit_to(4)
-    with violated("the snapshot of b at 4 is not with the configuration"):
+    with violated("the snapshot of b at index 4 does not have the configuration"):
         observer.observe(b)
 
 
@@ -106,7 +106,7 @@ def test_configuration_after_compaction_must_come_from_the_snapshot() -> None:
     a.log.compact(snapshot, 5)
     observer.observe(a)
     a.log.configuration = a.configuration.without("c")
-    with violated("a goes by another configuration than that of its snapshot at 4"):
+    with violated("a uses a configuration that differs from its snapshot"):
         observer.observe(a)
 
 
@@ -119,7 +119,7 @@ def test_snapshot_on_disk_must_match_its_digest_and_size(how: str) -> None:
         wrong = snapshot, (*pieces[:-1], Piece(pieces[-1].offset, b"x"))
     if how == "configuration":
         wrong = evolve(snapshot, size=snapshot.size + 1), pieces
-    with violated("what a keeps is not the content of its snapshot at 4"):
+    with violated("the data stored by a does not match its snapshot"):
         observer.compacted("a", *wrong, 5)
 
 
@@ -129,7 +129,7 @@ def test_pieces_must_not_be_split_or_merged() -> None:
     snapshot, pieces = snapshot_at(a, 4)
     observer.compacted("a", snapshot, pieces, 5)
     joined = Piece(0, b"".join(piece.data for piece in pieces))
-    with violated("what b keeps is not the content of its snapshot at 4"):
+    with violated("the data stored by b does not match its snapshot"):
         observer.saved("b", evolve(NOTHING, pieces=(joined,), snapshot=snapshot))
 
 
@@ -137,12 +137,14 @@ def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
     """Each piece follows the previous piece of the same snapshot (smg 837)."""
     observer, a, _ = history()
     snapshot, (first, second) = snapshot_at(a, 4)
-    with violated(f"b puts the piece at {second.offset} of a snapshot behind 0 bytes"):
+    with violated(
+        f"b wrote a snapshot piece at offset {second.offset} after receiving 0 bytes"
+    ):
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
     observer, a, _ = history()
     observer.saved("b", evolve(NOTHING, pieces=(first,)))
     other = Piece(second.offset, second.data[::-1])
-    with violated("what b keeps is not the content of its snapshot at 4"):
+    with violated("the data stored by b does not match its snapshot"):
         observer.saved("b", evolve(NOTHING, pieces=(other,), snapshot=snapshot))
     observer, a, _ = history()
     observer.saved("b", evolve(NOTHING, pieces=(first,)))
@@ -155,7 +157,9 @@ def test_partly_received_snapshot_must_not_be_resumed_after_a_restart() -> None:
     _, (first, second) = snapshot_at(a, 4)
     observer.saved("b", evolve(NOTHING, pieces=(first,)))
     observer.observe(server("b", (1, 4, 4, 4, 4), term=4))
-    with violated(f"b puts the piece at {second.offset} of a snapshot behind 0 bytes"):
+    with violated(
+        f"b wrote a snapshot piece at offset {second.offset} after receiving 0 bytes"
+    ):
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
 
 
@@ -164,7 +168,9 @@ def test_camunda_3573_older_snapshot_must_not_replace_a_newer_one() -> None:
     for last_index in (3, 4):
         observer, a, _ = history()
         observer.compacted("a", *snapshot_at(a, 4), 5)
-        with violated(f"a puts a snapshot at {last_index} in place of one at 4"):
+        with violated(
+            f"a replaced its snapshot at index 4 with one at index {last_index}"
+        ):
             other = snapshot_at(server("a", (1, 4, 4, 4)), last_index)
             observer.compacted("a", *other, 5)
     observer, a, _ = history()
@@ -174,7 +180,7 @@ def test_camunda_3573_older_snapshot_must_not_replace_a_newer_one() -> None:
     a.log.compact(newer, 5)
     observer.observe(a)
     a.log.snapshot = older
-    with violated("a puts a snapshot at 3 in place of one at 4"):
+    with violated("a replaced its snapshot at index 4 with one at index 3"):
         observer.observe(a)
 
 
@@ -188,12 +194,14 @@ def test_install_must_keep_committed_entries_after_the_snapshot() -> None:
     """Those entries are written again together with the snapshot (figure 13)."""
     observer, a, _ = history(committed=5)
     snapshot, pieces = snapshot_at(a, 4)
-    with violated("b has deleted entry 5 of term 4 from its disk, which is committed"):
+    with violated(
+        "b deleted entry 5 of term 4 from its disk, although it is committed"
+    ):
         observer.saved("b", evolve(NOTHING, pieces=pieces, snapshot=snapshot))
     observer, a, _ = history(committed=5)
     gap = evolve(NOTHING, pieces=pieces, snapshot=snapshot, entries=(Entry(6, 4, b""),))
     observer.committed.pop(5)
-    with violated("b leaves a gap on its disk behind entry 4"):
+    with violated("b left a gap on its disk after entry 4"):
         observer.saved("b", gap)
 
 
@@ -207,7 +215,7 @@ def test_snapshot_must_not_count_as_stable_before_it_is_saved() -> None:
     c.commit_to(4)
     observer.observe(c)
     c.stable_index = 4
-    with violated("c takes its snapshot at 4 to be on its disk, where it is not"):
+    with violated("c wrongly believes that its snapshot at index 4 is on"):
         observer.observe(c)
 
 
@@ -215,7 +223,9 @@ def test_commit_index_must_not_be_below_the_snapshot_index() -> None:
     """Every entry that a snapshot covers is committed."""
     observer, a, b = history()
     b.log.install(snapshot_at(a, 4)[0])
-    with violated("the commit index of b went from 0 to 0, .* from behind 4 to 5"):
+    with violated(
+        "the commit index of b went from 0 to 0, .* at 4 and a log that ends at 5"
+    ):
         observer.observe(b)
 
 
@@ -225,12 +235,16 @@ def test_snapshot_must_be_on_disk_before_it_is_acknowledged() -> None:
     snapshot, pieces = snapshot_at(a, 4)
     request = InstallSnapshot(4, "a", snapshot, pieces[-1], True)
     observer.answered("c", request, InstallSnapshotResponse(4, pieces[-1].offset))
-    with violated("c accepts a snapshot of a at 4 that is not on its disk"):
+    with violated(
+        "c acknowledged a snapshot from a at index 4 that is not on its disk"
+    ):
         observer.answered("c", request, InstallSnapshotResponse(4, snapshot.size))
     observer.saved("c", evolve(NOTHING, pieces=pieces, snapshot=snapshot))
     observer.answered("c", request, InstallSnapshotResponse(4, snapshot.size))
     later = evolve(request, term=5)
-    with violated("c accepts a snapshot of a at 4 that is not on its disk"):
+    with violated(
+        "c acknowledged a snapshot from a at index 4 that is not on its disk"
+    ):
         observer.answered("c", later, InstallSnapshotResponse(5, snapshot.size))
 
 
@@ -240,7 +254,7 @@ def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
     snapshot, pieces = snapshot_at(a, 4)
     observer.saved("a", evolve(NOTHING, hard_state=HardState(4, "a")))
     request = InstallSnapshot(4, "a", snapshot, pieces[0], False)
-    with violated("a sends a piece at 0 of a snapshot at 4 that has no such piece"):
+    with violated("a sent a nonexistent piece, at offset 0"):
         observer.called("a", request)
     observer.compacted("a", snapshot, pieces, 5)
     observer.called("a", request)
@@ -249,7 +263,7 @@ def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
         evolve(request, piece=pieces[1]),
         evolve(request, piece=Piece(0, b"x")),
     ):
-        with violated("that has no such piece"):
+        with violated("sent a nonexistent piece"):
             observer.called("a", wrong)
 
 
@@ -257,10 +271,10 @@ def test_restored_snapshot_must_be_on_disk_and_newer_than_the_state() -> None:
     """A state never moves backwards, and its source must survive a crash."""
     observer, a, b = history()
     snapshot, pieces = snapshot_at(a, 3)
-    with violated("b has applied up to 0 and restores a snapshot at 3; on disk is one"):
+    with violated("b restored a snapshot at index 3, but has applied up to 0"):
         observer.restored(b, snapshot)
     observer.compacted("a", snapshot, pieces, 4)
-    with violated("a has applied up to 4 and restores a snapshot at 3; on disk is"):
+    with violated("a restored a snapshot at index 3, but has applied up to 4"):
         observer.restored(a, snapshot)
 
 
@@ -294,11 +308,11 @@ def test_restarted_server_must_use_the_snapshot_on_its_disk() -> None:
     def start(log: Log) -> ConsensusModule:
         return ConsensusModule("a", HardState(4), log, server()._rng)
 
-    with violated("a did not start with what its disk holds"):
+    with violated("a started with a state that differs"):
         observer.observe(start(Log(a.log.between(1, 5))))
-    with violated("a did not start with what its disk holds"):
+    with violated("a started with a state that differs"):
         observer.observe(start(Log(disk[:-1], snapshot)))
-    with violated("a did not start with what its disk holds"):
+    with violated("a started with a state that differs"):
         observer.observe(start(Log(disk, evolve(snapshot, digest=b""))))
     observer.observe(start(Log(disk, snapshot)))
 
@@ -312,7 +326,7 @@ def test_entries_in_memory_must_stay_within_the_limit() -> None:
     a.commit_index = 4
     observer.observe(a)
     ready = evolve(NOTHING, committed=a.log.between(1, 4))
-    with violated("a has applied everything and has still 4 entries in memory"):
+    with violated("a has applied everything but still has 4 entries in memory"):
         observer.handed_out(a, ready)
 
 
@@ -328,12 +342,12 @@ def test_stale_read_is_detected() -> None:
     observer.asked(b, 1)
     observer.asked(a, 2)
     stale = evolve(NOTHING, confirmed_reads=(ConfirmedRead(1, 3),))
-    with violated("b lets entry 3 be read, but entry 4 was committed when that was"):
+    with violated("b allowed a read at entry 3, but entry 4 was already"):
         observer.handed_out(b, stale)
     fresh = evolve(NOTHING, confirmed_reads=(ConfirmedRead(2, 4),))
     observer.handed_out(a, fresh)
     future = evolve(NOTHING, confirmed_reads=(ConfirmedRead(3, 5),))
-    with violated("a lets entry 5 be read, but"):
+    with violated("a allowed a read at entry 5, but"):
         observer.handed_out(a, future)
 
 

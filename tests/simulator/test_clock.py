@@ -116,5 +116,5 @@ def test_endless_loop_in_zero_virtual_time_is_detected() -> None:
         world.after(0, None, again)
 
     again()
-    with pytest.raises(InvariantViolated, match="has no end"):
+    with pytest.raises(InvariantViolated, match="endless loop"):
         world.run_until(1.0)

@@ -91,9 +91,9 @@ def test_read_concurrent_with_a_write_may_see_either_value() -> None:
         (done(ReadLevel.NONE, Read(Versioned("9", 5)), 20, 21), "never written"),
         (done(ReadLevel.NONE, Read(Versioned("3", 4)), 20, 21), "never written"),
         (done(write(4), Applied(6, None), 20, 21), "not in the log"),
-        (done(write(1), Applied(2, None), 20, 21), "comes before entry"),
-        (done(write(3), unavailable("no"), 20, 21), "was declined"),
-        (done(write(3), Refusal(421, "no"), 20, 21), "was declined"),
+        (done(write(1), Applied(2, None), 20, 21), "ordered before entry"),
+        (done(write(3), unavailable("no"), 20, 21), "was refused"),
+        (done(write(3), Refusal(421, "no"), 20, 21), "was refused"),
         (done(Delete("k"), Applied(4, False), 1, 21), "wrong result"),
     ],
 )
@@ -106,7 +106,7 @@ def test_incorrect_responses_are_detected(operation: Operation, sentence: str) -
 def test_write_applied_twice_is_detected() -> None:
     """A write that was requested once must be in the log once (fluree 1839)."""
     twice = log(write(1), write(1))
-    with pytest.raises(InvariantViolated, match="done 2 times"):
+    with pytest.raises(InvariantViolated, match="applied 2 times"):
         check_history([done(write(1), Applied(2, None), 1, 2)], twice, ["k"])
 
 
@@ -135,10 +135,10 @@ REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
     [
         (AGAIN.command, "token", Applied(3, DONE), None),
         (cas("1", "9"), None, Applied(5, REFUSED), None),
-        (AGAIN.command, "token", Applied(4, DONE), "the token has come before"),
-        (AGAIN.command, "token", Applied(3, REFUSED), "with the wrong result"),
-        (cas("1", "9"), None, Applied(5, DONE), "with the wrong result"),
-        (AGAIN.command, "token", unavailable("no"), "declined, and is in the log"),
+        (AGAIN.command, "token", Applied(4, DONE), "token had already been used"),
+        (AGAIN.command, "token", Applied(3, REFUSED), "returned the wrong result"),
+        (cas("1", "9"), None, Applied(5, DONE), "returned the wrong result"),
+        (AGAIN.command, "token", unavailable("no"), "refused but is in the log"),
         (AGAIN.command, "other", Applied(3, DONE), "not in the log"),
     ],
 )

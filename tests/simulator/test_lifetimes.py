@@ -35,13 +35,13 @@ def test_stalled_rounded_or_lagging_cluster_time_is_accepted() -> None:
 def test_cluster_time_going_backwards_is_detected() -> None:
     """The speeds of the clocks make no difference."""
     for rates in ((1.0,), (1.0, 2.0)):
-        with pytest.raises(InvariantViolated, match="999 ms were told behind 1000"):
+        with pytest.raises(InvariantViolated, match="from 1000 ms to 999 ms"):
             check((0, 0), (1, 1000), (2, 999), rates=rates)
 
 
 def test_cluster_time_advancing_too_fast_is_detected() -> None:
     """It must not catch up. There is no limit if the clocks differ in speed."""
     told = ((0, 0), (2, 1000), (2.5, 1600))
-    with pytest.raises(InvariantViolated, match="ms less: keys expire so much"):
+    with pytest.raises(InvariantViolated, match="ms ahead of real time"):
         check(*told)
     check(*told, rates=(1.0, 1.5))

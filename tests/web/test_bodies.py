@@ -86,8 +86,8 @@ def test_invalid_body_is_refused_with_400_and_a_reason(case: str) -> None:
     with pytest.raises(Refusal) as refused:
         pairs(body, LIMITS)
     assert refused.value.code == 400
-    assert part in refused.value.sentence
-    assert "\n" not in refused.value.sentence
+    assert part in refused.value.message
+    assert "\n" not in refused.value.message
 
 
 @pytest.mark.parametrize("opening", [b"[", b'{"a":', b'{"a":['])
@@ -111,7 +111,7 @@ def test_huge_number_is_refused_without_being_converted() -> None:
 def test_long_key_is_truncated_in_the_error_message() -> None:
     with pytest.raises(Refusal) as refused:
         pairs(json.dumps({"a" * 100_000: 1}).encode(), LIMITS)
-    assert len(refused.value.sentence) < 200
+    assert len(refused.value.message) < 200
 
 
 def test_whitespace_escapes_and_unicode_are_accepted() -> None:
@@ -132,7 +132,7 @@ def test_invalid_body_is_also_refused_by_the_large_body_parser(
     with pytest.raises(Refusal) as refused:
         pairs(REFUSED[case][0], LIMITS)
     assert refused.value.code == 400
-    assert "\n" not in refused.value.sentence
+    assert "\n" not in refused.value.message
 
 
 #: 8 MiB bodies that take the standard ``json`` module seconds to parse.
@@ -337,7 +337,7 @@ def test_fast_path_gives_the_same_pairs_or_error_as_the_full_parser(text: str) -
         try:
             return pairs(text.encode(), limits)
         except Refusal as refusal:
-            return refusal.code, refusal.sentence
+            return refusal.code, refusal.message
 
     quick = outcome()
     with pytest.MonkeyPatch.context() as patch:

@@ -37,7 +37,7 @@ def outcome_of(body: bytes) -> tuple[object, int]:
         except StopIteration as end:
             return end.value, count
         except Refusal as refusal:
-            return (refusal.code, refusal.sentence), count
+            return (refusal.code, refusal.message), count
         count += 1
 
 
@@ -77,7 +77,7 @@ def test_parsing_in_steps_gives_the_same_result_as_parsing_at_once(
         try:
             expected = pairs(body, LIMITS)
         except Refusal as refusal:
-            expected = refusal.code, refusal.sentence
+            expected = refusal.code, refusal.message
         assert outcome_of(body)[0] == expected
 
 

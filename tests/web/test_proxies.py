@@ -53,7 +53,7 @@ def test_forwarded_header_is_ignored_without_trusted_proxies() -> None:
 
 @pytest.mark.parametrize("text", ["nginx", "10.0.0.5:80", "10.0.0.5/8", ""])
 def test_invalid_proxy_address_is_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="write for example"):
+    with pytest.raises(ValueError, match="expected an address such as"):
         parse_proxy(text)
 
 

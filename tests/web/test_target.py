@@ -134,7 +134,7 @@ def test_conflicting_or_invalid_redirect_and_forward_are_refused(
     with pytest.raises(Refusal) as refused:
         on_follower(parameters(query, *ELSEWHERE))
     assert refused.value.code == 400
-    assert part in refused.value.sentence
+    assert part in refused.value.message
 
 
 def freshness(text: str, default: ReadLevel) -> Consistency:
@@ -211,7 +211,7 @@ def test_invalid_or_conflicting_level_and_freshness_are_refused(
     with pytest.raises(Refusal) as refused:
         freshness(query, default)
     assert refused.value.code == 400
-    assert part in refused.value.sentence
+    assert part in refused.value.message
 
 
 PAGE = ("prefix", "after", "limit")
@@ -269,4 +269,4 @@ def test_invalid_ttl_is_refused(text: str) -> None:
     with pytest.raises(Refusal, match="invalid ttl") as refused:
         milliseconds(text)
     assert refused.value.code == 400
-    assert len(refused.value.sentence) < 300
+    assert len(refused.value.message) < 300

@@ -99,7 +99,7 @@ class Operation:
         if len(request) >= 99:
             request = request[:99] + "..."
         return (
-            f"what {self.client} wanted at {self.invoked:.4f} s of {self.key}, "
+            f"the request by {self.client} at {self.invoked:.4f} s for {self.key}, "
             f"{request}, {self.outcome!r:.120}"
         )
 
@@ -152,7 +152,7 @@ class _Order:
             if not isinstance(command, Timestamped):
                 require(
                     not any(needs_time(write) for _, write in _writes_in(command)),
-                    f"entry {index} sets a key that expires, and lacks the time",
+                    f"entry {index} sets a key with a TTL, but has no timestamp",
                 )
                 self._read_writes(index, command)
                 continue
@@ -220,7 +220,9 @@ class _Order:
                 ]
                 return TransactionResult(holds, tuple(results))  # type: ignore[arg-type]
             case _:
-                raise TypeError(f"no simulated client sends {command}")
+                raise TypeError(
+                    f"unexpected command, which no simulated client sends: {command}"
+                )
 
     def _latest(self, key: str) -> Versioned | None:
         indexes, values = self.changes[key]
@@ -234,7 +236,10 @@ class _Order:
             case HasValue(value=value):
                 return found is not None and found.value == value
             case _:
-                raise TypeError(f"no client makes such a condition: {condition}")
+                raise TypeError(
+                    "unexpected condition, which no simulated client sends: "
+                    f"{condition}"
+                )
 
     def _changed(self, key: str, index: int, value: str | None) -> None:
         indexes, values = self.changes[key]
@@ -266,7 +271,7 @@ class _Order:
             position = bisect_right(indexes, found.index) - 1
             require(
                 (indexes[position], values[position]) == (found.index, found.value),
-                lambda: f"{operation} has read what was never written",
+                lambda: f"{operation} read a value that was never written",
             )
             first = position
         else:
@@ -279,7 +284,10 @@ class _Order:
                 return max(since, indexes[position])
         require(
             not operation.is_fresh_read,
-            lambda: f"{operation} is older than entry {since}, which was known before",
+            lambda: (
+                f"{operation} returned data older than entry {since}, which had "
+                "already been observed"
+            ),
         )
         return since
 
@@ -297,7 +305,9 @@ def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
         case Delete() | Transaction():
             return [(None, command)]
         case _:
-            raise TypeError(f"no simulated client sends {command}")
+            raise TypeError(
+                f"unexpected command, which no simulated client sends: {command}"
+            )
 
 
 def _check_independent(index: int, writes: Sequence[Write]) -> None:
@@ -378,7 +388,10 @@ class Stamps:
         :raises InvariantViolated: if either rule is broken.
         """
         for (before, _), (now, _) in pairwise(told):
-            require(now >= before, f"{now} ms were told behind {before} ms")
+            require(
+                now >= before,
+                f"the cluster's clock went back from {before} ms to {now} ms",
+            )
         if len(self._rates) > 1:
             return
         [rate] = self._rates
@@ -388,8 +401,8 @@ class Stamps:
             ahead = now - self._last[command] * rate * 1000
             require(
                 ahead <= least + _ROUNDED,
-                f"{now} ms were told when it was {ahead - least:.1f} ms less: keys "
-                "expire so much too early",
+                f"the cluster's clock reached {now} ms, {ahead - least:.1f} ms ahead "
+                "of real time, so keys expire too early",
             )
             least = min(least, now - self._first[command] * rate * 1000)
 
@@ -429,8 +442,8 @@ def check_history(
                 before = known_before[operation]
                 if index <= before:
                     raise InvariantViolated(
-                        f"{operation} comes before entry {before}, which was known "
-                        "when it began"
+                        f"{operation} is ordered before entry {before}, which had "
+                        "already been observed when it began"
                     )
                 known = max(known, index)
             case Read():
@@ -446,30 +459,30 @@ def _check_write(operation: Operation, command: Command, order: _Order) -> None:
     is_unique = not isinstance(command, Delete)
     require(
         times <= 1 or isinstance(command, Delete | Idempotent),
-        lambda: f"{operation} was done {times} times",
+        lambda: f"{operation} was applied {times} times",
     )
     match operation.outcome:
         case Applied(index=index, result=result):
             require(
                 (index, encoded) in order.places,
-                lambda: f"{operation} is acknowledged, and is not in the log",
+                lambda: f"{operation} was acknowledged but is not in the log",
             )
             require(
                 (index, encoded) in order.results,
                 lambda: (
-                    f"{operation} is acknowledged where it was not done: the token "
-                    "has come before"
+                    f"{operation} was acknowledged at an entry where it was not "
+                    "applied, because its token had already been used"
                 ),
             )
             require(
                 result == order.results[index, encoded],
                 lambda: (
-                    f"{operation} was answered with the wrong result, and should "
-                    f"have been with {order.results[index, encoded]}"
+                    f"{operation} returned the wrong result; expected "
+                    f"{order.results[index, encoded]}"
                 ),
             )
         case Refusal(is_unknown=False):
             require(
                 not times or not is_unique,
-                lambda: f"{operation} was declined, and is in the log",
+                lambda: f"{operation} was refused but is in the log",
             )

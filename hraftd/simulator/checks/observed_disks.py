@@ -90,8 +90,8 @@ class ObservedDisks:
             received = sum(len(one.data) for one in disk.received)
             require(
                 piece.offset == received,
-                f"{server_id} puts the piece at {piece.offset} of a snapshot behind "
-                f"{received} bytes",
+                f"{server_id} wrote a snapshot piece at offset {piece.offset} after "
+                f"receiving {received} bytes",
             )
             disk.received.append(piece)
         if ready.snapshot is not None:
@@ -113,13 +113,13 @@ class ObservedDisks:
                 index <= disk.snapshot_index
                 or self.committed.get(index) != lost
                 or written.get(index) == lost,
-                f"{server_id} has deleted {name(lost)} from its disk, which is "
+                f"{server_id} deleted {name(lost)} from its disk, although it is "
                 "committed",
             )
         before = next(reversed(disk.entries), disk.snapshot_index)
         require(
             not entries or entries[0].index == before + 1,
-            f"{server_id} leaves a gap on its disk behind entry {before}",
+            f"{server_id} left a gap on its disk after entry {before}",
         )
         disk.entries.update(written)
         disk.compared = min(disk.compared, first - 1)
@@ -158,14 +158,14 @@ class ObservedDisks:
         self._check_snapshot(server_id, snapshot)
         require(
             snapshot.last_index > disk.snapshot_index,
-            f"{server_id} puts a snapshot at {snapshot.last_index} in place of one at "
-            f"{disk.snapshot_index}",
+            f"{server_id} replaced its snapshot at index {disk.snapshot_index} with "
+            f"one at index {snapshot.last_index}",
         )
         data = b"".join(piece.data for piece in pieces)
         require(
             SnapshotDigest(data).matches(snapshot)
             and self._contents.setdefault(snapshot.digest, pieces) == pieces,
-            f"what {server_id} keeps is not the content of its snapshot at "
+            f"the data stored by {server_id} does not match its snapshot at index "
             f"{snapshot.last_index}",
         )
         disk.snapshot = snapshot
@@ -187,8 +187,8 @@ class ObservedDisks:
         require(
             bool(indexes)
             and self._configurations[indexes[-1]] == snapshot.configuration,
-            f"the snapshot of {server_id} at {snapshot.last_index} is not with the "
-            "configuration that is committed there",
+            f"the snapshot of {server_id} at index {snapshot.last_index} does not "
+            "have the configuration that was committed there",
         )
 
     def _holds(self, disk: ObservedDisk, index: int, term: int) -> bool:
@@ -208,8 +208,8 @@ class ObservedDisks:
             saved.current_term > request.term
             or (saved.current_term, saved.voted_for) == (request.term, server_id),
             lambda: (
-                f"{server_id} speaks in term {request.term}, but its disk holds "
-                f"term {saved.current_term} and a vote for {saved.voted_for}"
+                f"{server_id} sent a request in term {request.term}, but its disk "
+                f"holds term {saved.current_term} and a vote for {saved.voted_for}"
             ),
         )
         if isinstance(request, InstallSnapshot):
@@ -217,8 +217,9 @@ class ObservedDisks:
             require(
                 request.piece in pieces
                 and request.done is (request.piece == pieces[-1]),
-                f"{server_id} sends a piece at {request.piece.offset} of a snapshot at "
-                f"{request.snapshot.last_index} that has no such piece",
+                f"{server_id} sent a nonexistent piece, at offset "
+                f"{request.piece.offset} of the snapshot at index "
+                f"{request.snapshot.last_index}",
             )
 
     def answered(self, server_id: str, request: Request, response: Response) -> None:
@@ -239,8 +240,8 @@ class ObservedDisks:
                     (saved.current_term, saved.voted_for)
                     == (request.term, request.candidate_id),
                     lambda: (
-                        f"{server_id} grants {request.candidate_id} its vote in "
-                        f"term {request.term}, which is not on its disk"
+                        f"{server_id} voted for {request.candidate_id} in term "
+                        f"{request.term}, but the vote is not on its disk"
                     ),
                 )
             case AppendEntries(), AppendEntriesResponse(success=True):
@@ -250,8 +251,8 @@ class ObservedDisks:
                     disk.hard_state.current_term == request.term
                     and all(self._holds(disk, *entry) for entry in promised),
                     lambda: (
-                        f"{server_id} accepts entries of {request.leader_id} in "
-                        f"term {request.term} that are not on its disk"
+                        f"{server_id} acknowledged entries from {request.leader_id} "
+                        f"in term {request.term} that are not on its disk"
                     ),
                 )
             case InstallSnapshot(snapshot=snapshot), InstallSnapshotResponse(
@@ -260,8 +261,8 @@ class ObservedDisks:
                 require(
                     disk.hard_state.current_term == request.term
                     and self._holds(disk, snapshot.last_index, snapshot.last_term),
-                    f"{server_id} accepts a snapshot of {request.leader_id} at "
-                    f"{snapshot.last_index} that is not on its disk",
+                    f"{server_id} acknowledged a snapshot from {request.leader_id} at "
+                    f"index {snapshot.last_index} that is not on its disk",
                 )
             case _:
                 pass
@@ -278,8 +279,8 @@ def check_succession(
             and before.voted_for in (None, after.voted_for)
         ),
         lambda: (
-            f"{server_id} was in term {before.current_term} with a vote for "
-            f"{before.voted_for}, and is in term {after.current_term} with one for "
+            f"{server_id} went from term {before.current_term} with a vote for "
+            f"{before.voted_for} to term {after.current_term} with a vote for "
             f"{after.voted_for}"
         ),
     )

@@ -157,7 +157,7 @@ class Observer(ObservedDisks):
             server.hard_state == saved_hard_state
             and log.snapshot == disk.snapshot
             and held == {entry.index: entry for entry in saved},
-            f"{server.server_id} did not start with what its disk holds",
+            f"{server.server_id} started with a state that differs from its disk",
         )
         life = self._lives[server.server_id] = _Life(
             server=server,
@@ -178,8 +178,8 @@ class Observer(ObservedDisks):
             before = 0 if life.snapshot is None else life.snapshot.last_index
             require(
                 snapshot.last_index > before,
-                f"{life.server.server_id} puts a snapshot at {snapshot.last_index} in "
-                f"place of one at {before}",
+                f"{life.server.server_id} replaced its snapshot at index {before} "
+                f"with one at index {snapshot.last_index}",
             )
         life.snapshot = snapshot
 
@@ -203,13 +203,14 @@ class Observer(ObservedDisks):
             content = (entry.payload, previous_term)
             if not (previous_term or 0) <= entry.term <= server.current_term:
                 raise InvariantViolated(
-                    f"{server.server_id} holds {name(entry)} after one of term "
-                    f"{previous_term}, in term {server.current_term}"
+                    f"terms are out of order in the log of {server.server_id}: "
+                    f"{name(entry)} follows an entry from term {previous_term}, and "
+                    f"the current term is {server.current_term}"
                 )
             if self._entries.setdefault((entry.index, entry.term), content) != content:
                 raise InvariantViolated(
-                    f"Log Matching: there are two of {name(entry)}, or the entries "
-                    f"before it differ; {server.server_id} holds the second"
+                    f"Log Matching: {server.server_id} holds a different version of "
+                    f"{name(entry)}, or different entries before it"
                 )
             life.entries[entry.index] = entry
         for index in range(log.last_index + 1, life.last_index + 1):
@@ -230,8 +231,8 @@ class Observer(ObservedDisks):
             expected = log.snapshot and log.snapshot.configuration
             require(
                 expected is None or server.configuration == expected,
-                f"{server.server_id} goes by another configuration than that of its "
-                f"snapshot at {log.snapshot_index}",
+                f"{server.server_id} uses a configuration that differs from its "
+                f"snapshot at index {log.snapshot_index}",
             )
             return
         entry = life.entries.get(index)
@@ -240,8 +241,8 @@ class Observer(ObservedDisks):
             and entry is not None
             and entry.payload == server.configuration,
             lambda: (
-                f"{server.server_id} goes by a configuration of entry {index} that "
-                "is not in its log"
+                f"{server.server_id} uses a configuration from entry {index} that is "
+                "not in its log"
             ),
         )
         if index == life.configuration_index or server.led_term is None:
@@ -249,8 +250,9 @@ class Observer(ObservedDisks):
         require(
             life.configuration_index <= server.commit_index
             and log.term_at(server.commit_index) == server.led_term,
-            f"{server.server_id} leads term {server.led_term} and has begun a change "
-            f"at entry {index}, with entries up to {server.commit_index} committed",
+            f"{server.server_id}, the leader of term {server.led_term}, started a "
+            f"membership change at entry {index} when only entries up to "
+            f"{server.commit_index} were committed",
         )
 
     def _check_leadership(self, life: _Life, kept: int) -> None:
@@ -286,8 +288,8 @@ class Observer(ObservedDisks):
             <= server.log.last_index,
             lambda: (
                 f"the commit index of {server.server_id} went from "
-                f"{life.commit_index} to {commit_index}, and its log goes from behind "
-                f"{log.snapshot_index} to {server.log.last_index}"
+                f"{life.commit_index} to {commit_index}, with a snapshot at "
+                f"{log.snapshot_index} and a log that ends at {server.log.last_index}"
             ),
         )
         first = max(min(life.commit_index, kept), log.memory_index) + 1
@@ -298,14 +300,14 @@ class Observer(ObservedDisks):
                 self._check_commitment(life, entry)
             elif known is not entry and known != entry:
                 raise InvariantViolated(
-                    f"State Machine Safety: {name(entry)} is committed for "
-                    f"{server.server_id}, and {name(known)} was before"
+                    f"State Machine Safety: {server.server_id} considers "
+                    f"{name(entry)} committed, but {name(known)} was committed earlier"
                 )
         if server.led_term is not None and commit_index > life.commit_index:
             require(
                 newly[-1].term == server.led_term,
-                f"{server.server_id} leads term {server.led_term} and has committed "
-                f"{name(newly[-1])} by counting (figure 8)",
+                f"{server.server_id}, the leader of term {server.led_term}, committed "
+                f"{name(newly[-1])} by counting replicas (figure 8)",
             )
         life.commit_index = commit_index
 
@@ -314,8 +316,8 @@ class Observer(ObservedDisks):
         server = life.server
         require(
             server.led_term is not None,
-            f"{server.server_id} takes {name(entry)} for committed, which no leader "
-            "has committed",
+            f"{server.server_id} considers {name(entry)} committed, but no leader has "
+            "committed it",
         )
         holders = {
             server_id
@@ -345,15 +347,15 @@ class Observer(ObservedDisks):
         for entry in log.between(first, server.stable_index):
             if not self._holds(disk, entry.index, entry.term):
                 raise InvariantViolated(
-                    f"{server.server_id} takes {name(entry)} to be on its disk, where "
-                    "it is not"
+                    f"{server.server_id} wrongly believes that {name(entry)} is on "
+                    "its disk"
                 )
         require(
             server.stable_index < log.snapshot_index
             or self._holds(disk, log.snapshot_index, log.snapshot_term),
             lambda: (
-                f"{server.server_id} takes its snapshot at {log.snapshot_index} to "
-                "be on its disk, where it is not"
+                f"{server.server_id} wrongly believes that its snapshot at index "
+                f"{log.snapshot_index} is on its disk"
             ),
         )
         disk.compared = server.stable_index
@@ -389,8 +391,8 @@ class Observer(ObservedDisks):
             )
             require(
                 is_there and (before is not progress or match_index > matched),
-                f"{life.server.server_id} takes entry {match_index} to be on the disk "
-                f"of {server_id}, and knew of {matched} before",
+                f"{life.server.server_id} has an invalid match index of {match_index} "
+                f"for {server_id}; it was {matched} before",
             )
             life.known[server_id] = (progress, match_index)
 
@@ -442,16 +444,16 @@ class Observer(ObservedDisks):
             or min(disk.applied, server.stable_index) < server.log.last_index
             or in_memory <= server.timing.memory_entries,
             lambda: (
-                f"{server.server_id} has applied everything and has still "
-                f"{in_memory} entries in memory"
+                f"{server.server_id} has applied everything but still has {in_memory} "
+                "entries in memory"
             ),
         )
         for confirmed in ready.confirmed_reads:
             since = life.reads.pop(confirmed.round, 0)
             require(
                 since <= confirmed.index and confirmed.index in self.committed,
-                f"{server.server_id} lets entry {confirmed.index} be read, but entry "
-                f"{since} was committed when that was asked for",
+                f"{server.server_id} allowed a read at entry {confirmed.index}, but "
+                f"entry {since} was already committed when the read was requested",
             )
 
     def restored(self, server: ConsensusModule, snapshot: Snapshot) -> None:
@@ -459,9 +461,9 @@ class Observer(ObservedDisks):
         disk = self._disks[server.server_id]
         require(
             snapshot == disk.snapshot and snapshot.last_index > disk.applied,
-            f"{server.server_id} has applied up to {disk.applied} and restores a "
-            f"snapshot at {snapshot.last_index}; on disk is one at "
-            f"{disk.snapshot_index}",
+            f"{server.server_id} restored a snapshot at index {snapshot.last_index}, "
+            f"but has applied up to {disk.applied}, and the snapshot on its disk is "
+            f"at {disk.snapshot_index}",
         )
         disk.applied = snapshot.last_index
 

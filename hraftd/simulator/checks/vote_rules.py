@@ -75,7 +75,7 @@ class VoteRules:
                     self._is_responsive(learner.id)
                     for learner in configuration.learners
                 ),
-                f"{server_id} loses its vote, and nobody is there who could get it",
+                f"{server_id} lost its vote although no other server could take it",
             )
             entry = take_vote(server_id)
             self._transcript.count(
@@ -84,7 +84,7 @@ class VoteRules:
             silence = self._silence(server_id)
             require(
                 silence >= self._policy.dead_after * _TOLERANCE,
-                f"{server_id} loses its vote and has answered {core.server_id} "
+                f"{server_id} lost its vote although it responded to {core.server_id} "
                 f"{silence:.2f} s ago",
             )
             self._required_index.pop(server_id, None)
@@ -120,7 +120,8 @@ class VoteRules:
             )
             require(
                 has is not None and has >= needed,
-                f"{server_id} gets a vote with {has} entries and should have {needed}",
+                f"{server_id} became a voter with only {has} of the required {needed} "
+                "entries",
             )
         answering = {
             voter.id for voter in before.voters if self._is_responsive(voter.id)
@@ -128,7 +129,7 @@ class VoteRules:
         require(
             answering == before.voter_ids or after.is_majority(answering),
             lambda: (
-                f"{self._core.server_id} gives {sorted(given)} a vote, and then "
-                f"{sorted(answering)} are no majority any more"
+                f"{self._core.server_id} made {sorted(given)} voters, so the "
+                f"responding servers {sorted(answering)} are no longer a majority"
             ),
         )

@@ -115,7 +115,7 @@ class World:
             if self.now > soon:
                 soon, limit = self.now + 0.001, self.events + _MAX_EVENTS_PER_MS
             elif self.events > limit:
-                raise InvariantViolated(f"what happens at {soon:.3f} s has no end")
+                raise InvariantViolated(f"endless loop of events at {soon:.3f} s")
             process = event.process
             if process is None:
                 self.events += 1

@@ -79,7 +79,9 @@ class SimulatedPeers(PeerLinks):
             found = self._network.machines.listening_at(address)
             if found is None:
                 if self._network.machines.is_up(machine):
-                    back.send(0, over, NotConnected(f"nobody listens at {address}"))
+                    back.send(
+                        0, over, NotConnected(f"nothing is listening at {address}")
+                    )
                 return
             self._network.world.after(0, found[0], greeted, *found)
 

@@ -165,16 +165,14 @@ def text_of(body: bytes, what: str = "the body") -> str:
 
 def _invalid_json(body: bytes, reason: str) -> Refusal:
     begins = quote_briefly(body[:40].decode("utf-8", "replace"))
-    sentence = (
-        f"the body is not a single JSON object: {reason}; it begins with {begins}"
-    )
+    message = f"the body is not a single JSON object: {reason}; it begins with {begins}"
     if body.lstrip(b"'").startswith(b"{") and b'"' not in body:
         # Given '{"a": "b"}', PowerShell passes {a: b} and cmd.exe passes '{a:.
-        sentence += (
+        message += (
             "; the shell removed the double quotes, as cmd.exe and PowerShell do: "
             "put the JSON into a file, and send it with -d @FILE"
         )
-    return Refusal(400, sentence)
+    return Refusal(400, message)
 
 
 def _number(digits: str) -> float:

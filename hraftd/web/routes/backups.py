@@ -229,13 +229,13 @@ class Upload:
             check_no_form(self._request, self._beginning)
         except Refusal as refusal:
             return refusal
-        sentence = str(error)
+        message = str(error)
         if _ONE_LINE.match(self._beginning):
-            sentence = (
+            message = (
                 "the backup's line breaks are missing (curl -d strips them); send it "
                 "with --data-binary @FILE"
             )
-        return Refusal(400, sentence)
+        return Refusal(400, message)
 
     def _answered(self, body: bytes) -> bytes:
         if not self._has_ended:
