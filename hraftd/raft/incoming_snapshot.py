@@ -53,7 +53,7 @@ class IncomingSnapshot:
             or (end > self.snapshot.size)
         ):
             raise ProtocolViolation(
-                f"{request.leader_id} sent an invalid piece of a "
+                f"{request.leader_id} sent an invalid chunk of a "
                 f"{self.snapshot.size}-byte snapshot: bytes {piece.offset} to "
                 f"{end}{', marked as the last' if request.done else ''}"
             )

@@ -142,8 +142,8 @@ class Generations:
         size = 0 if before is None else before.content.size
         if not piece.data or piece.offset not in (0, size):
             raise ValueError(
-                f"invalid snapshot piece at offset {piece.offset}: expected a "
-                f"non-empty piece at offset {size}"
+                f"invalid snapshot chunk at offset {piece.offset}: expected a "
+                f"non-empty chunk at offset {size}"
             )
         if before is None or piece.offset == 0:
             self._last += 1
@@ -169,7 +169,7 @@ class Generations:
             )
         if incomplete is None or not incomplete.content.matches(snapshot):
             raise ValueError(
-                "the pieces written do not match the snapshot at index "
+                "the chunks written do not match the snapshot at index "
                 f"{snapshot.last_index} ({snapshot.size} bytes)"
             )
         return StoredSnapshot(incomplete.generation, snapshot)

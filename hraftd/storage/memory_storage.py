@@ -158,7 +158,7 @@ class MemoryStorage:
         if latest is None or latest.snapshot != snapshot:
             raise LookupError(f"there is no snapshot at index {snapshot.last_index}")
         if (latest.generation, offset) not in self._pieces:
-            raise LookupError(f"the snapshot has no piece at offset {offset}")
+            raise LookupError(f"the snapshot has no chunk at offset {offset}")
         return self._pieces[latest.generation, offset]
 
     @_returns_deferred

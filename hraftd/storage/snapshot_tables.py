@@ -111,7 +111,7 @@ def read_piece(
         return None
     [(crc, data)] = rows
     if not is_intact(crc, generation, offset, data):
-        raise Damage(f"the snapshot piece at offset {offset} has an invalid checksum")
+        raise Damage(f"the snapshot chunk at offset {offset} has an invalid checksum")
     piece: bytes = data
     return piece
 
@@ -128,7 +128,7 @@ def read_pieces(
         content.update(data)
         yield data
     if not content.matches(stored.snapshot):
-        raise Damage("the stored pieces belong to a different snapshot")
+        raise Damage("the stored chunks belong to a different snapshot")
 
 
 def read_generations(connection: sqlite3.Connection) -> list[int]:
@@ -153,4 +153,4 @@ def delete_pieces(generation: int) -> Statement:
 
 
 def _missing(offset: int) -> Damage:
-    return Damage(f"the snapshot piece at offset {offset} is missing")
+    return Damage(f"the snapshot chunk at offset {offset} is missing")

@@ -124,7 +124,7 @@ class SqliteStorage:
         while True:
             if self._has_jobs:
                 raise RuntimeError(
-                    "the snapshot pieces must be read before any other storage "
+                    "the snapshot chunks must be read before any other storage "
                     "method is called"
                 )
             piece = next(remaining, None)

@@ -198,8 +198,8 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
             ],
             "not valid UTF-8",
         ),
-        ([header(1)], "piece type b''"),
-        ([header(1) + b"X" + bytes(4)], "piece type b'X'"),
+        ([header(1)], "chunk type b''"),
+        ([header(1) + b"X" + bytes(4)], "chunk type b'X'"),
         ([header(1) + b"K\0\0\0"], "is truncated"),
         ([header(1) + b"K\0\0\0\x01" + bytes(7)], "is truncated"),
         ([header(1) + part(record(b"a", b"value")[:-1])], "a record .* truncated"),
@@ -218,9 +218,9 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
             "'k' appears twice",
         ),
         ([header(2) + part(record(b"k", b"")), part(record(b"k", b""))], "twice"),
-        ([header(2) + part(record(b"k", b"")), b""], "piece type"),
-        ([EMPTY, EMPTY], "piece type"),
-        ([header(2) + part(record(b"k", b"")), EMPTY], "piece type"),
+        ([header(2) + part(record(b"k", b"")), b""], "chunk type"),
+        ([EMPTY, EMPTY], "chunk type"),
+        ([header(2) + part(record(b"k", b"")), EMPTY], "chunk type"),
         ([header(0, 1) + tokens(token_record(b"t", 0))], "out of order"),
         (
             [header(0, 1) + tokens(token_record(b"t", 1, b""))],
@@ -254,7 +254,7 @@ def test_malformed_piece_fails_the_restore_and_keeps_the_old_state(
         restoration.add(piece)
     with pytest.raises(CodecError, match=why):
         restoration.add(bad)
-    with pytest.raises(CodecError, match="invalid piece"):
+    with pytest.raises(CodecError, match="invalid chunk"):
         restoration.finish()
     assert len(store) == 1
     assert store.get("old") == Versioned("1", 1)

@@ -182,4 +182,4 @@ def test_restore_with_a_missing_piece_is_refused() -> None:
     pieces = backup()
     restored.put("r", pieces[0])
     [result] = restored.put("r", pieces[2], first=2)
-    assert result == {"unusable": "a piece of the backup is missing"}
+    assert result == {"unusable": "a chunk of the backup is missing"}

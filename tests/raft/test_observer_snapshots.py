@@ -138,7 +138,7 @@ def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
     observer, a, _ = history()
     snapshot, (first, second) = snapshot_at(a, 4)
     with violated(
-        f"b wrote a snapshot piece at offset {second.offset} after receiving 0 bytes"
+        f"b wrote a snapshot chunk at offset {second.offset} after receiving 0 bytes"
     ):
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
     observer, a, _ = history()
@@ -158,7 +158,7 @@ def test_partly_received_snapshot_must_not_be_resumed_after_a_restart() -> None:
     observer.saved("b", evolve(NOTHING, pieces=(first,)))
     observer.observe(server("b", (1, 4, 4, 4, 4), term=4))
     with violated(
-        f"b wrote a snapshot piece at offset {second.offset} after receiving 0 bytes"
+        f"b wrote a snapshot chunk at offset {second.offset} after receiving 0 bytes"
     ):
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
 
@@ -254,7 +254,7 @@ def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
     snapshot, pieces = snapshot_at(a, 4)
     observer.saved("a", evolve(NOTHING, hard_state=HardState(4, "a")))
     request = InstallSnapshot(4, "a", snapshot, pieces[0], False)
-    with violated("a sent a nonexistent piece, at offset 0"):
+    with violated("a sent a nonexistent chunk, at offset 0"):
         observer.called("a", request)
     observer.compacted("a", snapshot, pieces, 5)
     observer.called("a", request)
@@ -263,7 +263,7 @@ def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
         evolve(request, piece=pieces[1]),
         evolve(request, piece=Piece(0, b"x")),
     ):
-        with violated("sent a nonexistent piece"):
+        with violated("sent a nonexistent chunk"):
             observer.called("a", wrong)
 
 

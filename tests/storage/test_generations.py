@@ -35,11 +35,11 @@ def test_out_of_order_pieces_are_refused_and_change_nothing(
     size = len(OWN[0].data)
     for wrong in (OWN[2], Piece(size - 1, b"x"), Piece(size, b""), Piece(-1, b"x")):
         with pytest.raises(
-            ValueError, match=f"invalid snapshot piece at offset {wrong.offset}"
+            ValueError, match=f"invalid snapshot chunk at offset {wrong.offset}"
         ):
             generations.take(wrong)
         with pytest.raises(
-            ValueError, match=f"invalid snapshot piece at offset {wrong.offset}"
+            ValueError, match=f"invalid snapshot chunk at offset {wrong.offset}"
         ):
             generations.receive((wrong,), None)
     for piece in OWN[1:]:

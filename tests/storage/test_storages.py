@@ -240,8 +240,8 @@ class TestReceiving:
         last, snapshot = LEADERS[1:], snapshot_of(LEADERS, 5)
         wrong = Piece(LEADERS[2].offset, b"?")
         for entries, pieces, finished, what in (
-            ((), LEADERS[2:], None, "piece at"),
-            (commands(4, 1), (LEADERS[1], LEADERS[1]), None, "piece at"),
+            ((), LEADERS[2:], None, "chunk at"),
+            (commands(4, 1), (LEADERS[1], LEADERS[1]), None, "chunk at"),
             ((), LEADERS[1:2], snapshot, "do not match the snapshot"),
             (commands(6, 1), (LEADERS[1], wrong), snapshot, "do not match the snap"),
             (commands(5, 1), last, snapshot, "cannot write entry 5:"),
@@ -268,7 +268,7 @@ class TestReceiving:
         assert disk.compact(snapshot_of(OWN, 3)) == 4
         disk.write(OWN[0])
         disk.save(snapshot=snapshot_of(LEADERS, 9))
-        with pytest.raises(ValueError, match="piece at"):
+        with pytest.raises(ValueError, match="chunk at"):
             disk.write(OWN[1])
         disk.save(commands(10, 2))
         assert disk.restart().pieces == contents(LEADERS)
@@ -286,9 +286,9 @@ class TestReceiving:
         disk.save(pieces=LEADERS[:2])
         disk.write(*OWN[:2])
         assert disk.restart() == before
-        with pytest.raises(ValueError, match="piece at"):
+        with pytest.raises(ValueError, match="chunk at"):
             disk.write(OWN[2])
-        with pytest.raises(ValueError, match="piece at"):
+        with pytest.raises(ValueError, match="chunk at"):
             disk.save(pieces=LEADERS[2:])
         disk.save(pieces=LEADERS, snapshot=snapshot_of(LEADERS, 8))
         assert disk.restart().pieces == contents(LEADERS)

@@ -145,7 +145,7 @@ THIRD = f'"offset" = {OWN[2].offset}'
         ("DROP TABLE snapshot", "tables do not match"),
         ("DROP TABLE snapshot_piece", "tables do not match"),
         ("CREATE INDEX i ON snapshot_piece (crc)", "tables do not match"),
-        ("DELETE FROM snapshot_piece", "piece at offset 0 is missing"),
+        ("DELETE FROM snapshot_piece", "chunk at offset 0 is missing"),
         (f"DELETE FROM snapshot_piece WHERE {SECOND}", "offset 16 is missing"),
         (f"DELETE FROM snapshot_piece WHERE {THIRD}", "offset 9016 is missing"),
         ("UPDATE snapshot_piece SET generation = 2", "offset 0 is missing"),
@@ -167,15 +167,15 @@ THIRD = f'"offset" = {OWN[2].offset}'
         ),
         (
             f"UPDATE snapshot_piece SET data = zeroblob(9000) WHERE {SECOND}",
-            "piece at offset 16 has an invalid checksum",
+            "chunk at offset 16 has an invalid checksum",
         ),
         (
             f"UPDATE snapshot_piece SET data = 'abcdefghijkl' WHERE {THIRD}",
-            "piece at offset 9016 has an invalid checksum",
+            "chunk at offset 9016 has an invalid checksum",
         ),
         (
             "UPDATE snapshot_piece SET crc = 0",
-            "piece at offset 0 has an invalid checksum",
+            "chunk at offset 0 has an invalid checksum",
         ),
         ("DELETE FROM log", None),
         ('DELETE FROM log WHERE "index" < 9', None),
@@ -224,7 +224,7 @@ def test_wrong_rows_with_valid_checksums_are_detected(
     piece = f"UPDATE snapshot_piece SET data = ?, crc = ? WHERE {THIRD}"
     last = OWN[2]
     change(compacted, piece, *intact_row(1, last.offset, b"?" * len(last.data)))
-    assert "stored pieces belong to a different snapshot" in damage(compacted)
+    assert "stored chunks belong to a different snapshot" in damage(compacted)
     change(compacted, piece, *intact_row(1, last.offset, last.data))
     assert reload(compacted) == INTACT
 

@@ -90,7 +90,7 @@ class ObservedDisks:
             received = sum(len(one.data) for one in disk.received)
             require(
                 piece.offset == received,
-                f"{server_id} wrote a snapshot piece at offset {piece.offset} after "
+                f"{server_id} wrote a snapshot chunk at offset {piece.offset} after "
                 f"receiving {received} bytes",
             )
             disk.received.append(piece)
@@ -217,7 +217,7 @@ class ObservedDisks:
             require(
                 request.piece in pieces
                 and request.done is (request.piece == pieces[-1]),
-                f"{server_id} sent a nonexistent piece, at offset "
+                f"{server_id} sent a nonexistent chunk, at offset "
                 f"{request.piece.offset} of the snapshot at index "
                 f"{request.snapshot.last_index}",
             )
