@@ -13,8 +13,8 @@ A command runs in three steps, and this is a good order in which to read the mod
    :class:`hraftd.client.Client` and prints through :class:`~hraftd.cli.output.Screen`,
    so it contains no HTTP code.
 
-``hraftd shell`` does the same for each line of its input (:mod:`~hraftd.cli.shell`,
-:mod:`~hraftd.cli.tokenizer`).
+``hraftd shell`` parses and runs each line of its input as a command
+(:mod:`~hraftd.cli.shell`, :mod:`~hraftd.cli.tokenizer`).
 
 ``lock`` and ``run`` start another program, and so does ``watch`` when it is given one
 (:mod:`hraftd.cli.programs`).

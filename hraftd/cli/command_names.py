@@ -98,8 +98,9 @@ def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """
     Split the arguments into the options before the command, and the rest.
 
-    The rest is normally a command and its arguments. The exception is a command line
-    that runs a node, which may also start with ``--secure``.
+    The rest is normally a command and its arguments. However, ``--secure`` is also an
+    option of a node, so the rest may instead be the remaining arguments for running a
+    node.
     """
     position = 0
     while position < len(arguments):

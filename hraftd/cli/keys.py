@@ -90,8 +90,8 @@ async def _wait_for_key(client: Client, options: Namespace) -> VersionedValue | 
     """
     Poll a key until it exists or the wait times out.
 
-    Polling needs no special cases for a cluster that is still starting, or for a node
-    that is replaced meanwhile.
+    This polls rather than watches, because polling needs no special handling for a
+    cluster that is still starting, or for a node that is replaced during the wait.
 
     :raises Unavailable: if the cluster is still unavailable at the deadline.
     """

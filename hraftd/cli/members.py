@@ -70,7 +70,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
-    """Return advice for a leaderless cluster, for when the node provides none."""
+    """Return fallback advice for a cluster without a leader, if the node gave none."""
     voters = [member for member in members if member["suffrage"] == "voter"]
     answering = sum(member["reachable"] for member in voters)
     needed = len(voters) // 2 + 1
@@ -91,8 +91,9 @@ async def _query_all(
     """
     Request the status of these members concurrently.
 
-    :param seen: the status of the node that was contacted first. It is the fallback for
-        that node, which may be reachable only at the address that the user gave.
+    :param seen: the status already received from the first node contacted. It is used
+        if that node does not respond at its advertised address, since it may be
+        reachable only at the address that the user gave.
     """
     found: list[dict[str, Any]] = await gatherResults(
         [Deferred.fromCoroutine(_query(client, one, timeout)) for one in named]

@@ -81,7 +81,7 @@ def writing() -> Iterator[None]:
 
 
 def _new_console(out: TextIO) -> Console:
-    """Return a console that does not end the process when a pipe is closed."""
+    """Return a rich console that raises on a broken pipe instead of exiting."""
     # Imported here because rich is slow to import, and most commands do not need it.
     from rich.console import Console
 

@@ -220,7 +220,7 @@ def _watch(parser: ArgumentParser) -> None:
 
 
 def _program(parser: ArgumentParser, about: str, nargs: str | None = None) -> None:
-    """Add the options for running a program; its own arguments are parsed elsewhere."""
+    """Add hraftd's options for running a program, but not the program's arguments."""
     about = f"{about}; it is started without a shell"
     action = parser.add_argument("command", metavar=PROGRAM, nargs=nargs, help=about)
     action.required = False

@@ -31,7 +31,8 @@ def run_command(
     """
     Run a command.
 
-    :param action: the function that runs the command, if the caller supplies it.
+    :param action: the function that implements the command; by default it is looked up
+        by name.
     :return: the exit status. Any error has already been printed.
     """
     screen = Screen()
@@ -111,7 +112,7 @@ def _on_the_reactor(name: str, options: Namespace, screen: Screen) -> int:
 
 
 def _interrupted(name: str) -> int:
-    """Return the status after Ctrl-C; raise if a change may have happened."""
+    """Return the exit status after Ctrl-C, or raise if the outcome is unknown."""
     if name == "watch":
         return DONE
     if name in CHANGES:

@@ -1,10 +1,10 @@
 """
 The ``hraftd recover`` command: its checks, its prompt and its output.
 
-The command replaces the membership of a stopped node; :mod:`hraftd.node.recovery` does
-the work. It first checks whether the members that the node knows still have a leader.
-If they do, the majority is not lost, and the recovered node would form a second cluster
-with the same id.
+The command replaces the cluster membership stored by a stopped node;
+:mod:`hraftd.node.recovery` does the work. The command first checks whether the node's
+other members still have a leader. If they do, the cluster has not lost its majority,
+and recovering the node would create a second cluster with the same id.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """
 The commands ``hraftd completion`` and ``hraftd manual``.
 
-This module describes the command line of a node, which needs the node's code. All other
-commands are described by :mod:`hraftd.cli.help_data`.
+This module builds the help data for running a node, because doing so requires importing
+the node's code. The help data for all other commands comes from
+:mod:`hraftd.cli.help_data`, which avoids that import.
 """
 
 from __future__ import annotations

@@ -159,7 +159,8 @@ def _log_lines(options: Options) -> LogLines | None:
     """
     Return the log observer selected by the options.
 
-    :return: ``None`` without ``twistd``, or if its user has chosen an observer.
+    :return: ``None`` if the node is not running under ``twistd``, or if an observer was
+        already chosen with ``twistd --logger``.
     :raises Exit: if the log cannot be opened.
     """
     twistd = options.parent

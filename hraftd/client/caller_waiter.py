@@ -1,9 +1,9 @@
 """
 Request-handling code shared by the blocking and asyncio clients.
 
-The request runs in the caller's thread, outside the reactor. So closing the client
-cannot cancel it like a Deferred. Instead :class:`CallerWaiter` shuts down the sockets
-that callers are waiting for, which wakes them.
+These clients run a request in the caller's thread, outside the reactor, so there is no
+Deferred to cancel when the client is closed. Instead, :class:`CallerWaiter` wakes the
+waiting callers by shutting down the sockets that they are waiting on.
 """
 
 from __future__ import annotations

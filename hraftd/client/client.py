@@ -75,17 +75,18 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         Create a client. Nothing is sent until the first request.
 
         :param endpoints: the HTTP addresses (``host:port``) of one or more nodes,
-            nearest first. One is enough as long as that node is running and can reach
-            the others, because any node can tell the client which is the leader. For a
-            secure cluster, use ``https://host:port`` or pass one of the last three
-            arguments.
+            nearest first. One address is enough as long as that node is running and can
+            reach the others, because any node can direct the client to the leader. For
+            a secure cluster, use ``https://host:port``, or pass ``ca``, ``user`` or
+            ``secure``.
         :param reactor: used for connections and timers; defaults to the global reactor.
         :param timeout: the timeout for each request in seconds, including all retries.
         :param level: the default read consistency level: ``none``, ``local``, ``weak``,
             ``lease``, ``linearizable``, ``strong`` or ``auto``. If omitted, the node
             decides.
-        :param agent: an agent to make the HTTP requests, with its own TLS trust
-            settings. By default the client makes them itself, which is faster.
+        :param agent: a Twisted agent that makes the HTTP requests, using its own TLS
+            trust settings. By default the client uses its built-in transport, which is
+            faster.
         :param wait_for_nodes: whether a request keeps trying, up to its timeout, while
             nothing listens at any of the addresses, as when all nodes are restarting.
             Otherwise it fails immediately.
@@ -147,7 +148,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
     def present(self, key: str, value: str, ttl: Duration) -> Presence:
         """
-        Return a key that exists while an ``async with`` block runs.
+        Return a context manager that keeps a key set during an ``async with`` block.
 
         When the block ends, the key is removed. If the program dies, it expires.
 

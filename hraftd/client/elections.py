@@ -41,7 +41,7 @@ class Election(Lock):
 
     @property
     def lock(self) -> Lock:
-        """The election itself, for compatibility with earlier releases."""
+        """Return ``self``, for compatibility with earlier releases."""
         return self
 
     def leader(self) -> Deferred[str | None]:

@@ -44,8 +44,9 @@ def encode_request(request: Request, host: str, authorization: bytes | None) -> 
     """
     Serialize a request to bytes.
 
-    It does not ask for compression, because a proxy that compresses a response weakens
-    its ``ETag``, which is the version of a key.
+    The request does not ask for compression. A response's ``ETag`` holds the key's
+    version, and a proxy that compresses the response would turn it into a weak
+    ``ETag``.
 
     :raises ValueError: if the target or a header contains a character that HTTP does
         not allow, such as a line break.

@@ -43,7 +43,8 @@ async def renew(
     """
     Set a key again, and return its new index.
 
-    :param value: a value that no other program sets.
+    :param value: a value unique to this program, so that an earlier renewal whose
+        response was lost can be recognized.
     :param index: the index of the previous renewal; ``None`` if the key should not
         exist.
     :raises PreconditionFailed: if another program has changed the key, or it is gone.

@@ -64,8 +64,9 @@ class QueueEntry:
         """
         Choose a key at the back of the queue, without setting it yet.
 
-        :param index: a log index at which another program held the lock. No earlier
-            waiter has a larger index.
+        :param index: the log index at which this program found the lock held. It
+            determines the position in the queue: programs that arrived earlier saw the
+            same index or a smaller one.
         """
         # Several requests may share a log entry, so a random suffix breaks ties.
         self.key = f"{self._queue_prefix}{index:016x}-{token_hex(8)}"
@@ -97,7 +98,7 @@ class QueueEntry:
         await with_timeout(self._reactor, seconds, self._woken, lambda: None)
 
     async def _until_next(self, index: int) -> None:
-        """Wait until the waiter ahead, or else the lock's holder, is gone."""
+        """Wait for the preceding waiter to leave, or for the holder if none."""
         try:
             page = await self._client.list(
                 self._queue_prefix, limit=1000, level="linearizable"

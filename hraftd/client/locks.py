@@ -5,8 +5,9 @@ A lock is a key with a TTL. The program that creates the key holds the lock, and
 it three times per TTL. If the holder dies, is cut off or hangs, the key expires and the
 lock is free.
 
-A holder may hang for any time, between any two instructions, and continue without
-noticing. No lock over a network can prevent that. Two things help:
+A holder may be paused at any point and for any length of time, and then resume without
+noticing that its lock has expired. No distributed lock can prevent that, but two
+mechanisms limit the harm:
 
 - ``token``, the *fencing token*: the index of the entry that set the key. Each new
   holder has a larger one. A resource that remembers the largest token it has seen, and
@@ -374,8 +375,9 @@ class Lock:
         """
         Record that the lock's key was created or renewed.
 
-        :param began: when the request was sent. The key was set later, so it cannot
-            expire earlier than is assumed here.
+        :param began: when the request was sent. The cluster starts the TTL some time
+            after that, so counting from ``began`` never overestimates how long the lock
+            is held.
         """
         self._index = index
         self._valid_until = began + self._ttl - self._margin

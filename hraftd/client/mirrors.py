@@ -165,9 +165,9 @@ class Mirror(Mirrored):
 
         :param notify: calls ``on_change`` in the thread or event loop where the program
             expects it.
-        :raises Exception: any other error that stops the mirror. Reading a key then
-            raises the same error, so that the program never mistakes stale values for
-            current ones.
+        :raises Exception: any error that stops the mirror, other than closing or
+            cancelling it. Reading a key then raises the same error, so that the program
+            never mistakes stale values for current ones.
         """
         if self._is_followed:
             return

@@ -1,9 +1,10 @@
 """
 Idle connections, which all threads and event loops of a client share.
 
-The pool has no lock. A signal handler or a ``__del__`` method may use the client in the
-middle of another call, and would then deadlock. Instead it relies on a deque's atomic
-operations: the thread that pops a connection owns it.
+The pool has no lock, because a signal handler or a ``__del__`` method may use the
+client in the middle of another call, and would deadlock if that call held the lock.
+Instead, the pool relies on a deque's atomic operations: the thread that pops a
+connection owns it.
 """
 
 from __future__ import annotations

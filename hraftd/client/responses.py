@@ -211,7 +211,7 @@ def leader(reply: Reply) -> Leader | None:
 
 
 def named_leader(reply: Reply) -> str | None:
-    """Return the leader's HTTP address from a 421 or 307, if it has one."""
+    """Return the leader's HTTP address from a 421 or 307 response, or ``None``."""
     named = reply.content.get("leader")
     address = named.get("http") if isinstance(named, Mapping) else None
     return address if isinstance(address, str) and address else None

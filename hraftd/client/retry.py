@@ -1,21 +1,23 @@
 """
 A client's session, and the retry logic for each of its requests.
 
-A node that is down, cut off, or not the leader is no reason to fail while another node
-can respond. So the client tries the nodes in turn, the leader first if it is known,
-then backs off and starts another round, until the request times out.
+A request should not fail because one node is down, partitioned or not the leader, as
+long as another node can respond. The client therefore tries the nodes in turn, the
+leader first if it is known, then backs off and starts another round, until the request
+times out.
 
 :class:`RetryingRequest` decides what is retried:
 
 - An attempt that certainly did nothing (connection refused, request not sent, status
   421 or 503) can always be retried.
 - If the response to a write is lost, the outcome is *unknown*. The client retries the
-  write, which carries an ``Idempotency-Key`` and so is applied only once. It stops
-  after :data:`REPEATED_FOR` seconds, because a cluster forgets old keys. Once a
-  response has been lost, the request ends either with a definite response from the
-  cluster or with :exc:`~hraftd.client.errors.OutcomeUnknown`, never with an error that
-  claims that nothing happened.
-- A cluster change has no such key, so it is not retried after a lost response.
+  write, which carries an ``Idempotency-Key`` and so is applied only once. The retries
+  stop after :data:`REPEATED_FOR` seconds, because the cluster forgets old idempotency
+  keys and could then apply the write twice. Once a response has been lost, the request
+  ends either with a definite response from the cluster or with
+  :exc:`~hraftd.client.errors.OutcomeUnknown`, never with an error that claims that
+  nothing happened.
+- A cluster change has no idempotency key, so it is not retried after a lost response.
 
 All three clients use this code. It runs in the caller's thread or event loop, so it
 must await nothing but its :class:`~hraftd.client.waiters.Waiter`.

@@ -157,8 +157,8 @@ class SocketTransport:
         """
         Queue a request for sending.
 
-        This is a separate function so that no suspended coroutine frame holds the
-        password.
+        This is a separate, synchronous function so that the password is not kept in the
+        local variables of a suspended coroutine.
         """
         authorization = None if self._access is None else self._access().authorization
         connection.write(encode_request(request, connection.host, authorization))

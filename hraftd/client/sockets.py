@@ -1,9 +1,10 @@
 """
 A TCP connection that is not tied to an event loop.
 
-Its socket never blocks. Each request brings a :class:`~hraftd.client.waiters.Waiter`,
-so one connection can serve a thread, then an asyncio task, then the reactor. Only one
-of them uses it at a time.
+The socket is non-blocking, and each request supplies the
+:class:`~hraftd.client.waiters.Waiter` that waits on it. The same connection can
+therefore be used by a thread, then by an asyncio task, then by the reactor, although by
+only one of them at a time.
 """
 
 from __future__ import annotations
@@ -94,7 +95,8 @@ class Connection:
         """
         Wait for bytes from the node, and meanwhile send what is queued.
 
-        A node may answer before it has read the whole request, to refuse a large one.
+        Reading and sending are interleaved because a node may reject a large request
+        before it has read all of it.
 
         :return: ``b""`` if the connection is closed or broken.
         :raises DeadlinePassed: if nothing has arrived by the deadline.
@@ -128,8 +130,8 @@ class Connection:
         """
         Like :meth:`_read`, but continue until the socket is empty.
 
-        Each wait costs a turn of the caller's event loop. If that loop is busy, a large
-        response would time out with only one read per turn.
+        Each wait for the socket takes one iteration of the caller's event loop. On a
+        busy loop, reading only once per iteration would make a large response time out.
         """
         pieces = []
         size = 0

@@ -1,9 +1,10 @@
 """
 Parses the server-sent events (``text/event-stream``) of ``GET /watch`` into changes.
 
-The changes of one log entry are held back until the last of them has arrived, which
-carries the entry's index as its id. So a watch that resumes after that index on another
-connection neither repeats nor misses a change.
+One log entry may change several keys. Its events are buffered until the last one
+arrives; that event carries the entry's index as its id. Because entries are only
+delivered whole, a watch that resumes after that index on another connection neither
+repeats nor misses a change.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ class EventStreamParser:
         """
         Feed a chunk of the stream, and yield the changes that are now complete.
 
-        :return: pairs of one entry's changes, possibly none, and the index up to which
-            all changes have arrived.
+        :return: ``(changes, index)`` pairs: the changes of one log entry (possibly
+            none), and the index up to which all changes have arrived.
         :raises InvalidResponse: if the stream is malformed, or an event is too long.
         :raises Compacted: if the node does not have the next changes any more.
         """

@@ -265,8 +265,9 @@ class BaseMirror(Mirrored):
     """
     The base class for blocking and asyncio mirrors.
 
-    After a fork, the first read restarts the mirror in the new process. A fork hook
-    would miss uWSGI, and would start threads in children that only run another program.
+    After a fork, the first read restarts the mirror in the child process. A fork hook
+    is not used for this, because uWSGI forks without running such hooks, and because a
+    hook would also start threads in children that only execute another program.
     """
 
     def __init__(self, new_mirror: Callable[[], Mirror]) -> None:

@@ -85,7 +85,8 @@ class Watch:
     entered and closes its connection when the block exits.
 
     Changes that arrive together are buffered, and :meth:`take` returns them one by one
-    in any thread. So only waiting for more changes has to cross threads.
+    from any thread. The blocking and asyncio clients therefore need to call into the
+    reactor's thread only when the buffer is empty.
     """
 
     def __init__(
@@ -147,8 +148,9 @@ class Watch:
         """
         The index up to which all changes have been returned; ``None`` if unknown.
 
-        That includes all changes of a transaction. A program that stores it, along with
-        :attr:`cluster`, can later resume with ``after``.
+        The index advances only once all changes of a transaction have been returned. A
+        program that stores the index, along with :attr:`cluster`, can later resume with
+        ``after``.
         """
         return self._cursor.index
 
@@ -314,9 +316,10 @@ class Watch:
         """
         Open a stream of future changes, then list and buffer all current keys.
 
-        The stream is opened first, and nothing here waits for the program. Otherwise a
-        node could discard changes before they are requested, or the keys could come
-        from another cluster.
+        The stream is opened before the listing, and all pages are read without waiting
+        for the application to consume them. If the stream were opened later, the node
+        might already have discarded the changes made since the listing, or the listed
+        keys might have come from a different cluster than the stream.
         """
         await self._begin(_Cursor(None, None))
         listed = [page async for page in pages(self._page)]
@@ -377,8 +380,9 @@ class Watch:
         """
         Return the nodes to try: the given ones, then the leader if it is known.
 
-        The node whose stream was lost comes last. If it is cut off it still accepts a
-        stream, and would keep this watch from ever trying the leader.
+        The node whose stream was just lost comes last. A node that is partitioned from
+        its cluster still accepts new streams, so if it came first, the watch would keep
+        reconnecting to it and never try the leader.
         """
         endpoints = self._session.endpoints
         known = [*endpoints.route(by_leader=False), *endpoints.route(by_leader=True)]

@@ -1,5 +1,6 @@
 """
 Small utilities that several packages share, and that know nothing about Raft or keys.
 
-This file imports none of them, so that a short command loads only what it uses.
+This file imports none of the submodules, so that a short-lived command loads only those
+that it uses.
 """

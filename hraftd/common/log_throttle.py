@@ -1,11 +1,12 @@
 """
 Rate-limits log messages about misbehaving clients and peers.
 
-Any program can connect to the Raft port, over and over. An operator should see its
-mistakes in the log, but they must not fill the disk. So each *topic*, a caller and a
-kind of mistake, gets a few lines at first and then one line a minute, which says how
-many were suppressed. At most ``MAX_TOPICS`` topics are tracked at a time; any others
-share a single topic.
+Any program can connect to the Raft port and cause the same error repeatedly. The
+operator should see such errors in the log, but they must not fill the disk. Messages
+are therefore grouped into *topics*, one for each remote peer and error category. A
+topic may log a few lines at first, and then one line per minute, which reports how many
+were suppressed. At most ``MAX_TOPICS`` topics are tracked at a time; all further
+messages share a single topic.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ MAX_TOPICS = 256
 
 @define
 class _Topic:
-    """The rate-limit state for one kind of error from one caller."""
+    """The rate-limit state for one error category from one remote peer."""
 
     #: How many lines may be logged now, and when that allowance last increased.
     lines: int
@@ -54,12 +55,14 @@ class LogThrottle:
         self, who: str, kind: str, write: Callable[[str], object], *, first: int = 5
     ) -> None:
         """
-        Log a line, unless the limit for this caller and kind of error is reached.
+        Log a line, unless this peer has reached its limit for this error category.
 
-        :param who: the caller: its host, and its id if it was accepted.
-        :param kind: the kind of mistake, in words that the caller cannot choose.
-        :param write: logs the line, and appends its argument: a note on how many lines
-            were suppressed, or an empty string.
+        :param who: the remote peer's host, and also its id if its connection was
+            accepted.
+        :param kind: the error category. It must not be controlled by the peer, which
+            could otherwise evade the limit by varying it.
+        :param write: a function that logs the line. It is passed a suffix to append,
+            which says how many lines were suppressed, or is empty if none were.
         :param first: how many lines may be logged in a burst before the limit of one
             per interval applies.
         """

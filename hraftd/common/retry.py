@@ -25,7 +25,7 @@ class Retrier:
     """
     Retries, for a few seconds, an operation that fails while there is no leader.
 
-    Retry only errors that guarantee that nothing has happened.
+    Use it only for errors which guarantee that the failed attempt had no effect.
     """
 
     def __init__(self, clock: IReactorTime, seconds: float) -> None:

@@ -124,8 +124,8 @@ class Controller:
         """
         Start an empty node, and return its HTTP address.
 
-        :raises HostError: after several consecutive failures, and immediately on every
-            later call.
+        :raises HostError: if several consecutive attempts fail. From then on, every
+            call raises this error immediately.
         """
         while self._failures < _ATTEMPTS:
             try:

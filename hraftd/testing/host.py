@@ -78,7 +78,7 @@ def _read_requests(reactor: Any, requests: DeferredQueue[str]) -> None:
 
 
 async def _until_ready(reactor: Any, node: Node) -> None:
-    """Wait for the election, so that the first write needs no one-second retry."""
+    """Wait until the node is a ready leader, so that the first write is not retried."""
     [server] = (service for service in node if isinstance(service, RaftServer))
     while not (server.leads and server.has_caught_up):
         await deferLater(reactor, _POLL_INTERVAL)

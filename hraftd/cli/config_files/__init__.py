@@ -11,6 +11,6 @@ An import passes through these modules, in this order:
 4. :mod:`.report` prints the result.
 
 An export reads its keys with :mod:`.consistent_read`. Both commands start in
-:mod:`.actions`. Every command imports that module and :mod:`.options`, so these two
-import the rest only when it is needed.
+:mod:`.actions`. That module and :mod:`.options` are loaded for every hraftd command, so
+to keep startup fast they import the other modules only when needed.
 """

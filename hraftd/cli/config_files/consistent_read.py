@@ -1,13 +1,16 @@
 """
 Reads a consistent, point-in-time view of all keys under a prefix.
 
-Each page of a listing is read at its own index. If the indexes differ, replaying the
-changes between the first and the last brings every page up to the last index. Unlike
-retrying the listing, this finishes however busy the cluster is.
+Each page of a listing reflects the store at the log index at which it was read, so
+concurrent writes can make the pages inconsistent. If their indexes differ, a watch
+fetches the changes between the first page's index and the last page's, and these are
+applied to the listed keys. Unlike retrying the listing, this finishes no matter how
+busy the cluster is.
 
-A node sends its index to a watch as soon as the watch has caught up, and then every 15
-seconds. If the node has not yet reached the last index, a new watch is opened to get a
-fresh index sooner.
+To know that it has all of those changes, the watch must hear that its node has reached
+the last page's index. A node reports its index as soon as a watch has caught up, but
+after that only every 15 seconds. So if the reported index is too low, the watch is
+reopened to get a new report sooner.
 """
 
 from __future__ import annotations
@@ -40,7 +43,8 @@ async def read_prefix(
     """
     Return the keys and values under a prefix, as of a single point in time.
 
-    :param timeout: seconds to look for another node if the connection is lost.
+    :param timeout: how many seconds to keep trying other nodes if the connection is
+        lost.
     :raises Compacted: if the node no longer has the changes made during the listing.
     """
     listed = await _list(client, prefix)
@@ -76,7 +80,7 @@ def _merge(listed: list[Page], events: list[Event]) -> dict[str, str]:
 async def _collect(
     events: list[Event], last: int, watch: Watch, clock: IReactorTime, silence: float
 ) -> int:
-    """Collect events until index ``last`` or an idle timeout; return the last index."""
+    """Collect events until the watch reaches ``last`` or stalls; return its index."""
 
     async def collect() -> None:
         async for event in watch:

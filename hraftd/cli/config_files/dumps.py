@@ -1,8 +1,8 @@
 """
 Reads the output of ``consul kv export`` and ``etcdctl get -w json``.
 
-Neither can be confused with the output of ``hraftd export``, which is an object whose
-values are all strings.
+Neither format can be mistaken for the output of ``hraftd export``, because that is
+always a JSON object whose values are all strings.
 """
 
 from __future__ import annotations

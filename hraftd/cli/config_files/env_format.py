@@ -1,7 +1,8 @@
 """
 Parses ``.env`` files with python-dotenv's parser.
 
-``dotenv_values`` would skip broken lines, and hide duplicates and line numbers.
+The library's higher-level ``dotenv_values`` function is not used, because it skips
+invalid lines, hides duplicate names and does not report line numbers.
 """
 
 from __future__ import annotations

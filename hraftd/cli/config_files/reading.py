@@ -31,7 +31,8 @@ def read_settings(
     Return the settings of a file, or of the standard input for ``-``.
 
     :param file_format: one of ``FORMATS``, or ``None`` to detect it.
-    :raises CommandError: naming the file, the line and the problem.
+    :raises CommandError: if the file cannot be imported. The message names the file,
+        the line and the problem.
     """
     text = ""
     try:
@@ -97,7 +98,7 @@ def _decode(data: bytes) -> str:
 
 
 def _format_of(file: str, text: str) -> str:
-    """Detect a file's format from its last known extension, or recognize JSON."""
+    """Detect the format from the file's extensions, or else recognize JSON text."""
     _, *extensions = Path(file).name.lower().split(".")
     for extension in reversed(extensions):
         if extension in _EXTENSIONS:

@@ -1,8 +1,8 @@
 """
 Parses YAML using PyYAML's low-level event API.
 
-PyYAML's loaders would turn ``no`` into ``False``, accept duplicate keys, and put no
-limit on nesting or on what aliases expand to.
+PyYAML's high-level loaders are not used, because they turn ``no`` into ``False``,
+accept duplicate keys, and limit neither nesting depth nor alias expansion.
 """
 
 from __future__ import annotations

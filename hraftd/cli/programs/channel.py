@@ -1,8 +1,8 @@
 """
 The pipes between hraftd and its guard process, and the clock that both use.
 
-A message is a JSON list on one line. The guard sends ``ready`` first, and hraftd
-answers with ``start``, or closes the pipe if the program is no longer wanted.
+Each message is a JSON list on one line. The guard sends ``ready`` first. hraftd
+responds with ``start``, or closes the pipe if the program should no longer be started.
 
 From hraftd:
 
@@ -39,8 +39,8 @@ def now() -> float:
     """
     Return the time in seconds on a system-wide clock that includes suspend time.
 
-    It matches :func:`hraftd.clock.boottime_clock`, which the guard cannot import
-    because it needs Twisted.
+    This duplicates :func:`hraftd.clock.boottime_clock`. The guard process cannot import
+    that module, because it depends on Twisted.
     """
     if sys.platform == "linux":
         return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -41,8 +41,8 @@ def become_subreaper() -> bool:
     """
     Adopt orphaned descendants from now on, so that they remain descendants.
 
-    :return: whether this system supports it, so that :func:`descendants` can find
-        orphans.
+    :return: whether the system supports subreapers. If it does, :func:`descendants`
+        also finds orphaned processes.
     """
     if sys.platform != "linux":
         return False

@@ -1,9 +1,10 @@
 """
 ``hraftd lock``: runs a program while holding a lock.
 
-The client's :class:`~hraftd.client.locks.Lock` acquires and renews the lock, and knows
-until when it is guaranteed to be held. After each renewal that time becomes the guard's
-new deadline, so the program is stopped unless renewals keep succeeding.
+The client's :class:`~hraftd.client.locks.Lock` acquires and renews the lock, and tracks
+the time until which the lock is guaranteed to be held. After each renewal, that time is
+sent to the guard process as its new deadline for stopping the program. The program
+therefore keeps running only as long as renewals succeed.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """
 A program and its descendants on Linux, macOS and the BSDs.
 
-On Linux the guard is a subreaper, and the tree is all of its descendants. If there is a
-terminal, the program stays in hraftd's process group, so that reading the terminal,
-Ctrl-C, Ctrl-Z and pipelines work as they do without hraftd.
+On Linux the guard process is a subreaper (it adopts orphaned processes), so the
+program's process tree consists of all the guard's descendants. If there is a terminal,
+the program stays in hraftd's process group, so that terminal input, Ctrl-C, Ctrl-Z and
+pipelines work as they do without hraftd.
 
 On other systems the tree is a separate process group, which takes over the terminal
 while it runs.

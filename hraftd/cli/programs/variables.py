@@ -32,7 +32,7 @@ class UnusableKeys(Exception):
 
 
 def directory_prefix(prefix: str) -> str:
-    """Return ``app/`` for ``app``, which would otherwise match ``apple`` too."""
+    """Add a trailing slash to a prefix, so that ``app`` does not match ``apple``."""
     return f"{prefix}/" if prefix[-1:].isalnum() else prefix
 
 
@@ -54,8 +54,8 @@ def to_variables(
     """
     Return the variables for the keys with a prefix.
 
-    :param allowed: protected variables that keys may set nevertheless.
-    :raises UnusableKeys: naming the first key that cannot be used.
+    :param allowed: the protected variables that keys are explicitly allowed to set.
+    :raises UnusableKeys: if a key cannot be used. The message names the first such key.
     """
     keys: dict[str, str] = {}
     for key in sorted(values):

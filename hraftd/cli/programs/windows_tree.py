@@ -75,8 +75,10 @@ def find_executable(arguments: Sequence[str]) -> str:
     """
     Return the path of the program, which may be named without its extension.
 
-    :raises OSError: if it is a batch file whose arguments cmd.exe would interpret.
-        cmd.exe would replace ``%NAME%`` with a key's value, and then run that as code.
+    :raises OSError: if the program is a batch file and its arguments contain cmd.exe
+        syntax. That would allow command injection: cmd.exe would expand ``%NAME%`` to
+        the variable's value, which may come from a key in the store, and interpret it
+        as code.
     """
     path = shutil.which(arguments[0]) or arguments[0]
     is_batch_file = path.rstrip(". ").lower().endswith((".bat", ".cmd"))
