@@ -1,12 +1,12 @@
 """
 The encoding of entries and configurations, both on disk and on the wire.
 
-A *payload* is one byte for its kind, and a body. :mod:`hraftd.storage.log_table` stores
-these bytes in a row, and AppendEntries sends them as a part of *packed entries*. The
-kinds are letters and a configuration is JSON, so that people can read the log with the
-``sqlite3`` shell. A configuration has the same JSON text everywhere: in an entry, with
-a snapshot, and on the wire. Packed entries begin with a format byte, which changes if
-the layout does.
+An entry's *payload* is encoded as one byte for its kind, followed by a body.
+:mod:`hraftd.storage.log_table` stores these bytes in a row, and AppendEntries sends
+them as part of its *packed entries*. The kind bytes are letters and configurations are
+JSON, so that people can read the log with the ``sqlite3`` shell. A configuration has
+the same JSON text everywhere: in an entry, with a snapshot, and on the wire. Packed
+entries begin with a format byte, which changes whenever their layout changes.
 
 A peer may send, and a damaged disk may return, arbitrary bytes. The functions here
 never execute what they read, and raise :class:`CodecError` for any malformed input.

@@ -4,10 +4,11 @@ Applies a :class:`~hraftd.kv.commands.Batch`: several clients' writes at one ind
 No write depends on another, so all of them are evaluated against the state before the
 entry, and their changes are then made together.
 
-The results travel to a forwarding follower in one message, so they share a size limit.
-A write that would exceed it is skipped: it changes nothing, its token stays unused, and
-the node that batched it submits it again by itself. One client's large result therefore
-never makes another client's write fail.
+The leader returns all results in one message to the follower that forwarded the batch,
+so the results share a size limit. A write whose result would exceed the limit is
+skipped: it changes nothing, its idempotency token stays unused, and the node that
+batched it resubmits it as a separate command. One client's large result therefore never
+makes another client's write fail.
 """
 
 from __future__ import annotations
@@ -38,8 +39,8 @@ def batched(write: Write, token: str | None) -> BatchedWrite:
     """
     Validate a write, and wrap it for a batch.
 
-    :raises CodecError: if it is not valid. msgspec would notice that only when it
-        decodes the batch, which would stop every node.
+    :raises CodecError: if the write is not valid. Without this check, the error would
+        surface only when the committed batch is decoded, and would stop every node.
     """
     if token is None:
         encode_command(write)
@@ -53,8 +54,9 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
     """
     Apply a batch, and return the result of each write.
 
-    Only a retried write returns a ``RecordedResult``. All other writes take effect at
-    the index of the batch's entry.
+    A result is wrapped in a ``RecordedResult``, which carries the index of the first
+    attempt, only if the write is a retry. All other writes take effect at the index of
+    the batch's entry.
     """
     tokens, look_up = contents.tokens, contents.records.get
     record_prefix = encode_index(index)

@@ -45,8 +45,9 @@ F    :class:`~hraftd.kv.commands.DeletePrefix`, since wire version 4
 M    :class:`~hraftd.kv.commands.JournalEntry`, since wire version 4
 ===  ============================================================================
 
-The time in an envelope is at a fixed offset, since the leader fills it in
-(:mod:`hraftd.gateway.expiry`). The command inside has the same bytes in every retry.
+In a timestamped command, the time is at a fixed offset so that the leader can fill it
+in (:mod:`hraftd.gateway.expiry`). The wrapped command has the same bytes in every
+retry.
 
 An operation of a transaction is written as the command of that name. Operations that
 are not commands, and the :mod:`~hraftd.kv.conditions`, have letters of their own; an
@@ -238,8 +239,8 @@ def is_delete_only(command: bytes) -> bool:
     """
     Whether an encoded command only deletes keys, reads them, or advances the clock.
 
-    A batch never counts: a node with a full disk refuses it, and then considers each
-    write separately.
+    A batch never qualifies. A node with a full disk rejects the batch as a whole, and
+    then checks each of its writes separately.
     """
     _, _, position = read_envelope(command)
     kind = command[position : position + 1]
@@ -647,7 +648,7 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
 
 
 def _lines(data: bytes, start: int, end: int) -> Iterator[bytes]:
-    """Yield text in parts, split at newlines."""
+    """Yield a range of bytes in chunks, each ending at a line boundary."""
     while (cut := data.find(b"\n", start + _READ_AHEAD_BYTES, end)) >= 0:
         yield data[start:cut]
         start = cut + 1

@@ -13,12 +13,13 @@ decides what a command does, so the limits must be the same on all nodes; they a
 constants, not options. A retry that arrives after 130,000 other writes with tokens is
 treated as a new write.
 
-*No call takes long*, and the garbage collector has little to visit: there are only
-small dictionaries of text and bytes. A token is looked up in the same kind of map as a
-key; the chunks record the order. A full chunk never changes, so a snapshot does not
-need to copy it. The tokens of a dropped chunk are removed from the map a few at a time.
-Until then, lookups ignore them, because their indexes are below the index of the oldest
-live token. This works because the tokens of one entry are always in the same chunk.
+*No call takes long*, and the garbage collector has little to visit, because the table
+holds only small dictionaries of text and bytes. Tokens are looked up in the same kind
+of map as the store's keys; the chunks only record their order. A full chunk never
+changes, so a snapshot does not need to copy it. The tokens of a dropped chunk are
+removed from the map a few at a time. Until then, lookups recognise and ignore them,
+because their indexes are below the index of the oldest live token. That comparison is
+reliable because the tokens of one entry are never split between chunks.
 
 A token's *record* is the index of its entry, in 8 bytes and big-endian; a digest of the
 command, in 16 bytes; and the result, in the form of :mod:`hraftd.encoding.values`.
@@ -186,9 +187,9 @@ class IdempotencyTable:
         """
         Add the next token from a snapshot.
 
-        :param may_share_index: whether it may have the same index as the previous
-            token.
-        :raises CodecError: if it is malformed, or not in the order of the log.
+        :param may_share_index: whether the token may have the same log index as the
+            previous token.
+        :raises CodecError: if the token is malformed, or is not in log order.
         """
         name = token.decode("ascii", "replace")
         if not is_token(name):

@@ -50,7 +50,7 @@ class Journal:
         return self.start + len(self.entries)
 
     def append(self, entry: JournalEntry) -> None:
-        """Add an entry, unless it predates a restore or is another application's."""
+        """Append an entry, unless it predates a restore or names another app."""
         if entry.epoch == self.epoch and self.application in (None, entry.application):
             self.application = entry.application
             self.entries.append(entry.payload)
@@ -62,7 +62,7 @@ class Journal:
             self.start, self.checkpoint = position, checkpoint
 
     def items(self) -> list[tuple[str, bytes]]:
-        """Return the journal for a snapshot; no items if there is no application."""
+        """Return the journal as snapshot items; empty if no application uses it."""
         if self.application is None:
             return []
         return [

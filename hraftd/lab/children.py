@@ -186,8 +186,9 @@ class Child:
         """
         Tell the node to change a simulated connection, its disk or its speed.
 
-        :param wanted: either the ``other`` end of a wire and its new ``state``, or the
-            new state of the ``disk``, or the slow-motion factor ``times``.
+        :param wanted: the change to make. Pass ``other`` (a peer's id) and ``state``
+            for a connection, ``disk`` for the disk's state, or ``times`` for the
+            slow-motion factor.
         :raises BlockingIOError: if the pipe is full because the node is paused.
         """
         line = json.dumps(wanted) + "\n"

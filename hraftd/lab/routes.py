@@ -258,7 +258,7 @@ class Routes:
         """
         Send a write to a specific node, even a stale leader.
 
-        A failed write may be the point of an experiment. The node's response is
+        The user may be deliberately provoking a failed write. The node's response is
         therefore wrapped in a 200 response, so that the browser does not report an
         error.
         """

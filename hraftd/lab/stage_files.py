@@ -1,9 +1,10 @@
 """
 Locates the files of the ``hraftd dev`` page (the stage), and bundles them.
 
-The stage's own files are in ``hraftd/lab/page``, which nodes do not serve. It shares
-some scripts with a node's page. A recording is a single file that opens without a
-server. Browsers load modules only from servers, so :func:`as_one_file` combines them.
+The stage's own files are in ``hraftd/lab/page``, and nodes do not serve them. The stage
+also uses some scripts from the page that each node serves. A recording must be a single
+file that opens without a server, but browsers load JavaScript modules only from
+servers, so :func:`as_one_file` combines the modules into one script.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """
 Diagnoses why a node has no leader.
 
-A node cannot tell this from its own log. A member that was removed while it was down
+A node cannot find the cause in its own log. A member that was removed while it was down
 still has the old configuration and hears nothing from the others, just as if they had
 failed. So after a few seconds without a leader, a node queries the other members over
 HTTP:
@@ -148,8 +148,8 @@ def conclude(
     Return why a node has no leader.
 
     :param me: the node's id.
-    :param commit_index: the node's commit index. Members that are behind it are
-        ignored, because they may not know yet that this node is a member.
+    :param commit_index: the node's commit index. Members that have not reached this
+        index are ignored, because they may not know yet that this node is a member.
     :param members: the members according to this node.
     :param answers: the status of each other member that responded, by id.
     """

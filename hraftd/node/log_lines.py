@@ -86,8 +86,8 @@ class StreamOutput(LogOutput):
         """
         Write to the raw file underlying a stream; ``None`` means a closed stream.
 
-        The stream is bypassed because a blocked write would hold its lock, and Python
-        waits for that lock at exit.
+        The buffered stream is bypassed because a blocked write would hold the stream's
+        lock. Python acquires that lock at exit, so the process would hang.
         """
         # Files and pipes get UTF-8, on Windows too.
         is_terminal = stream is not None and stream.isatty()

@@ -1,9 +1,9 @@
 """
 What ``--secure`` adds to a node: TLS on its HTTP port, a marker file and warnings.
 
-The certificates and users are in :mod:`hraftd.security`. The Raft port and the links to
-peers use them directly, and :mod:`hraftd.web` checks users' rights. A node without
-``--secure`` does not import them.
+Certificates and users are handled by :mod:`hraftd.security`. The Raft port and the
+links to peers use that package directly, and :mod:`hraftd.web` checks users'
+permissions. A node without ``--secure`` does not import the certificate and user code.
 """
 
 from __future__ import annotations

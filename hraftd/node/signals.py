@@ -65,9 +65,9 @@ def ending_at_once() -> Iterator[None]:
     """
     Let SIGINT and SIGTERM end the process at once, until the reactor handles them.
 
-    This is safe because a node that is still starting has not acknowledged anything
-    yet. Without it, Ctrl-C would show a traceback, and process 1 of a container would
-    ignore SIGTERM.
+    Exiting immediately is safe because a node that is still starting has not
+    acknowledged anything yet. Without these handlers, Ctrl-C would show a traceback,
+    and a node running as PID 1 in a container would ignore SIGTERM.
     """
 
     def end(number: int, frame: FrameType | None) -> None:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def hear(target: object, **listeners: Callable[..., object]) -> None:
-    """Wrap methods of ``target`` to call a listener with their arguments first."""
+    """Wrap the named methods of ``target`` so that each first calls its listener."""
 
     def heard(name: str, listener: Callable[..., object]) -> Callable[..., object]:
         method = getattr(target, name)

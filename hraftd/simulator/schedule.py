@@ -254,8 +254,9 @@ class Schedule:
         """
         Check that no leader of an earlier term still serves lease reads.
 
-        A leader of a later term is allowed to: a paused candidate can count old votes
-        and win a term in which it will never commit anything.
+        A leader of a later term than the new leader's may still serve them. This
+        happens when a paused candidate resumes, counts old votes, and wins a term that
+        is already obsolete, in which it can never commit anything.
         """
         for machine in self.cluster.running:
             require(

@@ -8,9 +8,9 @@ not. What is read and written is decided in :mod:`hraftd.storage.database`.
 that it could not sync and report success the next time ("fsyncgate"). Only a restart
 reads what the disk really holds.
 
-*A new database is built under another name*, and renamed when it is complete. So an
-incomplete file with the final name is damaged, never new, and a server cannot mistake a
-lost vote for a vote that it never cast.
+*A new database is built under a temporary name*, and renamed when it is complete. An
+incomplete file with the final name is therefore known to be damaged rather than new.
+Otherwise a server that had lost its stored vote could conclude that it had never voted.
 
 *Durability* comes from a write-ahead log with ``synchronous=FULL``: a transaction is on
 disk when its statement returns. SQLite syncs the directory only for a new ``-wal``
@@ -184,9 +184,10 @@ class DatabaseFile:
         """
         Checkpoint the whole write-ahead log into the database, and empty it.
 
-        After this, nothing is written over a torn tail, so its frames cannot be
-        mistaken for those of a later transaction. The directory entry of the empty
-        write-ahead log is also made durable.
+        If a crash left a partly written transaction (a torn tail) at the end of the
+        log, emptying the log removes it. Its leftover frames then cannot be mistaken
+        for those of a later transaction. The directory entry of the empty write-ahead
+        log is also made durable.
         """
         # Sync the directory even without a mark, to make the log's directory entry
         # durable.
@@ -198,9 +199,9 @@ class DatabaseFile:
         """
         Durably delete the marker file that records how much of the WAL is synced.
 
-        This is necessary before the write-ahead log is emptied. Otherwise an old marker
-        could reappear after a power cut, and refer to a page that has since been
-        replaced.
+        This must be done before the write-ahead log is emptied. Otherwise an old marker
+        could reappear after a power cut and refer to a page that has since been
+        replaced, which would look like damage.
         """
         if self._may_be_marked:
             self._mark.remove()
@@ -242,9 +243,9 @@ class DatabaseFile:
         """
         Append zeros to the write-ahead log, for SQLite to overwrite.
 
-        A sync is slower if the file has grown, and without this it would grow with each
-        transaction until SQLite resets it. SQLite treats the zeros as the end of the
-        log.
+        Syncing a file is slower if the file has grown. Without the zeros, the
+        write-ahead log would grow with each transaction until SQLite resets it. SQLite
+        treats the zeros as the end of the log.
         """
         with self._wal_path.open("r+b") as file:
             file.seek(0, os.SEEK_END)
@@ -399,8 +400,8 @@ def is_in_use(file: Path) -> bool:
     """
     Whether another connection, in any process, has the database locked.
 
-    Changes nothing: with a read-only connection, SQLite does not move the write-ahead
-    log into the database when it is closed.
+    The check does not modify the database: it uses a read-only connection, so SQLite
+    does not checkpoint the write-ahead log when the connection closes.
     """
     probe = sqlite3.connect(
         f"{file.as_uri()}?mode=ro", uri=True, timeout=0, **_NO_TRANSACTIONS

@@ -7,8 +7,9 @@ current. Up to three generations are in use: the current snapshot, a snapshot th
 server is receiving from a leader, and a snapshot that it is taking itself. All others
 are garbage.
 
-Both storages keep their pieces by generation, and use this module to reject pieces that
-are out of sequence. Nothing here reads or writes a storage.
+The SQLite storage and the in-memory storage both keep their pieces by generation, and
+use this module to reject pieces that are out of sequence. This module does no I/O
+itself.
 """
 
 from __future__ import annotations
@@ -46,8 +47,9 @@ class Generations:
     Tracks which stored snapshots are current, incomplete or obsolete.
 
     A method that raises :exc:`ValueError` has changed nothing, unless it says
-    otherwise. A method that succeeds changes this object before the storage writes.
-    That is safe, because a storage whose write fails refuses all further calls.
+    otherwise. A method that succeeds updates this object before the storage writes the
+    change, so the two disagree if that write fails. This is safe because the storage
+    then refuses all further calls.
 
     :ivar latest: the current snapshot; ``None`` if there is none.
     :ivar snapshot_index: its last index; 0 if there is none.
@@ -136,8 +138,8 @@ class Generations:
         """
         Return the incomplete snapshot extended by one piece.
 
-        :param before: the snapshot so far. A piece at offset 0 begins another one,
-            with a new generation.
+        :param before: the snapshot so far. A piece at offset 0 starts a new snapshot
+            instead, with a new generation.
         """
         size = 0 if before is None else before.content.size
         if not piece.data or piece.offset not in (0, size):
@@ -159,8 +161,8 @@ class Generations:
         Verify a finished snapshot, and pair it with its generation number.
 
         The Raft core has already checked the digest of a received snapshot. The storage
-        checks it again because it is about to delete the log, and must be sure that it
-        has written exactly those pieces.
+        checks the digest again because it is about to delete the log, and must be sure
+        that the pieces it has written are exactly the snapshot's pieces.
         """
         if snapshot.last_index < self.snapshot_index:
             raise ValueError(

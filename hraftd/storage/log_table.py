@@ -12,9 +12,9 @@ than the first entry after the snapshot; earlier entries are kept for slow follo
 Every read validates its data: a gap, a wrong checksum or entries that are inconsistent
 with the snapshot raise :class:`~hraftd.storage.tables.Damage`.
 
-*Each query is written so that SQLite needs only one step for it*, and returns one row.
-Between two steps the disk's thread releases the interpreter lock, and while the reactor
-is busy it takes milliseconds to get it back.
+*Each query returns a single row, so that SQLite runs it in one step.* The disk thread
+releases the GIL for every step, and can take milliseconds to reacquire it while the
+reactor is busy.
 """
 
 from __future__ import annotations
@@ -301,8 +301,8 @@ def end_of_some(connection: sqlite3.Connection, first_index: int) -> int:
     """
     Return where the next batch of compacted entries to delete ends.
 
-    :param first_index: the first entry to keep, which is returned if there are only a
-        few entries to delete.
+    :param first_index: the index of the first entry to keep. It is also the result if
+        all remaining entries to delete fit in one batch.
     :return: the index after the last one to delete.
     """
     [(row,)] = connection.execute(

@@ -1,14 +1,16 @@
 """
 Disk space that a node sets aside in case the disk fills up.
 
-A node cannot even start without free space, because SQLite first moves the write-ahead
-log into the database. So a file of zeros claims some space in advance, and a node whose
-disk is full releases it. The file is then empty, which also tells the next start what
-happened. It grows again when there is space.
+A node cannot even start without free space, because SQLite begins by moving the
+write-ahead log into the database. The node therefore claims some space in advance with
+a file of zeros, and truncates that file when the disk is full. On the next start, the
+empty file shows that the disk had filled up. The file is refilled once there is enough
+space.
 
-The database never shrinks, so a node that has filled the disk with its own data may
-never get its reserve back. It accepts writes again once deletes and a snapshot have
-freed enough pages inside the database for the next snapshot too.
+The database file never shrinks, so a node that has filled the disk with its own data
+may never get its reserve back. Such a node still accepts writes again once deleting
+keys and taking a snapshot have freed enough pages inside the database to hold the next
+snapshot as well.
 """
 
 from __future__ import annotations

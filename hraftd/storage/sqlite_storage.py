@@ -7,9 +7,9 @@ The durable storage of a server: one SQLite file, used on a thread of its own.
 The thread runs three kinds of work: urgent jobs, which are saves; other jobs, such as
 writing a snapshot or reading entries back; and *idle work*, which deletes garbage and
 which no caller waits for. Urgent jobs come first, and idle work runs when there is no
-job. But urgent jobs may never let up, so the other two kinds get a minimum share of the
-thread's time. Jobs of one kind run in the order in which they were submitted, and a
-running job is never interrupted.
+job. So that a constant stream of urgent jobs cannot starve them, the other two kinds
+get a minimum share of the thread's time. Jobs of one kind run in the order in which
+they were submitted, and a running job is never interrupted.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class SqliteStorage:
         return evolve(stored, pieces=self._read_before_all(stored.pieces))
 
     def _read_before_all(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the pieces; fail once the disk thread has begun to use the database."""
+        """Yield the stored snapshot's pieces, failing if the disk thread is in use."""
         remaining = iter(pieces)
         while True:
             if self._has_jobs:
@@ -156,8 +156,8 @@ class SqliteStorage:
         """
         See :meth:`hraftd.interfaces.IStorage.close`.
 
-        When the Deferred fires, the write-ahead log has become part of the database,
-        and the thread has ended.
+        By the time the Deferred fires, the write-ahead log has been checkpointed into
+        the database and the disk thread has exited.
         """
         if not self._is_closed:
             self._is_closed = self._has_jobs = True

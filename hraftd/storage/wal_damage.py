@@ -2,10 +2,11 @@
 Finds damage in the write-ahead log that SQLite would mistake for the log's end.
 
 SQLite reads the ``-wal`` file up to the first frame whose checksum is wrong and ignores
-the rest. That is right for the torn tail that a power cut leaves, and wrong for damage
-in the middle: all later transactions, which were synced and acknowledged, would be lost
-without an error (unistore 567). So hraftd reads the file itself before SQLite opens the
-database, and :func:`describe_damage` tells the two cases apart.
+the rest. That is right for a *torn tail*, the partly written transaction that a power
+cut leaves at the end. It is wrong for damage in the middle: all later transactions,
+which were synced and acknowledged, would be lost without an error (a bug seen in
+unistore, issue 567). So hraftd reads the file itself before SQLite opens the database,
+and :func:`describe_damage` tells the two cases apart.
 
 The layout is that of "Database File Format", section 4, "The Write-Ahead Log"
 (https://www.sqlite.org/fileformat2.html#walformat). A header of 32 bytes::
@@ -29,11 +30,13 @@ frame with the current salts follows its last frame. That holds under two condit
 hraftd writes nothing more after a failed transaction, and after each start it empties
 the file before it writes, so that nothing is ever written over a torn tail.
 
-*What this file alone cannot tell.* Damage in the last transaction looks like a torn
-tail, and a file that was truncated or deleted looks like one that never was longer. And
-if a transaction has a single frame that is damaged beyond recognition, and only one
-transaction follows, then both together look like a torn one. That is why
-:mod:`hraftd.storage.wal_mark` exists: what a :class:`Synced` covers cannot be torn.
+*What the write-ahead log alone cannot reveal.* Damage in the last transaction looks
+like a torn tail, and a file that was truncated or deleted looks as if the missing
+frames had never been written. Also, if the second-to-last transaction has a single
+frame that is damaged beyond recognition, the last two transactions look like one torn
+transaction. To detect these cases, :mod:`hraftd.storage.wal_mark` records how many
+frames were synced (:class:`Synced`). A bad frame among those must be damage, because a
+synced frame cannot be torn.
 """
 
 from __future__ import annotations
@@ -91,8 +94,9 @@ class Synced(msgspec.Struct, frozen=True):
         """
         Whether the WAL with these salts was started after the one described here.
 
-        If so, all synced frames have been copied into the database. The first salt
-        increases by one each time an open log is reset.
+        If so, all the synced frames described here have been copied into the database.
+        The order can be read from the first salt, which SQLite increments each time it
+        resets an open log.
         """
         return 0 < (salts[0] - self.salts[0]) & 0xFFFFFFFF < 1 << 31
 
@@ -116,8 +120,8 @@ def describe_damage(wal_file: Path, synced: Synced | None = None) -> str | None:
     Look for a damaged frame that was synced, or is followed by a later transaction.
 
     :param synced: the frames that are known to be synced; ``None`` if nothing is known.
-    :return: what is wrong, to follow "... is damaged:"; ``None`` if SQLite can open the
-        file, or if there is none.
+    :return: a description of the damage, for use in an error message; ``None`` if the
+        file is safe for SQLite to open or does not exist.
     :raises OSError: if it cannot be read.
     """
     with suppress(FileNotFoundError), wal_file.open("rb") as file:
@@ -236,10 +240,11 @@ def _was_last(frame: _Frame, before: _Checksum, word_pairs: str) -> bool:
     """
     Whether a frame is intact except that its database size field was zeroed.
 
-    This is the rarest kind of damage: it hides where a transaction ended. SQLite's
-    checksum can be computed backwards: from the one stored in the frame, over the page,
-    to the one before the page. Together with the checksum before the frame, that gives
-    the 8 bytes of the header as they were written.
+    That field is nonzero only in a transaction's last frame, so this rarest kind of
+    damage hides where a transaction ended. To detect it, the checksum stored in the
+    frame is computed backwards over the page, which gives the checksum just after the
+    frame's header. Combining that with the checksum before the frame recovers the first
+    8 bytes of the header as they were originally written.
     """
     first, second = frame.checksum
     for left, right in reversed(list(iter_unpack(word_pairs, frame.page))):

@@ -1,23 +1,23 @@
 """
 The *mark*: a small file that records how much of the write-ahead log is synced.
 
-Judging by the write-ahead log alone, a damaged last transaction looks like one that a
-power cut tore before it was acknowledged, and a truncated log looks like one that was
-never longer. So after each sync, and before the save is acknowledged, hraftd writes the
-log's salts and the number of synced frames to a file beside it
-(:class:`hraftd.storage.wal_damage.Synced`). Nothing up to that point can be a torn
-tail.
+Judging by the write-ahead log alone, a damaged last transaction looks like a torn tail:
+an unacknowledged write that a power cut interrupted. Likewise, a truncated log looks as
+if the missing frames had never been written. So after each sync, and before the save is
+acknowledged, hraftd writes the log's salts and the number of synced frames to a
+separate file (:class:`hraftd.storage.wal_damage.Synced`). A bad or missing frame within
+that range must be damage.
 
 *The mark itself is not synced.* After the process is killed, which is the usual case,
 it is exact. After a power cut it may be missing or cover fewer frames than were synced,
 but never more, as it is written after the sync. Frames that it does not cover can then
 be lost to damage that looks like a torn tail; see :mod:`hraftd.storage.wal_damage`.
 
-*When the log has been reset*, its first salt has increased, and all frames that the
-mark covers are in the database. The same must be true when the log is gone, which is
-how the ``sqlite3`` shell leaves it: hraftd then looks for the mark's last page in the
-database. hraftd itself removes the mark, and syncs the removal, before it empties or
-removes the log.
+*When SQLite has reset the log*, the log's first salt has increased, and all frames that
+the mark covers are in the database. Those frames must also be in the database if the
+log is missing, as it is after the ``sqlite3`` shell has been used. To verify this,
+hraftd checks that the database contains the page from the last synced frame. Before
+hraftd itself empties or removes the log, it deletes the mark and syncs the deletion.
 
 Layout: two salts, number of frames, page size, number of the last frame's page, CRC-32
 of that page, each with 32 bits, then the CRC-32 of all these. It fits into a sector. A
@@ -108,7 +108,7 @@ class SyncMark:
         """
         Whether the write-ahead log has been deleted or replaced since it was synced.
 
-        If so, all synced frames must already be in the database.
+        If so, the caller must verify that the synced frames reached the database.
         """
         salts = read_salts(self._wal_path)
         return salts is None or not (salts == synced.salts or synced.is_before(salts))
@@ -117,8 +117,9 @@ class SyncMark:
         """
         Whether the last synced frame's page is in the database.
 
-        Opens the file, so no connection of this process may have it open: closing it
-        would release that connection's lock.
+        This opens the database file directly, so call it only while this process has no
+        SQLite connection to the file. On POSIX systems, closing the file would release
+        that connection's lock.
         """
         with self._database.open("rb") as file:
             file.seek((synced.page_number - 1) * synced.page_size)

@@ -86,7 +86,8 @@ class Instrumentation:
 
         Call this from a thread other than the reactor's.
 
-        :param other: the member whose wire is set to the :class:`Wire` value ``state``.
+        :param other: the id of the member whose connection is changed to ``state``, a
+            :class:`Wire` value.
         :param times: the slow-motion factor for ticks and messages.
         :param disk: the new :class:`DiskState`.
         """
@@ -262,7 +263,7 @@ class _Links(PeerLinks):
 
 
 class _Distances(Distances):
-    """Round-trip times divided by the slow-motion factor, as timeouts scale too."""
+    """Round-trip times with the slow-motion factor divided out, to match timeouts."""
 
     def __init__(self, lab: Instrumentation, *arguments: Any) -> None:
         super().__init__(*arguments)

@@ -1,9 +1,9 @@
 """
 Sends a node's reports to its parent process, as one line of JSON each.
 
-A dedicated thread writes the reports to a pipe. They are dropped if the parent is not
-reading, or if there are more than anyone could follow, so a node never waits for its
-observer.
+A dedicated thread writes the reports to a pipe, so that the node never blocks on its
+parent. Reports are dropped if the parent is not reading, or if they come faster than a
+person watching the page could follow.
 """
 
 from __future__ import annotations

@@ -262,7 +262,8 @@ class _Order:
         """
         Return the first index at or after ``since`` whose state matches a read.
 
-        :param since: the index that a linearizable read must have seen.
+        :param since: the latest index that any client had observed when the read began.
+            A linearizable read must not return an older state.
         """
         assert isinstance(operation.outcome, Read)
         found = operation.outcome.found
@@ -350,9 +351,10 @@ class Stamps:
     """
     Records the virtual time at which each command received its timestamp.
 
-    Key expiry depends only on the timestamps in the log. Between any two entries, they
-    must not advance by more than the world's time did. This guarantees that no key
-    expires before its TTL, no matter when a client set it.
+    Key expiry depends only on the timestamps in the log. The difference between any two
+    timestamps must not exceed the virtual time that passed between them. This
+    guarantees that no key expires before its TTL has elapsed, no matter when a client
+    set it.
     """
 
     world: World

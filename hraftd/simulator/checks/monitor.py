@@ -328,9 +328,9 @@ def record_questions(server: RaftServer) -> dict[Deferred[Any], str]:
     """
     Track a server's pending requests, and return them as a live mapping.
 
-    Clients time out after a few seconds, so they cannot distinguish a forgotten request
-    from a slow one. After a graceful shutdown, however, the server must have answered
-    every request.
+    Simulated clients time out after a few seconds, so they cannot distinguish a request
+    that the server forgot from a slow one. The mapping exposes forgotten requests:
+    after a graceful shutdown, the server must have answered every request.
     """
     unanswered: dict[Deferred[Any], str] = {}
 

@@ -6,8 +6,9 @@ Tracks the contents of all disks, and checks the invariants that depend on them.
 disk loses a committed entry, pieces of different snapshots are never mixed, and no
 message is sent before the state that it promises is on disk.
 
-Raft 5.1 to 5.4 and 7, "updated on stable storage before responding"; dissertation 3.8
-and 10.2.1 (what must be on disk, and when) and 5.1 (what a snapshot replaces).
+See Raft 5.1 to 5.4 and 7 ("updated on stable storage before responding"), dissertation
+3.8 and 10.2.1 (what must be on disk, and when), and dissertation 5.1 (what a snapshot
+replaces).
 """
 
 from __future__ import annotations
@@ -154,7 +155,7 @@ class ObservedDisks:
         snapshot: Snapshot,
         pieces: tuple[Piece, ...],
     ) -> None:
-        """Check that a snapshot is complete and the newest so far (camunda 3573)."""
+        """Check that a snapshot is complete and the newest (see Camunda issue 3573)."""
         self._check_snapshot(server_id, snapshot)
         require(
             snapshot.last_index > disk.snapshot_index,
@@ -174,8 +175,9 @@ class ObservedDisks:
         """
         Check that a snapshot contains committed entries only.
 
-        Its configuration must be the latest one up to its last index. An uncommitted
-        configuration might never be committed (canonical/raft 250).
+        Its configuration must be the latest one at or before its last index, because a
+        later configuration might never be committed (a bug seen in canonical/raft,
+        issue 250).
         """
         last = self.committed.get(snapshot.last_index)
         require(
@@ -226,9 +228,10 @@ class ObservedDisks:
         """
         Check that the state acknowledged by a response is already on disk.
 
-        A server that has since moved to a later term may have replaced entries that it
-        accepted in the request's term. The response is then treated as if it had been
-        sent earlier.
+        The check is skipped if the server has already saved a later term than the
+        request's, because it may since have replaced the entries that it accepted. Such
+        a response is equivalent to one that was sent earlier and delayed by the
+        network.
         """
         disk = self._disks[server_id]
         if disk.hard_state.current_term > request.term:

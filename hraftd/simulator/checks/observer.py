@@ -10,7 +10,7 @@ of all servers, and no history, are in :mod:`hraftd.raft.invariants`.
 
 The observer takes no part in the algorithm.
 
-Raft figure 3, 5.4 and 7; dissertation 4.1, 6.4 for reads.
+See Raft figure 3, 5.4 and 7, and dissertation 4.1 and (for reads) 6.4.
 """
 
 from __future__ import annotations
@@ -222,8 +222,9 @@ class Observer(ObservedDisks):
         """
         Check that the configuration matches the log, and changes one step at a time.
 
-        A leader may begin a change only when the previous one and an entry of its own
-        term are committed (dissertation 4.1; Ongaro on raft-dev, 2015).
+        A leader may begin a membership change only after the previous change and an
+        entry from its own term are committed. See dissertation 4.1, and Ongaro's 2015
+        correction on the raft-dev mailing list.
         """
         server, log = life.server, life.server.log
         index = log.configuration_index

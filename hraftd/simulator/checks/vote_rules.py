@@ -7,12 +7,13 @@ virtual time, excluding any time for which the process was paused, and ignores t
 server's own tick count. The rules are:
 
 - A member that responded recently never loses its vote.
-- A dead voter is useful again as soon as it comes back. With an odd number of voters,
-  it is therefore demoted only if a responsive learner can replace it.
+- A dead voter is useful again as soon as it comes back, so demoting it has a cost. If
+  the number of voters is odd, a dead voter is demoted only if a responsive learner can
+  replace it.
 - A join never weakens a cluster: when a leader promotes a member, the responsive voters
   must form a majority even without that member.
-- A promoted member has every entry that was in the log when it first responded, or when
-  it first responded after being demoted.
+- A promoted member has every entry that was in the leader's log when the member first
+  responded to that leader, or first responded after being demoted.
 """
 
 from __future__ import annotations

@@ -223,7 +223,8 @@ class Operators:
         """
         Return the members known to the leader, or to the most likely next leader.
 
-        The commit index is ignored, because no server knows it after a restart.
+        Servers are ranked by the term they lead and then by their last log entry. The
+        commit index is not used, because a server may not know it after a restart.
         """
         latest = max(
             (machine.server.consensus for machine in self.cluster.running),
