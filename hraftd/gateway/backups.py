@@ -106,7 +106,7 @@ class RestoreUpload:
     """Uploads one backup to the cluster in chunks (pieces)."""
 
     def __init__(self, backups: Backups, on_follower: OnFollower | None) -> None:
-        """Pick a unique name, so that concurrent uploads never get mixed up."""
+        """Start an upload under a unique name, so concurrent uploads stay separate."""
         self._backups = backups
         self._on_follower = on_follower
         self._name = uuid.uuid4().hex
@@ -115,12 +115,14 @@ class RestoreUpload:
 
     def continue_after(self, index: int) -> None:
         """
-        Keep indexes after the restore above any that clients may have seen.
+        Ensure that indexes after the restore exceed any that clients have seen.
 
-        Call this before the first piece. If any server is too old to support it,
-        indexes simply continue with the log.
+        Call this before sending the first piece. It sets an offset that is added to the
+        log indexes shown to clients. If any server is too old to support the offset,
+        indexes simply continue from the current position in the log.
 
-        :param index: the last index in the backup. Clients may have seen later ones.
+        :param index: the last index in the backup. Clients may have seen higher
+            indexes, from writes made after the backup was taken.
         """
         requests = self._backups.requests
         index_offset = requests.store.index_offset
@@ -162,7 +164,7 @@ class RestoreUpload:
             await self._write(RequireVersion(version), is_last=False)
 
     async def _write(self, command: Command, *, is_last: bool) -> Applied:
-        """Apply an idempotent command, retrying through an election."""
+        """Replicate an idempotent command, retrying if the leader changes."""
         requests, clock = self._backups.requests, self._backups.clock
         until = clock.seconds() + PATIENCE_SECONDS
         may_have_happened = False

@@ -14,14 +14,16 @@ TTL, the leader also proposes a clock entry when the next key is due, and at lea
 All other nodes set their clocks from these entries. A new leader continues from the
 last timestamp that it received, plus the time elapsed since then, so its clock is never
 ahead of the previous leader's. It is behind by at most the time that the entry took to
-arrive, plus any time that its own process was suspended. A new leader knows which entry
-was last only once it has applied all entries from earlier terms. Until then it assigns
-no timestamps, and writes with a TTL wait. A key therefore lives for its TTL or slightly
-longer, and never less, apart from hardware clock drift. While no node is running,
-cluster time stands still.
+arrive, plus any time that its own process was suspended.
 
-The leader itself uses its own measurement rather than its entries. Otherwise its clock
-would stop while an entry is being replicated.
+A new leader knows which timestamp was the last only once it has applied all entries
+from earlier terms. Until then it assigns no timestamps, and writes with a TTL wait.
+Since cluster time can fall behind real time but never runs ahead of it, a key lives for
+its TTL or slightly longer, and never less, apart from hardware clock drift. While no
+node is running, cluster time stands still.
+
+Unlike the other nodes, the leader does not reset its clock when it applies a
+timestamped entry. Doing so would lose the time that it took to replicate the entry.
 """
 
 from __future__ import annotations
@@ -124,7 +126,7 @@ class Expiry(Service):
             self._poll_timer = self._clock.callLater(seconds, self._poll)
 
     def _poll(self) -> None:
-        """Propose an entry that advances the cluster time if due, or check later."""
+        """Propose a clock entry if one is due; otherwise schedule another check."""
         self._poll_timer = None
         due = self._store.next_due
         if due is None or not self._server.is_established_leader:

@@ -1,9 +1,10 @@
 """
 A history of cluster events, as seen by one node.
 
-A :class:`Timeline` keeps recent events, so that a page opened after an election can
-still show it. The server notifies the timeline when its role, term or leader changes,
-and also twice a second, because no event signals that a member has gone silent.
+A :class:`Timeline` keeps recent events, so that a status page opened after an election
+can still show that election. The timeline is updated whenever the server's role, term
+or leader changes. It is also polled twice a second, because no event signals that a
+member has gone silent.
 """
 
 from __future__ import annotations
@@ -77,8 +78,9 @@ class Timeline:
     :ivar moments: the events, at most :data:`KEPT` of them.
     :ivar silences: seconds since each member last responded to the leader, if the
         leader has reported that to this node.
-    :ivar listeners: called with each new event. An event may be slightly older than the
-        previous one, because a node's silence is only detected after a delay.
+    :ivar listeners: called with each new event. An event's timestamp may be slightly
+        earlier than the previous event's, because a node's silence is only detected
+        after a delay.
     """
 
     def __init__(self, server: RaftServer, clock: IReactorTime) -> None:

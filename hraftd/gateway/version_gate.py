@@ -5,11 +5,13 @@ A server that encounters an unknown command must stop, because skipping it would
 its data diverge. So each command has a minimum wire version
 (:func:`hraftd.kv.codec.version_of`), and there are two rules:
 
-1. The leader accepts a command only if every member has been seen to speak its version.
-   The node that creates the command checks that too, and uses older commands meanwhile.
-2. From then on the cluster *requires* that version, and refuses older servers. The
-   requirement is part of the replicated state, so it survives restarts and snapshots,
-   and a member that is down no longer holds anything back.
+1. The leader accepts a command only if every member is known to support the command's
+   version. The node that creates the command makes the same check, and falls back on
+   older commands until it passes.
+2. Once such a command is in the log, the cluster *requires* that version, and refuses
+   older servers. The requirement is part of the replicated state, so it survives
+   restarts and snapshots. Commands of that version can then be used even while a member
+   is down and its version cannot be checked.
 
 The requirement rises when a new command is first needed, not when the last node is
 upgraded. ``docs/contributing.rst`` has the steps for adding a command.
@@ -71,8 +73,8 @@ class VersionGate:
         """
         Check that an encoded command may be used now, and return its wire version.
 
-        :raises Overloaded: if it may not. That error means that nothing was written and
-            the client may retry.
+        :raises Overloaded: if a member may not support the command. This error type
+            tells the client that nothing was written and that it may retry.
         """
         version = version_of(command)
         if version > FIRST_VERSION and not self.allows(version):

@@ -1,10 +1,10 @@
 """
 Runs nodes inside another program, without changing that program's environment.
 
-All members of a process share one thread with a private reactor. It is not the thread
-of hraftd's clients, where a slow command could delay the renewal of a lock. Twisted's
-global reactor is not installed, no signal handler is set, and log messages go to the
-standard logger ``hraftd``.
+All members in a process share one thread with a private reactor. hraftd's client
+library uses a different thread, so that a slow command cannot delay a client's renewal
+of a lock. Twisted's global reactor is not installed, no signal handler is set, and log
+messages go to the standard logger ``hraftd``.
 """
 
 from __future__ import annotations
@@ -54,14 +54,18 @@ def _thread_of(process: int) -> Background:
 
 
 class _LazyReactor:
-    """Stands for the global reactor, and installs it only when it is used."""
+    """A proxy for the global reactor that installs it only on first use."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(import_module(_GLOBAL_REACTOR), name)
 
 
 def _import_klein() -> None:
-    """Import Klein, which would install the global reactor just for ``Klein.run``."""
+    """
+    Import Klein without letting it install Twisted's global reactor.
+
+    Klein imports the reactor eagerly, but needs it only for ``Klein.run``.
+    """
     if _GLOBAL_REACTOR in sys.modules:
         return
     namespace, stand_in = vars(twisted.internet), _LazyReactor()
@@ -93,7 +97,7 @@ def parse_settings(
     data: str | os.PathLike[str] | None, given: Mapping[str, object]
 ) -> Settings:
     """
-    Return what keyword arguments mean as the options of a node.
+    Convert a member's keyword arguments into node settings.
 
     :raises TypeError: for an unknown option.
     :raises ValueError: for an invalid value.
@@ -129,7 +133,7 @@ def parse_settings(
 
 
 def _with_port(address: str) -> str:
-    """Replace port 0 with a free port, since other members have to be told one."""
+    """Replace port 0 with a free port, so that the address can be advertised."""
     host, _, port = address.rpartition(":")
     if port != "0":
         return address

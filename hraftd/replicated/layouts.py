@@ -1,10 +1,10 @@
 """
 Checks that an annotation can be replicated, and describes it for other members.
 
-A *layout* lists every kind of value that an annotation allows, one line for each, such
-as ``put(job).priority: int``. Adding a field, an enum member or a member of a union
-only adds lines. One version of a class can therefore decode the values of another if
-its layout is a superset.
+A *layout* lists every kind of value that an annotation allows, one per line, such as
+``put(job).priority: int``. Adding a field, an enum member or a member of a union only
+adds lines. One version of a class can therefore decode values written by a second
+version if its layout contains every line of the second version's layout.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def layout_of(annotation: object, path: str) -> frozenset[str]:
     """
     Return the layout of an annotation, with ``path`` at the start of each line.
 
-    :raises TypeError: if its values would not survive being stored.
+    :raises TypeError: if values of this type cannot be stored and restored unchanged.
     """
     try:
         info = types.type_info(annotation)

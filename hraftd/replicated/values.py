@@ -1,9 +1,9 @@
 """
-Checks that values survive being encoded and decoded, and repairs one way they do not.
+Checks that values survive encoding and decoding, and fills in missing defaults.
 
-MessagePack has fewer types than Python, so an annotation such as ``dict[str, Any]``
-cannot bring everything back. A member that decoded a value would then behave
-differently from one that still has the original.
+MessagePack has fewer types than Python, so with a loose annotation such as ``dict[str,
+Any]`` a value may be decoded as a different type. A member that decoded the value would
+then behave differently from a member that still has the original.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ATOMS = frozenset({type(None), bool, int, float, str, bytes})
 
 @cache
 def _field_names(cls: Any) -> tuple[str, ...]:
-    """Return the fields of a dataclass, attrs class or Struct; none for other types."""
+    """Return the field names of a dataclass, attrs class or Struct; else empty."""
     if hasattr(cls, "__attrs_attrs__"):
         return tuple(field.name for field in cls.__attrs_attrs__)
     if is_dataclass(cls):
@@ -51,7 +51,7 @@ def check_types(
     original: object, decoded: object, *, any_container: bool = False, depth: int = 0
 ) -> None:
     """
-    Raise :exc:`TypeError` if any part of a value has come back as another type.
+    Raise :exc:`TypeError` if decoding changed the type of any part of a value.
 
     :param any_container: accept a tuple that became a list, or a subclass of ``dict``
         that became a dict.
@@ -81,9 +81,10 @@ def check_types(
 
 def fields_differ(before: bytes, after: bytes) -> bool:
     """
-    Whether decoding and encoding again has dropped or added fields.
+    Return whether decoding and re-encoding a value dropped or added fields.
 
-    This finds less than :func:`check_types`, but needs only bytes and is much faster.
+    This detects fewer problems than :func:`check_types`, but needs only the encoded
+    bytes and is much faster.
     """
     return before != after and _count(decode(before)) != _count(decode(after))
 
@@ -94,10 +95,12 @@ def _count(value: object) -> int:
 
 def fill_defaults(value: Any) -> Any:
     """
-    Store the defaults of fields that older data lacked, and return the value.
+    Set fields that were missing from older data to their defaults; return the value.
 
-    msgspec leaves such a field of a dataclass to the class attribute, and then omits it
-    when it encodes the instance. Equal objects would have different checksums.
+    When msgspec decodes a dataclass, it does not set a missing field on the instance,
+    which falls back on the class attribute. msgspec then omits that field when it
+    encodes the instance again. Without this fix, equal objects could be encoded
+    differently, and so have different checksums.
     """
     cls: Any = type(value)
     if cls in ATOMS:

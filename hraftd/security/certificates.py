@@ -2,11 +2,12 @@
 A cluster's certificate authority, and the certificates that it issues to nodes.
 
 Each node issues its own certificate for its own addresses when it starts, and renews it
-halfway through its validity. So certificates neither expire nor have the wrong names.
-The keys use the P-256 curve, because RSA handshakes cost a node more.
+halfway through its validity period. A running node's certificate therefore never
+expires, and always matches the node's addresses. The keys use the P-256 curve, because
+RSA handshakes take more of a node's CPU time.
 
-This is the only module that reads the calendar date, which certificate validity depends
-on.
+This is the only module that reads the calendar date, which it needs for the validity
+periods of certificates.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class Certificate:
     """
     A certificate and its key in PEM, with its expiry time.
 
-    It expires no later than the certificates of its authorities.
+    The expiry time is no later than that of the issuing authorities' certificates.
     """
 
     pem: bytes
@@ -277,8 +278,9 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
     """
     Load a certificate from an external authority, and check that it suits a node.
 
-    Without this check, a node whose certificate is not valid for clients could accept
-    connections from its peers but never connect to them.
+    A node uses this certificate as a TLS client too, when it connects to its peers.
+    Without this check, a node with a server-only certificate could accept connections
+    from its peers but never connect to them.
 
     :return: the certificate, with an expiry no later than its authority's.
     :raises SecurityError: if it is damaged, expired or unsuitable for a node.

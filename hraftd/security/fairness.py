@@ -3,14 +3,15 @@ Protects a node from a flood of clients.
 
 *Slow work takes turns with all other work*, however much of it there is
 (:class:`TimeSlicer`). A TLS handshake, or a request parsed by twisted.web, costs far
-more than reading a key. Anyone can trigger them, and a thousand clients do so at once
-when they reconnect after a failure. A leader that served them back to back would miss
-its heartbeats and lose its leadership.
+more than reading a key. Any client can trigger this work, and a thousand clients may do
+so at once when they reconnect after a failure. A leader that served them back to back
+would send its heartbeats too late and lose its leadership.
 
-*A closed connection frees its descriptor immediately* (:func:`close_at_once`). Twisted
-closes an aborted connection in the next reactor iteration. But one iteration may accept
-a hundred clients, so a port that merely aborted connections to make room could use up
-all of the process's descriptors first.
+*A closed connection frees its file descriptor immediately* (:func:`close_at_once`).
+Twisted does not close an aborted connection until the next reactor iteration, but one
+iteration may accept a hundred clients. If a port merely aborted old connections to make
+room for new ones, the process could run out of descriptors before any of the old ones
+were freed.
 """
 
 from __future__ import annotations

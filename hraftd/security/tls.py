@@ -2,10 +2,10 @@
 TLS between a connection and its protocol.
 
 A :class:`TlsLayer` acts as the protocol of the transport below it, and as the transport
-of the protocol above it. It encrypts with Python's own ``ssl`` module. Twisted's TLS,
-which is built on pyOpenSSL, makes local reads much slower. It also fails where a
-process may not have memory that is both writable and executable, as under the systemd
-unit in ``conf/``.
+of the protocol above it. It encrypts with Python's own ``ssl`` module, because
+Twisted's TLS, which is built on pyOpenSSL, makes local reads much slower. Twisted's TLS
+also fails if the process is forbidden to have memory that is both writable and
+executable, as it is under the systemd unit in ``conf/``.
 
 The protocol above is connected as soon as the client connects, before the handshake.
 Its own timeouts and limits therefore apply to clients that never finish the handshake.
@@ -128,9 +128,9 @@ class TlsLayer(protocol.Protocol):
             have; ``None`` on a server.
         :param owner: the DNS name that a client's certificate must have.
         :param accepts_plain: whether clients may also connect without TLS. For such a
-            client, this layer removes itself.
-        :param answer_to_plain: the response to a client without TLS, if those are not
-            accepted.
+            client, this layer removes itself from the connection.
+        :param answer_to_plain: the response to send to a client that connects without
+            TLS, if such clients are not accepted.
         :param failed: called with the client's host and a reason if its handshake
             fails.
         :param time_slicer: schedules the steps of the handshake; ``None`` to run them
@@ -318,9 +318,9 @@ class TlsLayer(protocol.Protocol):
         """
         Make TCP acknowledge the end of the handshake immediately, on Linux.
 
-        The server has no reply to send, so TCP would delay the acknowledgement by 40
-        ms. A client that has not disabled Nagle's algorithm would hold back its request
-        for that long.
+        At the end of the handshake the server has no data to send, so TCP would delay
+        its acknowledgement by 40 ms. A client that uses Nagle's algorithm waits for
+        that acknowledgement before it sends its request.
         """
         if _QUICK_ACK is not None and ISystemHandle.providedBy(self.transport):
             with suppress(OSError):
@@ -491,7 +491,12 @@ class TlsFactory(protocol.Factory):
     def __init__(
         self, above: Any, context: Callable[[], ssl.SSLContext], **options: Any
     ) -> None:
-        """``context`` is called per connection; ``options`` go to each layer."""
+        """
+        Wrap a factory in TLS.
+
+        ``context`` is called to get each connection's TLS context, and ``options`` are
+        passed to each connection's TLS layer.
+        """
         self._above = above
         self._context = context
         self._options = options

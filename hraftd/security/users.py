@@ -3,10 +3,11 @@ Users, their passwords, and what each may do.
 
 ``docs/security.rst`` describes what each right allows.
 
-Passwords are generated, not chosen, and have 192 random bits. They cannot be guessed,
-so a single SHA-256 is enough to store them. Only the administrator may choose a
-password; see :attr:`User.is_guessable`. Looking up a digest does not leak timing
-information, because a dictionary only compares keys that have the same hash.
+Passwords are randomly generated and have 192 bits of entropy. They cannot be guessed,
+so it is enough to store a single SHA-256 hash of each. Only the administrator may
+choose a password by hand; see :attr:`User.is_guessable`. Looking up a password's digest
+does not leak timing information, because a dictionary only compares keys that have the
+same hash.
 """
 
 from __future__ import annotations
@@ -242,10 +243,10 @@ class Users:
         """
         Describe a header that matches no user, in a form that is safe to log.
 
-        The description includes the first 8 digits of the password's SHA-256, which an
-        operator can look up in an earlier version of the ``users`` file. It includes
-        the name only if it belongs to a user, because someone may have typed a password
-        there.
+        The description includes the first 8 hex digits of the password's SHA-256, so
+        that an operator can look for the password in an earlier version of the
+        ``users`` file. It includes the user name only if that user exists, because an
+        unknown name might be a password typed in the wrong field.
         """
         name, digest = _read(authorization)
         if not digest:

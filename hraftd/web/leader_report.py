@@ -2,8 +2,8 @@
 Fetches member details that only the leader knows, for pages open on a follower.
 
 The follower queries the leader's HTTP API like any other client, so this works with
-leaders of every version. If the leader does not respond, the page shows which node has
-the information.
+leaders of every version. If the leader does not respond, the status page instead tells
+the viewer which node has the details.
 """
 
 from __future__ import annotations
@@ -73,7 +73,8 @@ class LeaderReport:
         """
         Query the leader, unless an earlier request is still in flight.
 
-        :return: fires when there is nothing more to wait for; never fails.
+        :return: a Deferred that fires when there is no response left to wait for. It
+            never fails.
         """
         if self._in_flight is not None:
             return succeed(None)

@@ -1,10 +1,11 @@
 """
 Limits how many passwords a client can guess.
 
-Each address may try a few wrong passwords without delay, and after that one every few
-seconds. While an address is throttled, a correct password that is short enough to be
-guessed gets the same response as a wrong one. Longer passwords are always accepted, so
-an attacker cannot lock their users out.
+Each address may try a few wrong passwords without delay, and after that only one
+password every few seconds. While an address is throttled, a correct password that is
+short enough to be guessed gets the same response as a wrong password, so further
+guesses reveal nothing. Correct passwords that are too long to guess are always
+accepted, so an attacker cannot lock out the users who have them.
 """
 
 from __future__ import annotations

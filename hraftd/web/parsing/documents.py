@@ -2,11 +2,11 @@
 Parses one JSON object from a body of any size.
 
 *Parsing must never block for long*, because all other requests wait meanwhile. Python's
-:mod:`json` parses small bodies that look invalid, since it gives the best error
-messages. It is too slow for some large bodies, so only :mod:`msgspec` parses those.
-msgspec stops at the first value of the wrong type, and the number of strings in the
-body is checked beforehand (:class:`Shape`). The work is split into short steps, with
-other requests served in between.
+:mod:`json` gives the best error messages, so it is used for small bodies that appear to
+be invalid. It is too slow for some large bodies, so large bodies are parsed only by
+:mod:`msgspec`. Two checks limit the cost: msgspec stops at the first value of the wrong
+type (see :class:`Shape`), and the number of strings in the body is checked beforehand.
+The work is split into short steps, with other requests served in between.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ def plain_document(body: bytes, shape: Shape) -> Members | None:
     """
     Quickly return the members of a small body that has the expected shape.
 
-    :return: ``None`` if the body may be invalid; :func:`small_document` decides.
+    :return: ``None`` if the body may be invalid. In that case, call
+        :func:`small_document` to parse it or to get the error.
     """
     try:
         members = shape.decoder.decode(body)
