@@ -41,8 +41,9 @@ def steady_seconds(reactor: IReactorTime) -> Callable[[], float]:
     """
     Return a clock that keeps counting while the machine is suspended.
 
-    This is for clients, which must not modify the reactor of their host program. A test
-    clock, which is not a real reactor, is used unchanged.
+    This is for client code, which must not change the clock of its host program's
+    reactor. If ``reactor`` is a test clock rather than a real reactor, its own time is
+    used.
     """
     if isinstance(reactor, ReactorBase):
         return boottime_clock()

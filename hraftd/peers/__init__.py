@@ -2,10 +2,10 @@
 How servers talk to each other: AMP over TCP.
 
 In AMP, a *Command* describes a request and its response, each of which is sent as a
-*box* of keys and values. hraftd uses Twisted's Commands with their arguments, results
-and errors, its box format and its connections, so a program built on
-:class:`twisted.protocols.amp.AMP` could talk to an hraftd server. It replaces the layer
-between Commands and connections, for two reasons:
+*box* of keys and values. hraftd uses Twisted's Command declarations, box format and
+connections, so a program built on :class:`twisted.protocols.amp.AMP` could talk to an
+hraftd server. However, hraftd replaces Twisted's layer between Commands and
+connections, for two reasons:
 
 - Limits. A peer cannot dictate how much memory its boxes use or how long a response
   takes: see :mod:`~hraftd.peers.boxes` and :mod:`~hraftd.peers.outbound`.
@@ -26,5 +26,5 @@ Read the modules in this order:
    requests and passes them to the server.
 
 The rest can wait: :mod:`~hraftd.peers.arguments` defines the argument types, and
-:mod:`~hraftd.common.log_throttle` keeps unknown callers from flooding the log.
+:mod:`~hraftd.common.log_throttle` keeps unknown peers from flooding the log.
 """

@@ -65,11 +65,12 @@ class BoxStream(Protocol):
     Subclasses implement :meth:`received` and :meth:`drop`, and :meth:`drop` must call
     :meth:`abort`.
 
-    On an inbound connection, this is also the transport's streaming producer: it stops
-    reading while the peer is not reading our responses.
+    On an inbound connection, this object is also registered as the transport's
+    streaming producer, so that it can stop reading requests while the peer is not
+    reading our responses.
 
-    :ivar limit: the maximum size of a box in bytes, including ``PAIR_COST`` for each
-        pair.
+    :ivar limit: the maximum size of a box in bytes, including an overhead of
+        ``PAIR_COST`` for each key-value pair.
     :ivar box_size: the size so far of the box that is being received.
     """
 

@@ -1,9 +1,9 @@
 """
 A faster, optional replacement for Twisted's AMP box encoder and decoder.
 
-The bytes on the wire are the same. The latency of a write is dominated by Python
-function calls, and Twisted makes about half a dozen for each value in a box, on both
-servers.
+It produces the same bytes as Twisted, with fewer Python function calls. Those calls
+dominate the latency of a write, and Twisted makes about half a dozen for each value in
+a box, on both the sending and the receiving server.
 """
 
 from __future__ import annotations
@@ -88,12 +88,12 @@ class Schema:
         """
         Create a schema for AMP boxes with the given fields.
 
-        :param make: builds the object from these attributes, passed as keyword
-            arguments.
-        :param flat: converts an object to one with these attributes, or ``None`` if it
-            already has them.
-        :param kind: the key of the tag: ``ASK`` or ``ANSWER``.
-        :param rest: further strings at the beginning of each box.
+        :param make: builds the decoded object, given the fields as keyword arguments.
+        :param flat: a function that converts an object into one with an attribute for
+            each field. Pass ``None`` if objects need no conversion.
+        :param kind: the AMP key that holds the box's tag: ``ASK`` for a request, or
+            ``ANSWER`` for a response.
+        :param rest: additional keys and values to write at the beginning of each box.
         """
         self._make = make
         self._flat = flat

@@ -6,7 +6,8 @@ voters form a majority. Its methods return the configuration after a change.
 :mod:`hraftd.raft.leader` decides when a change may start. A configuration is a log
 entry, so all servers agree on it.
 
-Raft section 6 in the single-server form of dissertation chapter 4.
+Implements section 6 of the Raft paper, using the one-server-at-a-time changes of
+dissertation chapter 4.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 class NotLeader(Exception):
     """
-    The operation requires the leader, and was not carried out.
+    The operation was not carried out, because this server is not the leader.
 
     :ivar leader: the leader, if this server knows one.
     """

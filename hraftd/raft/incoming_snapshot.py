@@ -1,13 +1,14 @@
 """
 A snapshot that a follower is receiving, piece by piece.
 
-Two leaders may each take a snapshot at the same index, with different content. Their
-pieces must never be mixed (smg 837): a snapshot is identified by the digest of its
-content, and received content with another digest is thrown away. The leader need not
-remember how much it has sent: the follower says which piece it needs next, which is the
-first one if the follower has restarted (LogCabin 174).
+Two leaders may each take a snapshot at the same index, with different content. Pieces
+of the two snapshots must never be mixed (a bug seen in smg, issue 837). So a snapshot
+is identified by the digest of its content, and received content with a different digest
+is discarded. The leader need not remember how much it has sent, because the follower
+says which piece it needs next. A follower that has restarted asks for the first piece
+again (see LogCabin issue 174).
 
-Raft 7 (figure 13).
+See section 7 and figure 13 of the Raft paper.
 """
 
 from __future__ import annotations

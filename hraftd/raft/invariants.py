@@ -31,8 +31,8 @@ def require(holds: bool, message: str | Callable[[], str]) -> None:
     """
     Raise an error unless a condition holds.
 
-    :param message: the text of the error, or a function that returns it, which saves
-        time in checks that are made often.
+    :param message: the error message, or a function that returns it. Frequent checks
+        pass a function to avoid formatting a message that is rarely needed.
     :raises InvariantViolated: if the condition does not hold.
     """
     if not holds:
@@ -63,7 +63,7 @@ def election_safety(servers: Sequence[ConsensusModule]) -> None:
     """
     Check that no two servers lead the same term (Raft 5.2).
 
-    :raises InvariantViolated: if two servers currently do.
+    :raises InvariantViolated: if two servers are leaders of the same term.
     """
     leaders = [server for server in servers if server.led_term is not None]
     for one, other in combinations(leaders, 2):
@@ -78,7 +78,7 @@ def log_matching(servers: Sequence[ConsensusModule]) -> None:
     """
     Check that two logs with a common entry are equal up to that entry (Raft 5.3).
 
-    A common entry has the same index and term in both.
+    Two logs have an entry in common if it has the same index and term in both.
 
     :raises InvariantViolated: if there is a difference before a common entry.
     """

@@ -49,13 +49,14 @@ class Log:
     A sequence of log entries; the oldest may be compacted, or only on disk.
 
     The term of a compacted entry is unknown, and asking for it raises :exc:`Compacted`.
-    A made-up term could match by chance (etcd 76f1249).
+    Returning a placeholder such as 0 would be unsafe, because it could match the term
+    in a request by chance (see etcd commit 76f1249).
 
     :ivar snapshot: the latest snapshot of this server; ``None`` before the first.
     :ivar snapshot_index: the last index that the snapshot covers; 0 before the first.
     :ivar snapshot_term: the term of that entry; 0 before the first snapshot.
-    :ivar first_index: the first entry that a leader can send: it is not compacted, and
-        the term of the entry before it is known.
+    :ivar first_index: the index of the first entry that a leader can send. That entry
+        is not compacted, and the term of the entry before it is known.
     :ivar memory_index: the last index whose entry is not in memory.
     :ivar configuration: the configuration in force, which is the latest in the log,
         committed or not.
@@ -68,7 +69,8 @@ class Log:
         """
         Start with the log that was on disk.
 
-        :param entries: some may be covered by the snapshot.
+        :param entries: the stored entries. The first few may also be covered by the
+            snapshot.
         :raises ValueError: if the entries are not consecutive, or if there is a gap
             between the snapshot and the first entry.
         """
@@ -146,7 +148,7 @@ class Log:
         return self._terms[self._run_of(index)][1]
 
     def _run_of(self, index: int) -> int:
-        """Return the position in ``_terms`` of the pair that covers that index."""
+        """Return the position in ``_terms`` of the run that contains an index."""
         position = bisect_right(self._terms, index, key=_first)
         if position == 0:
             raise Compacted(
@@ -159,7 +161,7 @@ class Log:
         """
         Whether this log holds an entry of that index and term (Raft 5.3).
 
-        :raises Compacted: as :meth:`term_at`.
+        :raises Compacted: if the index is less than ``first_index - 1``.
         """
         return self.term_at(index) == term
 
@@ -264,9 +266,11 @@ class Log:
         """
         Delete the entry at that index and all later ones (Raft 5.3).
 
-        Configurations among them are no longer in force (camunda 57393).
+        Any configuration in the deleted entries ceases to be in force (a bug seen in
+        Camunda, issue 57393).
 
-        :raises LookupError: if the entry is not in memory. Such an entry is committed.
+        :raises LookupError: if the entry is not in memory. Only committed entries are
+            evicted from memory, and they must never be deleted.
         """
         if index <= self.memory_index:
             raise LookupError(f"entry {index} is not in memory")
@@ -283,9 +287,9 @@ class Log:
         """
         Evict entries up to ``index`` from memory, oldest first, to meet the limits.
 
-        Entries after ``index`` stay in memory regardless of the limits. The earlier
-        entries also stay while they make up less than a sixteenth of the entries in
-        memory.
+        Entries after ``index`` stay in memory regardless of the limits. Nothing is
+        evicted while the entries up to ``index`` are less than a sixteenth of those in
+        memory, because each eviction has to move all the remaining entries.
 
         :param max_entries: the limit for the number of entries in memory.
         :param max_bytes: the limit for their size.
@@ -316,8 +320,8 @@ class Log:
         """
         Record that a snapshot of this log has replaced its first entries on disk.
 
-        :param first_index: the first entry that is still on disk, or the one after
-            the snapshot.
+        :param first_index: the index of the first entry that is still on disk or, if
+            the snapshot replaced them all, the index that follows the snapshot.
         :raises ValueError: if the log does not hold the snapshot's last entry.
         """
         if snapshot.last_index > self.last_index or not self.matches(
@@ -341,8 +345,9 @@ class Log:
         """
         Replace this log with another server's snapshot.
 
-        If this log has the snapshot's last entry, with the same term, the entries after
-        it stay. If not, no entry stays (figure 13, steps 6 and 7).
+        If this log contains the snapshot's last entry, with the same term, the entries
+        after it are kept. Otherwise the whole log is discarded (figure 13, steps 6 and
+        7).
         """
         index, term = snapshot.last_index, snapshot.last_term
         kept: tuple[Entry, ...] = ()

@@ -5,8 +5,9 @@ The rules of Raft decide what a server wants to save, send and apply. An :class:
 collects that into a :class:`~hraftd.raft.ready.Ready`, and keeps track of what is on
 disk. Only one save is under way at a time.
 
-This is not in the paper, which only says that servers write to disk before they
-respond. So it is kept apart from the paper's rules.
+The paper only says that servers write to disk before they respond, and does not
+describe this bookkeeping. That is why it is kept apart from the modules that implement
+the paper's rules.
 """
 
 from __future__ import annotations
@@ -102,9 +103,10 @@ class Outbox(ServerState):
         """
         Whether there is something to save, send, fetch or apply.
 
-        While a save is running, entries and calls that need the disk do not count, as
-        they have to wait for it. A new term or vote does count, because the driver also
-        reports it.
+        While a save is running, unsaved entries and calls that depend on the disk do
+        not count, because they have to wait for that save to finish. An unsaved term or
+        vote does count: it cannot be saved yet either, but the driver must still run to
+        log the change and notify the server's listeners.
         """
         return bool(
             self.has_committed
@@ -207,7 +209,7 @@ class Outbox(ServerState):
         """
         Record that the driver has saved everything in this ``Ready`` to disk.
 
-        :raises ValueError: if this is not the Ready that is being saved.
+        :raises ValueError: if ``ready`` is not the one that is currently being saved.
         """
         if ready is not self._saving:
             raise ValueError("this Ready is not the one that is currently being saved")

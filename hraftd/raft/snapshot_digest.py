@@ -1,8 +1,8 @@
 """
 The digest that identifies the content of a snapshot.
 
-The storage computes the digest while writing a snapshot, and a follower while receiving
-one. Code that reads a snapshot back compares it with
+The storage computes the digest while writing a snapshot, and a follower computes it
+while receiving one. Code that reads a snapshot back compares the computed digest with
 :attr:`hraftd.raft.messages.Snapshot.digest`.
 """
 

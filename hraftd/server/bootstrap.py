@@ -7,29 +7,31 @@ applies these rules:
 
 1. A node that sees the expected number of nodes, itself included, and has the lowest id
    among them *stands* as founder: it promises to follow itself.
-2. A node that sees a standing node promises to follow it, or the lowest if there are
-   several.
+2. A node that sees a standing node promises to follow it. If several are standing, it
+   chooses the one with the lowest id.
 3. A standing node that has promises from the expected number of nodes, its own
    included, *starts the cluster*. The others join it as they would join any cluster.
 4. A standing node that sees a standing node with a lower id promises to follow that
    node instead. It never stands again, so its followers move to that node too.
 
-A node reveals its promise only after writing it to disk. So two clusters cannot form as
-long as fewer than twice the expected number of nodes are started: two founders would
-both need a promise from the same node. That node leaves the first founder only after
-the founder has withdrawn, and a node that has withdrawn never starts a cluster.
+A node reveals its promise only after writing it to disk. Two clusters cannot form as
+long as fewer than twice the expected number of nodes are started, because both founders
+would need a promise from the same node. That node moves its promise to the second
+founder only after the first has withdrawn (rule 4), and a founder that has withdrawn
+never starts a cluster.
 
-The process always terminates, since each promise after the first goes to a lower id.
-But if a node is lost after others have promised to follow it and before they have
-joined its cluster, they wait for it. They must not choose another founder on their own,
-because it may have started the cluster and may come back. Only an operator can know
-that it is permanently lost. The operator can then start a node with the same id and no
-data. Because the others have promised to follow that id, the new node stands even if
-its id is not the lowest, and they follow it (:func:`advice`).
+The process always terminates, since a node only ever moves its promise to a lower id.
+But if a founder is lost after other nodes have promised to follow it and before they
+have joined its cluster, those nodes wait for it. They must not choose another founder
+on their own, because the lost founder may have started the cluster and may come back.
+Only an operator can know that it is permanently lost. The operator can then start a
+node with the same id and no data. Because the others have promised to follow that id,
+the new node stands even if its id is not the lowest, and they follow it
+(:func:`advice`).
 
-A promise identifies a node by its id and by a random number that it chose when it
-stood. So promises to two nodes with the same id, whether a replacement or a mistake,
-are never counted together.
+A promise identifies a founder by its id and by a random number that the founder chose
+when it stood. So if two nodes have the same id, because one replaced the other or by
+mistake, the promises made to them are never counted together.
 """
 
 from __future__ import annotations
@@ -56,9 +58,9 @@ def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -
     """
     Return the founder that a node should promise to follow; it may be unchanged.
 
-    :param name: the promise that the node makes to itself if it stands: its id, a slash
-        and its random number.
-    :param mine: its current promise, or :data:`UNDECIDED`.
+    :param name: the value that identifies this node if it stands as founder: its id, a
+        slash and its random number.
+    :param mine: this node's current promise, or :data:`UNDECIDED`.
     :param seen: the promises of the other participating nodes, by node id.
     """
     me = node_of(name)
@@ -101,7 +103,8 @@ class Bootstrap:
         Join the bootstrap process, resuming from the choice of founder saved on disk.
 
         :param expected: how many nodes have to take part.
-        :param rng: chooses this node's random number.
+        :param rng: generates the random number that distinguishes this node from any
+            other node with the same id.
         """
         self._server = server
         self._me = me
@@ -113,7 +116,7 @@ class Bootstrap:
         """
         Apply the bootstrap rules to the other nodes' latest responses.
 
-        :param seen: as for :func:`next_promise`.
+        :param seen: the promises of the other participating nodes, by node id.
         :return: whether this node has started the cluster.
         """
         mine = self._server.founder

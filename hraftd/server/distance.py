@@ -99,7 +99,7 @@ class Distances:
             self.gap = min(seconds / BATCHES_PER_ROUND_TRIP, MAX_GAP_SECONDS)
 
     def _round_trip_of_batches(self) -> float:
-        """Return the round-trip time to the nearest majority, or to the leader."""
+        """Return the round-trip time to a majority (on a leader) or to the leader."""
         core, configuration = self._core, self._core.configuration
         if core.led_term is None:
             return self.round_trip(core.leader_id or "") or 0.0

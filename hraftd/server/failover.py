@@ -4,11 +4,12 @@ Makes a leader step aside when its own disk or links are blocking writes.
 Raft replaces a leader only when its heartbeats stop. A leader with a bad disk or bad
 links keeps sending heartbeats, so it has to detect the problem itself:
 
-- With *a slow disk*, it keeps leading. Entries that the other servers have stored on a
-  majority of disks are committed and applied without it (``max_unsynced_bytes``).
+- With *a slow disk*, it keeps leading. Entries that the followers have stored on a
+  majority of disks are committed and applied without waiting for the leader's disk, up
+  to a limit (``max_unsynced_bytes``).
 - With *a hung disk*, it cannot take a snapshot or read old entries for a follower, and
-  unsaved entries pile up in memory. It hands over after a stall timeout, or sooner if
-  clients are already waiting for the disk.
+  unsaved entries pile up in memory. It transfers leadership after a stall timeout, or
+  sooner if clients are already waiting for the disk.
 - With *links that carry heartbeats but no entries*, it steps down.
 
 The leader steps aside only if the other voters form a majority without it, so nothing

@@ -2,8 +2,8 @@
 Which cluster a server belongs to, and therefore which peers it accepts.
 
 A server with a log belongs to that log's cluster permanently. A server without a log
-joins the cluster it expects as soon as a peer from that cluster connects, and saves the
-cluster id before it responds.
+can be told which cluster to expect. It joins that cluster as soon as one of its members
+connects, and saves the cluster id before it responds.
 """
 
 from __future__ import annotations
@@ -27,10 +27,11 @@ class ClusterIdentity:
     Tracks which cluster a server belongs to.
 
     :ivar cluster_id: the cluster it belongs to; ``None`` before it has joined one.
-    :ivar unsaved: the value that the next save must store. That save resets it to
-        ``None``.
-    :ivar is_joining: whether it was told to join a cluster and has not done so yet.
-    :ivar expected: the cluster that it may join.
+    :ivar unsaved: a change of identity that has not been written to disk yet. The next
+        save stores it and resets this attribute to ``None``.
+    :ivar is_joining: whether the server was told to join a cluster and has not done so
+        yet.
+    :ivar expected: the id of the cluster that the server is allowed to join.
     :ivar promised: the founder that this server has promised to follow, as saved on
         disk, or an empty string. See :mod:`hraftd.server.bootstrap`.
     """
@@ -56,8 +57,8 @@ class ClusterIdentity:
         """
         Promise to join the new cluster that the given node will start.
 
-        The next save stores the promise, after which the caller must set
-        :attr:`promised`.
+        The promise is written to disk by the next save. Once that save has finished,
+        the caller must set :attr:`promised`.
         """
         self.unsaved = _FOUNDED_BY + founder
 

@@ -15,13 +15,14 @@ This is the only part of hraftd whose safety depends on clocks:
   ticks, which stop during a suspension, so they only wait longer.
 
 Servers may have different election timeouts, and may restart with a new timeout. So a
-lease never relies on more than :data:`LEASE_TICKS`, which is the timeout of every
-released version and the shortest that a node accepts. A program that embeds servers
-with a shorter timeout must give all of them the same timeout.
+lease never assumes a timeout longer than :data:`LEASE_TICKS`, which is the election
+timeout of every released version and the shortest that a node accepts. A program that
+embeds servers with a shorter timeout must give all of them the same timeout.
 
 The lease also ends when the leader tells another server to campaign, because the
-followers vote for that server at once. Servers running earlier versions forget on
-restart that they have heard from a leader, so their responses do not count.
+followers vote for that server at once. Servers running earlier versions of hraftd
+forget on restart that they have heard from a leader, so their responses do not count
+towards a lease.
 """
 
 from __future__ import annotations

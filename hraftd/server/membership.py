@@ -5,7 +5,7 @@ The algorithm (:mod:`hraftd.raft.leader`) defines what a change is and when it m
 start. This module first checks that the servers involved are reachable, and responds to
 the client when the change is committed, or when it is clear that it will not be.
 
-Dissertation 4.
+Membership changes are described in chapter 4 of the Raft dissertation.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Change:
         """
         Whether this configuration completes the change.
 
-        If the server is meant to be a voter, being a learner does not count as done.
+        A request to add a voter is not complete while the server is still a learner.
         """
         member, wanted = configuration.get(self.server_id), self.wanted
         if member is None or wanted is None:
@@ -65,8 +65,9 @@ class Change:
         """
         Whether another change has removed or altered the server in the meantime.
 
-        This is meaningful only while the change is not done. It is true if the server
-        is no longer a learner catching up to become the requested voter.
+        Call this only for a change that is not yet complete. Such a change is waiting
+        for a learner to catch up and be promoted, so it has been overtaken if the
+        configuration no longer lists that learner as requested.
         """
         member, wanted = configuration.get(self.server_id), self.wanted
         return wanted is not None and (
@@ -125,7 +126,9 @@ class MembershipChanges:
         """
         Connect to a member that reports a new address while there is no leader.
 
-        Its vote may be needed to elect the leader that will update its address.
+        Only a leader can record the new address in the configuration, but electing a
+        leader may need this member's vote. So if the member responds, it is temporarily
+        dialled at the new address.
         """
         if self._peers.is_linked(server.id) or (
             self._peers.where_found(known).raft == server.raft
@@ -164,7 +167,7 @@ class MembershipChanges:
         """
         Check that the cluster still has a majority without a member's vote.
 
-        Otherwise nothing more could be committed, not even this change.
+        Without a majority, the cluster could commit nothing more, not even this change.
 
         :param after: the configuration without that vote.
         """

@@ -43,8 +43,9 @@ class Refusal(Exception):
     """
     A client's request was not carried out, or may not have been.
 
-    The distinction matters. After :func:`unknown`, the request may have taken effect,
-    may do so later, or may never do so. After any other refusal, nothing has changed.
+    A refusal created by :func:`unknown` means that the request may have taken effect,
+    may do so later, or may never do so. Any other refusal means that nothing has
+    changed.
 
     :ivar code: the HTTP status.
     :ivar message: the error message.

@@ -2,9 +2,9 @@
 Detects slow disks and links, and reports them in the status and the log.
 
 Every server times its own disk and knows whether it can reach the leader. The leader
-also knows about its links to the followers, and about their disks, which they report in
-their responses to heartbeats. Nothing here changes what the cluster does; for that, see
-:mod:`hraftd.server.failover`.
+also monitors its links to the followers, and each follower reports the speed of its
+disk in its heartbeat responses. This module only reports problems;
+:mod:`hraftd.server.failover` acts on them.
 """
 
 from __future__ import annotations

@@ -239,8 +239,8 @@ class StatusLog:
         """
         Log how many more failures the cluster tolerates, if that has changed.
 
-        :param hung: the members that decline requests due to a hung disk. They count as
-            lagging rather than silent.
+        :param hung: the members that are declining requests because their disk is hung.
+            They are reported as lagging rather than unresponsive.
         """
         core = self._core
         tolerated = failures_tolerated(core)
@@ -273,7 +273,7 @@ class StatusLog:
         """
         Log a warning if a committed configuration no longer includes this server.
 
-        :param index: the index of its entry.
+        :param index: the index of the configuration's log entry.
         """
         core = self._core
         if index < core.log.configuration_index:
@@ -327,7 +327,7 @@ def failures_tolerated(core: ConsensusModule) -> int | None:
     """
     Return how many more voters can fail, at worst, without losing the majority.
 
-    Only voters that answer and keep up with the log count.
+    Only voters that are responding and keeping up with the log count as healthy.
 
     :return: ``None`` if this server is not the leader. A new leader also returns
         ``None`` until each voter has either responded in its term or been silent for an

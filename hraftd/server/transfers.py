@@ -1,7 +1,7 @@
 """
 Runs the leadership transfers that clients request, and reports their outcomes.
 
-Dissertation 3.10.
+Leadership transfer is described in section 3.10 of the Raft dissertation.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ class Transfers:
         """
         See :meth:`hraftd.server.raft_server.RaftServer.transfer_leadership`.
 
-        Errors that mean nothing has changed are raised synchronously. The result
-        arrives within two election timeouts.
+        If the transfer cannot start, the error is raised synchronously and nothing has
+        changed. Otherwise the result arrives within two election timeouts.
         """
         core = self._core
         leader = core.check_leader()

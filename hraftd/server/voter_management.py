@@ -5,24 +5,27 @@ A voter that is permanently gone still counts towards the size of a majority. So
 voters alongside it would make the cluster depend on more servers than before.
 :class:`VoterManager` makes the leader follow three rules:
 
-1. *A newcomer gets an additional vote* if the responsive voters form a majority without
-   it, so that the cluster continues even if the newcomer fails at once. (If all voters
-   respond, it always gets a vote. Otherwise a second voter could never join the first.)
-2. *Otherwise it waits for the vote of a silent voter.* Once that voter has been silent
-   for :attr:`VotePolicy.dead_after` seconds, it becomes a learner, and then the
-   newcomer becomes a voter.
+1. *A newcomer becomes an additional voter* if the voters that are already responding
+   would form a majority without it, so that the cluster keeps working even if the
+   newcomer fails immediately. (If all voters respond, the newcomer is always promoted.
+   Without that exception, a single voter could never be joined by a second.)
+2. *Otherwise the newcomer waits to replace an unresponsive voter.* Once that voter has
+   been silent for :attr:`VotePolicy.dead_after` seconds, it is demoted to a learner,
+   and then the newcomer is promoted.
 3. *With an even number of voters, a dead voter loses its vote even if no newcomer is
-   waiting.* Any live servers that formed a majority before still do afterwards.
+   waiting.* This is safe, because any set of live servers that formed a majority before
+   the change still forms one afterwards.
 
-Each step is an ordinary single-server change (dissertation 4.1), and each intermediate
-configuration works with the same live servers as the previous one. If the leader fails
+Each step is an ordinary single-server change (dissertation 4.1), and the servers that
+are running form a majority in every intermediate configuration. If the leader fails
 between two steps, the next leader continues by the same rules, with no need for saved
 state.
 
-A leader counts the ticks since a member's last response. It steps down when no majority
-responds, and a suspended process gets no ticks. So silence counts only while a majority
-is responding to this leader. For how the algorithm treats learners, see
-:mod:`hraftd.raft.leader`.
+The leader measures a member's silence in ticks since its last response. A leader steps
+down when it loses contact with a majority, and a suspended process gets no ticks. So a
+leader that is itself cut off or suspended does not mistake the other members for dead:
+silence accumulates only while a majority is responding. For how the algorithm treats
+learners, see :mod:`hraftd.raft.leader`.
 """
 
 from __future__ import annotations

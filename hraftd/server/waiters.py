@@ -22,7 +22,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
     """
     Maps each waiting caller's Deferred to a key that says what it is waiting for.
 
-    A caller that cancels its Deferred is forgotten.
+    If a caller cancels its Deferred, the Deferred is removed.
     """
 
     def add(self, key: _Key) -> Deferred[_Answer]:
