@@ -328,14 +328,18 @@ def _user(parser: ArgumentParser) -> None:
     # Without a default, argparse treats the argument as required.
     _argument(parser, "RIGHT", about, nargs="*", default=[])
     instead = parser.add_mutually_exclusive_group()
-    for deed, about in (
+    for operation, about in (
         ("list", "list the users and their rights instead"),
         ("set-rights", "set a user's rights without adding a password"),
         ("remove", "remove a user and all of their passwords"),
         ("remove-old", "remove all but the newest of a user's passwords"),
     ):
         instead.add_argument(
-            f"--{deed}", dest="deed", action="store_const", const=deed, help=about
+            f"--{operation}",
+            dest="operation",
+            action="store_const",
+            const=operation,
+            help=about,
         )
     about = (
         'write JSON: {"name", "password"}; with --list, '

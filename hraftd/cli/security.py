@@ -61,14 +61,14 @@ def _user(options: Namespace, screen: Screen) -> int:
     """List, change, remove or add users. A new password is shown only once."""
     directory, name = options.dir, options.name
     see = "see hraftd user --help"
-    if options.deed != "list" and not name:
+    if options.operation != "list" and not name:
         raise CommandError(USAGE, f"missing user NAME ({see})")
-    if options.deed in ("list", "remove", "remove-old") and options.right:
+    if options.operation in ("list", "remove", "remove-old") and options.right:
         raise CommandError(
-            USAGE, f"--{options.deed} does not accept a list of rights ({see})"
+            USAGE, f"--{options.operation} does not accept a list of rights ({see})"
         )
     try:
-        match options.deed:
+        match options.operation:
             case "list":
                 _list(directory, options, screen)
                 return DONE

@@ -512,7 +512,8 @@ def _check_milliseconds(number: int, least: int) -> None:
 def _check_token(token: str) -> None:
     if not is_token(token):
         raise CodecError(
-            f"a token must be 1 to {MAX_TOKEN_LENGTH} visible ASCII characters"
+            f"an idempotency key must be 1 to {MAX_TOKEN_LENGTH} visible ASCII "
+            "characters"
         )
 
 

@@ -124,8 +124,8 @@ def test_interrupted_backup_keeps_the_old_file_and_leaves_no_partial_one(
     running = shell.begin(f"backup {file} --force")
     # The command has started to write the file.
     shell.until(lambda: (tmp_path / "old.part").exists())
-    running.deed.cancel()
-    shell.until(lambda: running.deed.called)
+    running.outcome.cancel()
+    shell.until(lambda: running.outcome.called)
     assert shell.ended(running).status == 130
     assert [path.name for path in tmp_path.iterdir()] == ["old"]
     assert file.read_text() == "yesterday's"

@@ -176,16 +176,16 @@ def test_watch_prints_one_line_per_change_until_ctrl_c(shell: Shell) -> None:
         f"{first['index']}  set     w/1 = a\\nb\n{second['index']}  delete  w/1\n"
     )
     for running in (watching, scripted):
-        assert not running.deed.called
-        running.deed.cancel()
-        shell.until(lambda running=running: running.deed.called)
+        assert not running.outcome.called
+        running.outcome.cancel()
+        shell.until(lambda running=running: running.outcome.called)
         assert shell.ended(running).status == 130
     # A watch can catch up on changes that it missed.
     later = shell.begin(f"watch w/ --after {first['index']}")
     shell.until(lambda: later.out)
     assert later.out == f"{second['index']}  delete  w/1\n"
-    later.deed.cancel()
-    shell.until(lambda: later.deed.called)
+    later.outcome.cancel()
+    shell.until(lambda: later.outcome.called)
     shell.ended(later)
 
 
@@ -332,9 +332,9 @@ def test_get_wait_blocks_until_the_key_exists(shell: Shell) -> None:
     assert late == Ran(NOT_MET, "", "key 'ready' not found after 1 s")
     waiting = shell.begin("get ready --wait 60s")
     shell.run("set ready/not yet")
-    assert not waiting.deed.called
+    assert not waiting.outcome.called
     shell.run("set ready yes")
-    shell.until(lambda: waiting.deed.called)
+    shell.until(lambda: waiting.outcome.called)
     assert shell.ended(waiting) == Ran(0, "yes\n", "")
 
 
@@ -345,5 +345,5 @@ def test_get_wait_keeps_retrying_while_the_cluster_is_unreachable() -> None:
     waiting = shell.begin("get ready --wait 60s")
     assert shell.run("get ready --wait 2s").status == UNAVAILABLE
     shell.network.sites["localhost:11000"] = site
-    shell.until(lambda: waiting.deed.called)
+    shell.until(lambda: waiting.outcome.called)
     assert shell.ended(waiting) == Ran(0, "yes\n", "")

@@ -323,9 +323,12 @@ def test_arbitrary_bytes_are_rejected_unless_canonically_encoded(
         (b"T" + bytes(4) + b"\x00\x00\x00\x01X", "command type b'X'"),
         (b"T" + bytes(4) + b"\x00\x00\x00\x01T" + bytes(12), "command type b'T'"),
         (b"T" + bytes(12) + b"more", "4 unexpected bytes"),
-        (b"O\x00\x00\x00\x00S\x00\x00\x00\x00", "a token must be"),
-        (b"O\x00\x00\x00\x01 S\x00\x00\x00\x00", "a token must be"),
-        (b"O\x00\x00\x00\x81" + b"t" * 129 + b"S\x00\x00\x00\x00", "a token must be"),
+        (b"O\x00\x00\x00\x00S\x00\x00\x00\x00", "idempotency key must be"),
+        (b"O\x00\x00\x00\x01 S\x00\x00\x00\x00", "idempotency key must be"),
+        (
+            b"O\x00\x00\x00\x81" + b"t" * 129 + b"S\x00\x00\x00\x00",
+            "idempotency key must be",
+        ),
         (b"O\x00\x00\x00\x01t", "is truncated"),
         (b"O\x00\x00\x00\x01tO\x00\x00\x00\x01tS\x00\x00\x00\x00", "command type b'O'"),
     ],
@@ -362,7 +365,7 @@ def test_truncated_command_is_refused_at_every_length(data: bytes) -> None:
         (Transaction((HasValue("k", "\udc80"),), ()), "Unicode"),
         (Transaction((), (), (Get("\udc80"),)), "Unicode"),
         *[
-            (Idempotent(token, Delete("k")), "a token must be 1 to 128")
+            (Idempotent(token, Delete("k")), "idempotency key must be 1 to 128")
             for token in ("", "a b", "é", "a\n", "\x7f", "t" * 129)
         ],
         *[(Set((), ttl), "milliseconds is out of range") for ttl in (0, -1, 2**63)],

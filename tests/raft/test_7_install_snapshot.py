@@ -576,7 +576,7 @@ def test_response_about_another_snapshot_does_not_move_the_offset() -> None:
     assert (progress.match_index, progress.next_index) == (4, 5)
 
 
-def test_only_heartbeats_are_sent_after_a_failed_piece() -> None:
+def test_only_heartbeats_are_sent_after_a_failed_chunk() -> None:
     """The transfer resumes when the follower responds."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
