@@ -183,6 +183,17 @@ def test_tutorial_answers_and_headlines_match_the_running_cluster(
     page.close()
 
 
+def set_all_wires(page: Any, state: str) -> None:
+    """Use the stage's API, since the ring is redrawn whenever the caption changes."""
+    for node, *others in (("node0", "node1", "node2"), ("node1", "node2")):
+        request = {
+            "method": "POST",
+            "headers": {"Content-Type": "application/json"},
+            "body": json.dumps({"node": node, "others": others, "state": state}),
+        }
+        assert page.evaluate("async (r) => (await fetch('wires', r)).ok", request)
+
+
 def test_tutorial_repeats_a_question_if_the_leader_steps_down(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
@@ -191,20 +202,22 @@ def test_tutorial_repeats_a_question_if_the_leader_steps_down(
     page = new_page(address, viewport={"width": 1280, "height": 720})
     question = page.locator("#caption p", has_text="1 of 11.")
     question.wait_for()
-    wires = page.locator("#ring .grip").all()
     # The question disappears when the leader steps down, so answer it before the wires
     # are cut, and keep its write from being committed.
     page.route("**/txn?forward", lambda route: route.abort(), times=1)
     page.get_by_role("button", name="2", exact=True).click()
     page.locator("#caption p", has_text="You say 2.").wait_for()
-    for wire in wires:
-        wire.click(force=True)
+    set_all_wires(page, "cut")
     page.locator("#headline", has_text="Nobody leads").wait_for()
-    for wire in [*wires, *wires]:
-        wire.click(force=True)
+    set_all_wires(page, "whole")
     question.wait_for()
-    page.get_by_role("button", name="2", exact=True).click()
-    page.locator("#caption p", has_text="Right: 2.").wait_for()
+
+    def is_answered() -> bool:
+        # The question comes yet again if there is another election.
+        page.evaluate("document.querySelectorAll('#caption button')[1]?.click()")
+        return page.locator("#caption p").inner_text().startswith("Right: 2.")
+
+    until(is_answered, "the repeated question is answered")
     page.close()
     # The browser has complained about the failed write.
     page.complaints.clear()

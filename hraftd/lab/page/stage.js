@@ -55,7 +55,6 @@ function draw() {
   const { leader, term, tolerates, times = 1 } = status;
   film.draw(present);
   logs.draw(status);
-  ring.draw(history, at, !isPast);
   if (!recorded) tour.draw(history.status(present), present);
   document.body.classList.toggle("past", isPast);
   const words = leader ? `${leader} leads term ${term}. ${tolerance(tolerates)}` : "Nobody leads, so nobody can write.";
@@ -65,6 +64,8 @@ function draw() {
   isPlaying &&= isPast;
   say(play, isPlaying ? "Stop" : "Replay");
   play.disabled = now.disabled = !isPast;
+  // Last, because the ring fills whatever space the texts above it leave.
+  ring.draw(history, at, !isPast);
 }
 
 function take(event) {
