@@ -46,7 +46,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader; it may be cut off"
+          summary: "{{ $labels.instance }} has no leader; it may be cut off"
 
       - alert: HraftdMemberGone
         # As seen by the leader. A majority is two of three nodes, or three of five.

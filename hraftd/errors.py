@@ -42,7 +42,7 @@ class Overloaded(Exception):
     """
 
     def __init__(
-        self, sentence: str = "too many requests wait already; try again"
+        self, sentence: str = "too many requests are already waiting; try again"
     ) -> None:
         super().__init__(sentence)
 

@@ -82,7 +82,7 @@ def check_restore(options: Namespace, screen: Screen) -> None:
                 USAGE, "--yes is required when restoring from standard input"
             )
         given = cast("BufferedReader", sys.stdin.buffer)
-        _check_header("the standard input", given.peek()[:_HEADER_BYTES])
+        _check_header("standard input", given.peek()[:_HEADER_BYTES])
         return
     try:
         with Path(options.file).open("rb") as file:

@@ -79,8 +79,8 @@ def add_options(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--json",
         action="store_true",
-        help='write JSON when the cluster is ready: {"leader", "nodes", "data_dir"}; '
-        "log lines go to the standard error",
+        help="write JSON when the cluster is ready: "
+        '{"leader", "nodes", "data_dir"}; log lines go to standard error',
     )
 
 

@@ -208,7 +208,7 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
 
 #: Advice on how to authenticate.
 _HOW_TO_AUTHENTICATE = (
-    "use --secure DIR if you have the cluster's secure directory, or set "
+    "use --secure DIR if you have the cluster's security directory, or set "
     "HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD"
 )
 
@@ -224,5 +224,5 @@ def _unknown_user(options: Namespace) -> str:
     name = options.user.partition(":")[0]
     return (
         f"unknown user {name} or wrong password; to create a new password, run hraftd "
-        "user on the cluster's secure directory"
+        "user on the cluster's security directory"
     )

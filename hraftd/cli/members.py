@@ -119,7 +119,10 @@ async def _query(
     else:
         error = "its HTTP address is not known"
     if status is not None and (found := status["me"]["id"]) != one["id"]:
-        status, error = None, f"a different node, {found}, is running at its address"
+        status, error = (
+            None,
+            f"a different node ({found}) is running at this member's address",
+        )
     return {
         **{name: one[name] for name in ("id", "http", "suffrage")},
         "reachable": status is not None,

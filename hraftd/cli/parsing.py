@@ -124,9 +124,7 @@ def _client_options(parser: ArgumentParser, json: str | None) -> None:
     _option(parser, "--endpoints", "HOST:PORT", endpoints, SUPPRESS, **alias)
     about = "timeout of each request, such as 500ms, 10s or 1m [10s]"
     _option(parser, "--timeout", "TIME", seconds, about, default=10.0)
-    about = (
-        "act as the administrator, using this secure cluster directory [HRAFTD_SECURE]"
-    )
+    about = "act as the administrator, using this security directory [HRAFTD_SECURE]"
     _option(parser, "--secure", "DIR", str, about)
     _flag(parser, "--json", about=f"write JSON: {json}" if json else SUPPRESS)
 
@@ -158,8 +156,8 @@ def _get(parser: ArgumentParser) -> None:
 def _set(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
     about = (
-        "the value, or - to read it from the standard input. Put -- before a value "
-        "that begins with a dash"
+        "the value, or - to read it from standard input. Put -- before a value that "
+        "begins with a dash"
     )
     _argument(parser, "VALUE", about)
     about = "remove the key after this time, such as 500ms, 30s, 10m, 12h or 7d"
@@ -283,14 +281,14 @@ def _transfer(parser: ArgumentParser) -> None:
 
 
 def _backup(parser: ArgumentParser) -> None:
-    _argument(parser, "FILE", "the file, or - for the standard output", str)
+    _argument(parser, "FILE", "the file, or - for standard output", str)
     _level(parser, "linearizable")
     _flag(parser, "--force", about="overwrite an existing file")
     _client_options(parser, '{"file", "bytes"}')
 
 
 def _restore(parser: ArgumentParser) -> None:
-    _argument(parser, "FILE", "the file, or - for the standard input", str)
+    _argument(parser, "FILE", "the file, or - for standard input", str)
     _flag(parser, "--yes", about="do not ask for confirmation")
     _client_options(parser, '{"index", "keys"}')
 

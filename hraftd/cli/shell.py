@@ -50,7 +50,7 @@ class _Shell:
     #: Options that are prepended to each command's own.
     options: list[str]
     _client: Client | None = None
-    #: The endpoints, timeout and secure directory of the current client.
+    #: The endpoints, timeout and security directory of the current client.
     _client_options: object = None
 
     def run(self, words: list[str]) -> int:
@@ -155,7 +155,7 @@ def run_shell(options: Namespace, screen: Screen) -> int:
         given.append("--json")
     shell = _Shell(screen, [str(one) for one in given])
     if sys.stdin is None:
-        raise CommandError(USAGE, "the standard input is closed")
+        raise CommandError(USAGE, "standard input is closed")
     try:
         if sys.stdin.isatty():
             return _prompt(shell)

@@ -153,8 +153,8 @@ class Lock:
         """
         if self._is_in_use:
             raise RuntimeError(
-                f"this lock object for {self.name!r} is already in use; create "
-                "another one"
+                f"this Lock object for {self.name!r} is already in use; create a new "
+                "one with client.lock()"
             )
         self._is_in_use = True
         try:
@@ -321,7 +321,7 @@ class Lock:
                     left = max(left, SHORTEST_ATTEMPT)
                 elif left <= 0:
                     holder = holder_in(other.value) or "another program"
-                    raise NotAcquired(f"{self.name!r} is held by {holder}")
+                    raise NotAcquired(f"the lock {self.name!r} is held by {holder}")
                 elif not entry.key:
                     entry.choose(index)
                 taking = self._client.transact(

@@ -85,12 +85,16 @@ class Presence:
                     # It has expired, after an outage for example.
                     delay = 0
                 elif not has_warned:
-                    _log.warning("the key %r was changed by another program", self._key)
+                    _log.warning(
+                        "the presence key %r was changed by another client", self._key
+                    )
                     has_warned = True
             except Closed:
                 raise
             except HraftdError as error:
                 if not has_warned:
-                    _log.warning("could not renew %r: %s", self._key, error)
+                    _log.warning(
+                        "could not renew the presence key %r: %s", self._key, error
+                    )
                     has_warned = True
                 delay = min(PAUSE, delay)

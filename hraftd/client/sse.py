@@ -78,14 +78,16 @@ class EventStreamParser:
         del self._rest[:begin]
         self._searched = len(self._rest)
         if self._size + len(self._rest) > MAX_ANSWER_BYTES:
-            raise InvalidResponse("an event is too long")
+            raise InvalidResponse("the server sent a watch event that is too long")
 
     def _add(self, line: bytes) -> None:
         """Add a line to the message. Comments and unknown fields are ignored."""
         try:
             name, _, value = line.decode("utf-8").partition(":")
         except UnicodeDecodeError:
-            raise InvalidResponse("an event is not valid UTF-8") from None
+            raise InvalidResponse(
+                "the server sent a watch event that is not valid UTF-8"
+            ) from None
         value = value.removeprefix(" ")
         if name == "data" and name in self._fields:
             value = f"{self._fields[name]}\n{value}"
@@ -101,7 +103,9 @@ class EventStreamParser:
             except (ValueError, RecursionError):
                 content = None
             if not isinstance(content, dict):
-                raise InvalidResponse("an event is not a JSON object")
+                raise InvalidResponse(
+                    "the server sent a watch event that is not a JSON object"
+                )
         if kind == "compacted":
             raise Compacted(read(content.get("error"), str), index_in(content, "first"))
         if "data" in message and kind in _KINDS:
@@ -111,5 +115,7 @@ class EventStreamParser:
         if position is None:
             return None
         if not (position.isascii() and position.isdigit()):
-            raise InvalidResponse("an event's id is not a valid index")
+            raise InvalidResponse(
+                "the server sent a watch event whose id is not a valid index"
+            )
         return int(position)

@@ -116,8 +116,8 @@ def _describe(cause: BaseException) -> str:
             return f"the server is not hraftd; it sent {greeting!r}"
         case NoResponse():
             return (
-                "the server closed the connection without responding; this may be a "
-                "node's Raft port, or an HTTPS server"
+                "the server closed the connection without responding; the address "
+                "may be a node's Raft port, or may require HTTPS"
             )
         case (
             TruncatedResponse()

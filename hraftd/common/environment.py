@@ -23,8 +23,11 @@ USER = "HRAFTD_USER"
 CLIENT_VARIABLES = {
     ENDPOINTS: "comma-separated HTTP addresses of members, in place of --endpoint",
     ENDPOINT: f"an alias for {ENDPOINTS}, used if that is not set",
-    SECURE: "the directory of a secure cluster, in place of --secure",
-    CA: "the ca.pem file of a secure cluster, for clients without its directory",
+    SECURE: "the cluster's security directory, in place of --secure",
+    CA: (
+        "the ca.pem file of a secure cluster, for clients that do not have its "
+        "security directory"
+    ),
     USER: "the credentials for a secure cluster, as NAME:PASSWORD",
 }
 

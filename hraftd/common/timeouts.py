@@ -154,7 +154,9 @@ class _Pending:
         if self._deadline.end(self):
             self.outcome.errback(failure)
         elif failure.check(CancelledError) is None:
-            _log.failure("an abandoned request failed", failure=failure)
+            _log.failure(
+                "a request failed after it had already timed out", failure=failure
+            )
 
     def _abandon(self, _: Deferred[Any]) -> None:
         if self._deadline.end(self):

@@ -131,8 +131,9 @@ class RestoreUpload:
                 index_offset = index + MAY_BE_LOST
             else:
                 _log.warn(
-                    "a member runs an older version, so indexes after the restore "
-                    "may be lower than those that clients have already seen"
+                    "some members run an older version of hraftd, so the restore "
+                    "cannot raise the cluster's index; clients may see lower indexes "
+                    "than before"
                 )
         self._name = name_with(self._name, index_offset)
 
@@ -184,9 +185,10 @@ class RestoreUpload:
             await deferLater(clock, PAUSE_SECONDS)
         if may_have_happened and is_last:
             raise unknown(
-                "the whole backup was sent, but it is unknown whether it was restored"
+                "the backup was uploaded completely, but the restore may or may not "
+                "have taken effect"
             )
         raise unavailable(
-            "no leader accepted the next chunk of the backup within "
-            f"{PATIENCE_SECONDS:g} seconds; nothing was changed, try again"
+            f"the restore timed out after waiting {PATIENCE_SECONDS:g} seconds for a "
+            "leader; nothing was changed, so try again"
         )

@@ -85,8 +85,8 @@ class VersionGate:
         """Return the error message for a wire version that is not allowed yet."""
         members = ", ".join(self.too_old_for(version))
         return (
-            f"this request requires wire version {version} on every member; upgrade "
-            f"or start {members}"
+            "this request requires every member to support wire protocol version "
+            f"{version}; upgrade or start {members}"
         )
 
     def accept(self, command: bytes) -> None:

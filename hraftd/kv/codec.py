@@ -593,7 +593,10 @@ def decode_long(
     if kind in _TRANSACTIONS:
         transaction, end = yield from _read_transaction(data, position)
         if end != len(data):
-            raise CodecError("the command's length does not match its operations")
+            raise CodecError(
+                "the command is malformed: its length does not match the operations "
+                "it contains"
+            )
         return transaction
     if kind == _SET_IN_LINES and position == 1:
         return LongSet(_iterate_lines(data, before_value))
@@ -618,7 +621,10 @@ def _iterate_pairs(
         yield columns
         left -= some
     if position != len(data):
-        raise CodecError("the command's length does not match its key-value pairs")
+        raise CodecError(
+            "the command is malformed: its length does not match the keys and values "
+            "it contains"
+        )
 
 
 def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
@@ -627,7 +633,10 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
     middle = start + keys_length
     end = middle + values_length
     if end != len(data):
-        raise CodecError("the command's length does not match its key-value pairs")
+        raise CodecError(
+            "the command is malformed: its length does not match the keys and values "
+            "it contains"
+        )
     more_keys, more_values = _lines(data, start, middle), _lines(data, middle, end)
     keys: list[str] = []
     values: list[bytes] = []
@@ -738,7 +747,8 @@ def _read_transaction(
     transaction = Transaction(*parts)
     if letter != _letter_of(transaction):
         raise CodecError(
-            f"the transaction's operations do not match its command type {letter!r}"
+            "the transaction contains operations that are not valid for command type "
+            f"{letter!r}"
         )
     return transaction, position
 

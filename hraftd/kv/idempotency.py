@@ -193,15 +193,24 @@ class IdempotencyTable:
         """
         name = token.decode("ascii", "replace")
         if not is_token(name):
-            raise CodecError(f"the snapshot has an invalid token: {name[:99]!r}")
+            raise CodecError(
+                f"the snapshot contains an invalid idempotency token: {name[:99]!r}"
+            )
         if len(record) <= _RESULT:
-            raise CodecError(f"the record for token {name[:99]!r} is truncated")
+            raise CodecError(
+                f"the snapshot's record for idempotency token {name[:99]!r} is "
+                "truncated"
+            )
         index = _index_in(record)
         least = max(self._last, 1) if may_share_index else self._last + 1
         if index < least:
-            raise CodecError(f"the token {name[:99]!r} is out of order in the snapshot")
+            raise CodecError(
+                f"the idempotency token {name[:99]!r} is out of order in the snapshot"
+            )
         if self.find(name) is not None:
-            raise CodecError(f"the token {name[:99]!r} appears twice")
+            raise CodecError(
+                f"the idempotency token {name[:99]!r} appears twice in the snapshot"
+            )
         # Decoded only to validate it.
         decode_value(record[_RESULT:])
         self._add(name, index, record)

@@ -83,7 +83,9 @@ def read_header(piece: bytes) -> tuple[Header, int]:
     except struct.error as error:
         raise CodecError("the snapshot header is truncated") from error
     if header.clock > MAX_MILLISECONDS:
-        raise CodecError(f"the snapshot's clock is out of range: {header.clock}")
+        raise CodecError(
+            f"the timestamp in the snapshot header is out of range: {header.clock}"
+        )
     if piece[0] != FORMAT and header.version < BATCH_VERSION:
         raise CodecError(
             f"wire version {header.version} is invalid for snapshot format {piece[0]}"

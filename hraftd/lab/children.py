@@ -87,7 +87,7 @@ class Events:
             self._dropped[name] += 1
             return
         if dropped := self._dropped.pop(name, 0):
-            self._queue.put(Line(name, f"({dropped} lines dropped here)"))
+            self._queue.put(Line(name, f"({dropped} log lines dropped)"))
         self._queue.put(Line(name, text))
 
     def ended(self, name: str, status: int) -> None:
@@ -240,7 +240,7 @@ class Nodes:
 
     places: tuple[NodePlan, ...]
     directory: Path
-    #: The cluster's secure directory, if it has one.
+    #: The cluster's security directory, if it has one.
     security: Path | None
     #: Whether the data is kept after the nodes have stopped.
     is_kept: bool

@@ -122,7 +122,7 @@ def _caught_signals() -> Iterator[list[int]]:
 
 def _security(directory: Path, wanted: DevOptions) -> Path | None:
     """
-    Return the cluster's secure directory, creating it if needed, or ``None``.
+    Return the cluster's security directory, creating it if needed, or ``None``.
 
     A cluster that was secure in an earlier run stays secure.
     """

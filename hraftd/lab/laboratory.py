@@ -178,7 +178,10 @@ class Laboratory:
                         if one == place.id:
                             self._order(one, other=other, state=wire)
                 case _:
-                    raise LabError('the process state must be "up", "still" or "down"')
+                    raise LabError(
+                        'invalid process state; expected "up" (running), "still" '
+                        '(paused) or "down" (killed)'
+                    )
         except (NotImplementedError, OSError) as error:
             raise LabError(f"{place.id}: {error}") from error
 
@@ -186,12 +189,14 @@ class Laboratory:
         """Cut, slow down or restore a node's simulated connections to other nodes."""
         place = self.place(node)
         if state not in _WIRES:
-            raise LabError('the connection state must be "whole", "slow" or "cut"')
+            raise LabError(
+                'invalid connection state; expected "whole" (healthy), "slow" or "cut"'
+            )
         if not isinstance(others, list):
             raise LabError('"others" must be a list of node ids')
         ends = [self.place(other).id for other in others]
         if place.id in ends:
-            raise LabError(f"{place.id} has no connection to itself")
+            raise LabError(f"cannot change a connection from {place.id} to itself")
         changed = [
             other
             for other in ends
@@ -218,4 +223,6 @@ class Laboratory:
         try:
             self.nodes.children[name].order(**wanted)
         except BlockingIOError:
-            raise LabError(f"resume {name} before making more changes") from None
+            raise LabError(
+                f"{name} is paused; resume it before making more changes"
+            ) from None

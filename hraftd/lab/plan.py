@@ -34,7 +34,7 @@ _RAFT_OFFSET = 1_000
 #: The name of the file that stores the ports.
 NOTE = "hraftd-dev.json"
 
-#: The name of the cluster's secure directory.
+#: The name of the cluster's security directory.
 SECURITY = "secure"
 
 

@@ -95,7 +95,8 @@ class Guard(Resource):
         secret, *request.postpath = request.postpath
         if not compare_digest(secret, self._secret):
             reason = (
-                "missing or invalid secret; open the full URL that hraftd dev printed"
+                "missing or invalid access token; open the full URL that hraftd dev "
+                "printed"
             )
             return refuse(request, 403, reason)
         request.prepath.append(secret)

@@ -69,7 +69,7 @@ def disk_space_monitor(
             if was_full:
                 _log.warn(DISK_FULL)
             else:
-                _log.info("the disk has enough free space")
+                _log.info("the disk has enough free space again")
         if was_full and server.leads and clock.seconds() >= next_hand_over:
             next_hand_over = clock.seconds() + _TRANSFER_INTERVAL
             server.hand_over(_TRANSFER_TIMEOUT)

@@ -60,7 +60,7 @@ class LogOutput:
     name = "the log"
 
     #: The line that replaces dropped lines; it is formatted with their number.
-    missing = "the log could not be written; lines dropped here: {}"
+    missing = "the log could not be written; number of lines dropped: {}"
 
     #: The maximum number of lines in a batch, and the seconds to wait for a batch to
     #: fill.

@@ -47,7 +47,7 @@ def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
     """
     Return the certificates and users of a node; ``None`` without ``--secure``.
 
-    :raises CannotStart: if the secure directory cannot be used.
+    :raises CannotStart: if the security directory cannot be used.
     """
     if settings.secure is None:
         return None

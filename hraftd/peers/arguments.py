@@ -145,8 +145,8 @@ class LongBytes(StrictArgument):
     def fromString(self, inString: bytes) -> bytes:
         if len(inString) > self._limit:
             raise ValueError(
-                f"{len(inString)} bytes exceeds the limit of {self._limit} bytes per "
-                "request"
+                f"the payload of {len(inString)} bytes exceeds the limit of "
+                f"{self._limit} bytes per request"
             )
         return inString
 

@@ -153,7 +153,7 @@ class BoxStream(Protocol):
             # most 255 bytes long.
             if data[position]:
                 if data[:2] == _TLS:
-                    self.drop("speaks TLS; start this node with --secure too")
+                    self.drop("uses TLS; start this node with --secure too")
                 else:
                     self.drop("sent invalid AMP")
                 break

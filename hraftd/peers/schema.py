@@ -166,12 +166,17 @@ class Schema:
             parts = [joined.get(key, b"")]
             while (part := joined.pop(b"%b.%d" % (key, len(parts)), None)) is not None:
                 if len(parts[-1]) != MAX_VALUE_LENGTH or not part:
-                    raise ValueError(f"a part of the field {key.decode()} is truncated")
+                    raise ValueError(
+                        f"the multi-part AMP field {key.decode()} is truncated"
+                    )
                 parts.append(part)
             if len(parts) > 1:
                 joined[key] = b"".join(parts)
             if any(other.startswith(key + b".") for other in joined):
-                raise ValueError(f"a part of the field {key.decode()} is missing")
+                raise ValueError(
+                    f"the multi-part AMP field {key.decode()} is missing one of its "
+                    "parts"
+                )
         return joined
 
 

@@ -212,7 +212,9 @@ class Outbox(ServerState):
         :raises ValueError: if ``ready`` is not the one that is currently being saved.
         """
         if ready is not self._saving:
-            raise ValueError("this Ready is not the one that is currently being saved")
+            raise ValueError(
+                "advance() must be called with the Ready that is currently being saved"
+            )
         self._saving = None
         was_applied_first = self.handed_out > self.stable_index
         if ready.hard_state is not None:

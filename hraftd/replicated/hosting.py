@@ -109,7 +109,7 @@ def parse_settings(
     for name, value in given.items():
         option = name.replace("_", "-")
         if option not in known:
-            raise TypeError(f"a member has no option {name!r}")
+            raise TypeError(f"unknown member option {name!r}")
         if name in ("haddr", "raddr") and isinstance(value, str):
             value = _with_port(value)
         if isinstance(value, list | tuple):
@@ -123,7 +123,10 @@ def parse_settings(
     elif os.fspath(data):
         words.append(os.path.abspath(os.path.expanduser(data)))
     else:
-        raise ValueError("data is empty; name a directory, or pass None for memory")
+        raise ValueError(
+            "data must not be empty; pass a directory, or None to keep the data in "
+            "memory"
+        )
     try:
         options.parseOptions(words)
     except Exit as error:

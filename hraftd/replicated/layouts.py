@@ -36,8 +36,8 @@ def _lines(info: types.Type, path: str, parents: tuple[type, ...]) -> Iterator[s
     match info:
         case types.SetType() | types.FrozenSetType():
             raise TypeError(
-                f"{path}: a set has a different order in each process; use a dict or a "
-                "list"
+                f"{path}: sets are not supported, because their order differs between "
+                "processes; use a dict or a list"
             )
         case types.CustomType(cls=cls):
             raise TypeError(

@@ -62,19 +62,21 @@ def check_types(
         is_container = isinstance(original, family) and isinstance(decoded, family)
         if not (any_container and is_container):
             raise TypeError(
-                f"a value of type {before.__name__} would come back as "
+                f"a value of type {before.__name__} would be decoded as "
                 f"{after.__name__}; use exactly the annotated type"
             )
     if after in ATOMS:
         return
     if depth >= MAX_DEPTH:
-        raise TypeError(f"it is nested more than {MAX_DEPTH} levels deep")
+        raise TypeError(f"the value is nested more than {MAX_DEPTH} levels deep")
     if isinstance(original, dict) and isinstance(decoded, dict):
         if original.keys() == decoded.keys():
             # A TypedDict comes back in the order of its annotations.
             decoded = {key: decoded[key] for key in original}
         elif len(original) != len(decoded):
-            raise TypeError("a dict would lose some of its keys")
+            raise TypeError(
+                "a dict would lose some of its keys when it is encoded and decoded"
+            )
     for pair in zip(_children(original), _children(decoded), strict=False):
         check_types(*pair, any_container=any_container, depth=depth + 1)
 

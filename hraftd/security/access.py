@@ -136,7 +136,7 @@ def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
 
 def of_administrator(directory: str | Path) -> Latest:
     """
-    Load the administrator's credentials from a copy of the secure directory.
+    Load the administrator's credentials from a copy of the security directory.
 
     :raises SecurityError: if a required file is missing or invalid.
     """

@@ -294,7 +294,8 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
     if NODE_NAME not in dns:
         raise SecurityError(
             f"the certificate in node.pem must include the DNS name {NODE_NAME} in "
-            "its subject alternative names; this name identifies its owner as a node"
+            "its subject alternative names, because that is how hraftd recognizes a "
+            "node"
         )
     uses = _extension(first, x509.ExtendedKeyUsage)
     if uses and not set(uses).issuperset(_USES):

@@ -47,7 +47,7 @@ _DAY = 86_400
 
 @frozen
 class Credentials:
-    """The users, client settings and certificates loaded from the secure directory."""
+    """The users, client settings and certificates from the security directory."""
 
     users: Users
     #: For requests to the HTTP ports of other nodes.
@@ -322,5 +322,5 @@ class NodeSecurity(Service):
 
     def _failed(self, failure: Failure) -> None:
         self._log.failure(
-            "cannot check the secure directory for changes", failure=failure
+            "cannot check the security directory for changes", failure=failure
         )

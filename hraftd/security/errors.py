@@ -2,4 +2,4 @@
 
 
 class SecurityError(ValueError):
-    """The secure directory has a problem; the message says what, and how to fix it."""
+    """The security directory has a problem; the message says what to do about it."""

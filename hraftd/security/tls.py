@@ -63,12 +63,12 @@ _WRONG_TIME = (9, 10)
 
 #: Plain-language versions of OpenSSL's errors for common mistakes.
 _REASONS = {
-    "TLSV1_ALERT_UNKNOWN_CA": "the other side does not trust our certificate authority",
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "the other side requires a certificate",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "the other side rejected our certificate",
+    "TLSV1_ALERT_UNKNOWN_CA": "the peer does not trust our certificate authority",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "the peer requires a certificate",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "the peer rejected our certificate",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "our certificate has expired",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side did not present a certificate",
-    "UNSUPPORTED_PROTOCOL": "the other side does not support TLS 1.2 or later",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the peer did not present a certificate",
+    "UNSUPPORTED_PROTOCOL": "the peer does not support TLS 1.2 or later",
 }
 
 
@@ -297,8 +297,8 @@ class TlsLayer(protocol.Protocol):
             self._end(
                 ssl.SSLError(
                     0,
-                    f"the client's certificate is not valid for {self._owner}, so "
-                    "it is not a peer",
+                    f"the client's certificate is not valid for {self._owner}, so the "
+                    "client is not a cluster node",
                 )
             )
             return False

@@ -82,7 +82,7 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
         right, colon, prefix = word.partition(":")
         if right not in prefixes or (colon and not prefix):
             raise SecurityError(
-                f"invalid right {word!r}; expected read, read:PREFIX, write or "
+                f"invalid access right {word!r}; expected read, read:PREFIX, write or "
                 "write:PREFIX"
             )
         try:

@@ -78,7 +78,7 @@ class ClusterIdentity:
                 f"{self._server_id} belongs to cluster {self.cluster_id}, not to "
                 f"{cluster_id}"
                 if self.cluster_id
-                else f"{self._server_id} does not belong to a cluster and is not "
-                f"expecting to join {cluster_id}"
+                else f"{self._server_id} does not belong to a cluster, and is not "
+                f"trying to join cluster {cluster_id}"
             )
         self.belong_to(cluster_id)

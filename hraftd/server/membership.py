@@ -116,7 +116,8 @@ class MembershipChanges:
                 raise Stopped("this server is not running")
             if core.configuration.get(server.id) != known:
                 raise ChangeInProgress(
-                    f"{server.id} was changed by another request; try again"
+                    f"the membership of {server.id} was changed by another request; "
+                    "try again"
                 )
             core.add_server(server)
             self._wake()
@@ -193,7 +194,7 @@ class MembershipChanges:
             configuration.get(server_id)
             for configuration in core.log.configurations_since(core.commit_index)
         ):
-            raise NoSuchServer(f"no member of this cluster is called {server_id}")
+            raise NoSuchServer(f"the cluster has no member named {server_id}")
         return await self._until_committed(server_id, None)
 
     def _until_committed(self, server_id: str, wanted: Server | None) -> Deferred[int]:

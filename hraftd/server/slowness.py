@@ -187,7 +187,7 @@ class SlowParts:
             yield self._slow_disk(core.server_id, seconds)
 
     def _slow_disk(self, server_id: str, seconds: float) -> SlowPart:
-        message = f"disk syncs on {server_id} take at least {seconds:.2f} s"
+        message = f"disk syncs on {server_id} are taking {seconds:.2f} s or more"
         return SlowPart(Problem.SLOW_DISK, server_id, seconds, message + self._effect())
 
     def _hung_disk(self, server_id: str, seconds: float) -> SlowPart:
@@ -262,8 +262,7 @@ class SlowParts:
             Problem.SLOW_LINK,
             server_id,
             lag,
-            f"{server_id} is {lag:.0f} s behind, and is catching up over its link from "
-            f"{me}{rate}",
+            f"{server_id} is {lag:.0f} s behind {me}, and is catching up{rate}",
         )
 
     def _long_link(self, server_id: str) -> Iterator[SlowPart]:

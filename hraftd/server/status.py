@@ -150,7 +150,7 @@ def _role_and_description(core: ConsensusModule) -> tuple[str, str]:
         case PreCandidate():
             return (
                 "pre-candidate",
-                f"hears no leader in term {term} and asks who would vote for it",
+                f"has not heard from a leader in term {term} and starts a pre-vote",
             )
         case Follower(leader_id):
             me = core.configuration.get(core.server_id)
@@ -159,7 +159,7 @@ def _role_and_description(core: ConsensusModule) -> tuple[str, str]:
             else:
                 role = "removed" if core.configuration.servers else "learner"
             if leader_id is None:
-                return role, f"knows no leader in term {term}"
+                return role, f"has no leader in term {term}"
             return role, f"follows {leader_id} in term {term}"
         case other:
             assert_never(other)
@@ -261,7 +261,7 @@ class StatusLog:
         elif behind:
             line = "until {who} has caught up, the cluster tolerates {failures}"
         else:
-            line = "with the voters {who}, the cluster tolerates {failures}"
+            line = "with voters {who}, the cluster tolerates {failures}"
         self._log.emit(
             LogLevel.warn if (silent or behind) and not tolerated else LogLevel.info,
             line,

@@ -56,7 +56,7 @@ class Transfers:
                 "cannot transfer leadership: no other voter is responding"
             )
         if core.configuration.get(server_id) is None:
-            raise NoSuchServer(f"no member of this cluster is called {server_id}")
+            raise NoSuchServer(f"the cluster has no member named {server_id}")
         if server_id in leader.progress and not leader.has_contact(server_id):
             raise TransferFailed(
                 f"cannot transfer leadership to {server_id}: it is not responding"
@@ -88,14 +88,15 @@ class Transfers:
             # That server may still be elected.
             transfer.answer.errback(
                 LeadershipLost(
-                    f"{transfer.to} was asked to take over, but no new leader is "
+                    f"leadership was offered to {transfer.to}, but no new leader is "
                     "known yet"
                 )
             )
         else:
             transfer.answer.errback(
                 TransferFailed(
-                    f"{transfer.to} did not take over; the leader is {core.leader_id}"
+                    f"{transfer.to} did not take over leadership; the leader is "
+                    f"{core.leader_id}"
                 )
             )
 

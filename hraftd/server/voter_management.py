@@ -144,7 +144,7 @@ class VoterManager:
         self._counts.votes_taken += 1
         self._log.warn(
             "{id} has not responded for {seconds:g} s and loses its vote; it can "
-            "vote again when it is back",
+            "become a voter again when it returns",
             id=dead.id,
             seconds=self._policy.dead_after,
         )
@@ -191,8 +191,8 @@ class VoterManager:
         self._core.remove_server(gone.id)
         self._counts.members_forgotten += 1
         self._log.warn(
-            "{id} has no vote and has not responded for {seconds:g} s, so the leader "
-            "is removing it from the cluster",
+            "non-voting member {id} has not responded for {seconds:g} s, so the "
+            "leader is removing it from the cluster",
             id=gone.id,
             seconds=self._policy.forget_after,
         )

@@ -251,7 +251,10 @@ class Clients:
             response = refusal
             require(
                 refusal.code != 422,
-                lambda: f"the retry of {operation} was taken for another request",
+                lambda: (
+                    f"the retry of {operation} was rejected as a different request "
+                    "with the same idempotency key"
+                ),
             )
         client.running = None
         operation.is_unsure = operation.is_unsure or _is_unknown(response)

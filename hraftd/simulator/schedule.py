@@ -261,7 +261,7 @@ class Schedule:
         for machine in self.cluster.running:
             require(
                 not machine.server.is_fresh() or machine.server.status().term >= term,
-                f"{leader_id} became the leader while {machine.server_id} still has "
+                f"{leader_id} became the leader while {machine.server_id} still had "
                 "its lease",
             )
 
@@ -401,7 +401,7 @@ class Schedule:
         if leader is None:
             return "nobody leads"
         if self.clients.waiting:
-            return f"there is no answer to {self.clients.waiting[0]}"
+            return f"there is no response to {self.clients.waiting[0]}"
         mine = leader.server.status()
         if not mine.last_applied == mine.commit_index == mine.last_log_index:
             return f"the leader {leader.server_id} has not committed everything"

@@ -51,7 +51,7 @@ _SERVER_EVENTS = {
     "started": ("good", 1.5),
     "founded": ("good", 3.0),
     "restored": ("good", 8.0),
-    "goes on": ("good", 1.0),
+    "resumes": ("good", 1.0),
     "stopped": ("bad", 1.5),
 }
 

@@ -386,7 +386,10 @@ def connect(file: Path) -> sqlite3.Connection:
         connection.execute("PRAGMA trusted_schema = OFF")
         mode = connection.execute("PRAGMA journal_mode = WAL").fetchone()
         if mode != ("wal",):
-            raise StorageError(f"{file} is on a file system without WAL support")
+            raise StorageError(
+                f"{file} is on a file system that does not support SQLite's "
+                "write-ahead log"
+            )
         # Takes the lock, and fails if the file cannot be written.
         connection.execute("BEGIN EXCLUSIVE")
         connection.execute("ROLLBACK")

@@ -171,7 +171,7 @@ class Generations:
             )
         if incomplete is None or not incomplete.content.matches(snapshot):
             raise ValueError(
-                "the chunks written do not match the snapshot at index "
+                "the chunks that were written do not add up to the snapshot at index "
                 f"{snapshot.last_index} ({snapshot.size} bytes)"
             )
         return StoredSnapshot(incomplete.generation, snapshot)

@@ -200,7 +200,10 @@ def _describe_frames(
         return _describe_missing(count, synced)
     bad = frame.number
     if bad <= synced:
-        return f"frame {bad} is invalid, although {synced} frames were synced"
+        return (
+            f"WAL frame {bad} is invalid, although the first {synced} frames were "
+            "synced"
+        )
     # Was the bad frame the last of its transaction? If its header says so, that counts
     # only for a frame written since the last reset: either its salts or its checksum
     # must match, as no older frame's do. If its header says no, damage may have changed
@@ -214,8 +217,8 @@ def _describe_frames(
             continue
         if has_ended:
             return (
-                f"frame {bad} is invalid, although frame {frame.number} belongs to a "
-                "later transaction"
+                f"WAL frame {bad} is invalid, but is followed by frame {frame.number} "
+                "from a later transaction"
             )
         has_ended = frame.is_last
     return None
@@ -224,7 +227,7 @@ def _describe_frames(
 def _describe_missing(count: int, synced: int) -> str | None:
     if count >= synced:
         return None
-    return f"only {count} of the {synced} synced frames are present"
+    return f"only {count} of the {synced} synced WAL frames are present"
 
 
 def _forward(checksum: _Checksum, data: bytes, word_pairs: str) -> _Checksum:

@@ -286,7 +286,7 @@ BROKEN_YAML = [
     ("a: üüüü\nb: \x1b\n\n", 2, "U+001B"),
     ("a: 1\nb: !!binary AAAA", 2, "unsupported tag '!!binary'"),
     ("a: !Ref b", 1, "unsupported tag '!Ref'"),
-    ("a: {{ b }}", 1, "put {{ templates }} in quotes"),
+    ("a: {{ b }}", 1, "{{ template }}, put it in quotes"),
     ("a: &a\n  b: *a", 2, "undefined or recursive"),
     ("a:\n  <<: 1", 2, "accepts only mappings"),
     ("a:\n  <<: {b: 1}\n  <<: {b: 2}", 3, "'<<' is already set"),

@@ -282,7 +282,7 @@ def test_different_node_at_a_members_address_is_not_shown_as_that_member() -> No
     sites = shell.network.sites
     sites["localhost:11001"] = sites["localhost:11002"]
     ran = shell.run("status")
-    assert "a different node, node2, is running" in ran.out
+    assert "a different node (node2) is running" in ran.out
     assert "2 of 3 members reachable" in ran.out
 
 
@@ -334,7 +334,7 @@ def test_remove_works_through_any_node_and_refuses_an_unknown_member() -> None:
     )
     again = shell.run("remove node2 --json")
     assert (again.status, again.out) == (FAILED, "")
-    assert "no member of this cluster is called node2" in again.err
+    assert "the cluster has no member named node2" in again.err
 
 
 def test_transfer_moves_leadership_with_or_without_a_named_target() -> None:

@@ -84,7 +84,7 @@ class TestSettings:
         assert settings_of().timing == Timing()
         assert settings_of("--election-timeout", "2s").timing == Timing(80)
         for value, reason in (
-            ("499ms", "lease reads on other nodes require at least 500ms"),
+            ("499ms", "the minimum is 500ms"),
             ("1000", "a number without a unit means seconds"),
             ("soon", "is not a valid duration"),
         ):

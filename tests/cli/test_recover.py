@@ -171,7 +171,7 @@ def test_recover_refuses_a_node_missing_from_the_new_members(
     assert operator.recovers("--yes") == FAILED
     said, error = capsys.readouterr()
     assert said == ""
-    assert "not among the new members" in error
+    assert "not in the new list of members" in error
     assert operator.members is None
 
 

@@ -132,7 +132,7 @@ def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     ("words", "said"),
     [
         (["a b", "read"], "not a valid user name"),
-        (["a", "reed"], "invalid right"),
+        (["a", "reed"], "invalid access right"),
         (["admin"], "admin"),
         (["--remove", "a"], "unknown user a"),
         (["--remove", "admin"], "admin.password"),
@@ -160,7 +160,7 @@ def test_missing_directory_error_says_how_to_create_it(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the node's secure directory, with the password of ``app`` next to it."""
+    """Return the node's security directory, with the password of ``app`` next to it."""
     made = tmp_path_factory.mktemp("cluster") / "secure"
     run("secure", str(made))
     user = run("user", str(made), "app", "write:app/").out.strip()

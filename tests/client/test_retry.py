@@ -288,7 +288,7 @@ def test_transport_does_not_retry_requests_by_itself() -> None:
         (
             LOST,
             OutcomeUnknown,
-            "this may be a node.s Raft port, or an HTTPS server",
+            "may be a node.s Raft port, or may require HTTPS",
         ),
     ],
 )

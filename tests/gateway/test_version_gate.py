@@ -116,7 +116,8 @@ class GateTests(Cluster):
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
         assert (refusal.code, refusal.message) == (
             503,
-            "this request requires wire version 4 on every member; upgrade or start c",
+            "this request requires every member to support wire protocol version "
+            "4; upgrade or start c",
         )
         self.seen["a"]["c"] = 4
         self.successResultOf(self.begin_restore())

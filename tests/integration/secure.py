@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-#: Runs a node that polls its secure directory and repeats its warnings five times a
+#: Runs a node that polls its security directory and repeats its warnings five times a
 #: second, instead of every few seconds and once a day.
 ATTENTIVE = (
     sys.executable,

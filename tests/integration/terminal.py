@@ -212,7 +212,9 @@ class Terminal:
 
     def was_disturbed(self) -> bool:
         """Whether a leader was so slow that the others have elected another one."""
-        return any("hears no leader" in program.log for program in self._programs)
+        return any(
+            "has not heard from a leader" in program.log for program in self._programs
+        )
 
     def end(self) -> None:
         """End all that still runs, and show what it has logged."""

@@ -41,7 +41,7 @@ def test_user_commands_change_rights_on_a_running_node(
 
     with (
         Client(node.http, ca=ca, user="till:wrong") as client,
-        pytest.raises(Refused, match="wrong name or password"),
+        pytest.raises(Refused, match="wrong user name or password"),
     ):
         client.status()
     first = run("user", directory, "till", "write").strip()
@@ -141,7 +141,7 @@ def test_member_with_a_new_address_needs_the_join_option_to_update_it(
     moved.stop()
     moved.join = [nodes[1].http]
     moved.start()
-    assert "--join has no effect while there is a leader" in moved.log
+    assert "--join is ignored as long as" in moved.log
     until(moved.is_voter, "it is back where it was")
     moved.stop()
     moved.join, moved.raft_port = (), free_port()

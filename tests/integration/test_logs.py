@@ -84,12 +84,12 @@ def test_blocked_log_output_drops_lines_and_reports_the_count(
     read = reader(descriptor)
 
     def is_told() -> re.Match[str] | None:
-        return re.search(r"warn: the log .* dropped here: (\d+)\n", read())
+        return re.search(r"warn: the log .* lines dropped: (\d+)\n", read())
 
     assert int(until(is_told, "it is told")[1]) >= 100
     node.send(signal.SIGUSR2)
     until(lambda: "Server Shut Down." in read(), "the last line arrives")
-    assert read().count("dropped here") == 1
+    assert read().count("lines dropped") == 1
     assert node.ended() == TERMINATED
 
 

@@ -368,7 +368,7 @@ def test_security_warnings_appear_in_the_status_and_the_log(
 def test_passwords_and_private_keys_never_leak(
     processes: Processes, secure_directory: Path
 ) -> None:
-    """They stay in the secure directory, whatever happens to a node."""
+    """They stay in the security directory, whatever happens to a node."""
     password = add_user(secure_directory, "app", ["write:app/", "read:config/"])
     assert password is not None
     options = ("--secure", str(secure_directory), "--log-level", "debug")

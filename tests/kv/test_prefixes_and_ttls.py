@@ -63,7 +63,7 @@ def test_prefix_and_ttl_commands_encode_stably_and_require_version_4(
 
 def test_old_transaction_format_rejects_newer_operations() -> None:
     """It would pass the version gate, and stop the older members."""
-    with pytest.raises(CodecError, match="do not match"):
+    with pytest.raises(CodecError, match="not valid for command type"):
         decode_command(b"T" + encode_command(only(Expire("a", 1)))[1:])
 
 

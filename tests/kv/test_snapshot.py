@@ -171,8 +171,14 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
         ([b"\x04" + bytes(35) + b"\x63"], "needs wire version 99.*upgrade hraftd"),
         ([b"\x02" + bytes(100)], "format 2, .* formats 3 to 5; run hraftd 0.1.0"),
         ([b"\x03" + bytes(31)], "header is truncated"),
-        ([header(0, clock=2**63) + part()], "clock is out of range"),
-        ([header(0, 0, 1) + deadlines(deadline(b"a", 1))], "the missing key 'a'"),
+        (
+            [header(0, clock=2**63) + part()],
+            "timestamp in the snapshot header is out of range",
+        ),
+        (
+            [header(0, 0, 1) + deadlines(deadline(b"a", 1))],
+            "key 'a', but does not contain",
+        ),
         (
             [header(1, 0, 1) + part(record(b"a", b"")), part(b"", kind=b"D")],
             "is truncated",
@@ -227,10 +233,16 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
             "record for .* truncated",
         ),
         ([header(0, 1) + tokens(token_record(b"t", 1, b"x"))], "unknown value type"),
-        ([header(0, 1) + tokens(token_record(b"", 1))], "invalid token"),
-        ([header(0, 1) + tokens(token_record(b"a b", 1))], "invalid token"),
-        ([header(0, 1) + tokens(token_record(b"\xff", 1))], "invalid token"),
-        ([header(0, 1) + tokens(token_record(b"t" * 129, 1))], "invalid token"),
+        ([header(0, 1) + tokens(token_record(b"", 1))], "invalid idempotency token"),
+        ([header(0, 1) + tokens(token_record(b"a b", 1))], "invalid idempotency token"),
+        (
+            [header(0, 1) + tokens(token_record(b"\xff", 1))],
+            "invalid idempotency token",
+        ),
+        (
+            [header(0, 1) + tokens(token_record(b"t" * 129, 1))],
+            "invalid idempotency token",
+        ),
         (
             [header(0, 2) + tokens(token_record(b"t", 1), token_record(b"t", 2))],
             "'t' appears twice",

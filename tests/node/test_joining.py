@@ -384,7 +384,7 @@ class NotJoinedTests(Joining):
         assert member.server.newcomers == []
         assert self.joined == []
         [warning] = self.warnings
-        assert "use another --id" in warning
+        assert "use a different --id" in warning
         assert f"curl -XDELETE 'http://{ME.http}/nodes/node2?forward'" in warning
         # The node keeps retrying, so it joins once the operator has removed it.
         member.server.configuration = BEFORE
@@ -587,7 +587,7 @@ class MovingTests(Joining):
         self.network.sites["127.0.0.1:21002"] = site
         self.joiner("127.0.0.1:21002", me=MOVED)
         [warning] = self.warnings
-        assert "leads to the node itself" in warning
+        assert "points to the joining node itself" in warning
 
     def test_leader_changes_its_own_addresses(self) -> None:
         """No other node could make the change."""
@@ -831,7 +831,8 @@ class OtherMachineTests(Joining):
         ):
             self.events.clear()
             assert self.joins(me, self.AWAY).endswith(
-                f"the member is on another machine; set {option} on this node to an "
+                f"the cluster member is on another machine; set {option} on this "
+                "node to an "
                 f"address that other nodes can reach, instead of {address}"
             )
 

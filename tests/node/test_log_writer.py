@@ -67,7 +67,7 @@ def test_blocked_output_does_not_block_callers_while_the_reactor_runs() -> None:
     writer.finish()
     first, missing, *rest = output.written
     assert first == "first"
-    assert missing == "the log could not be written; lines dropped here: 250"
+    assert missing == "the log could not be written; number of lines dropped: 250"
     assert rest == [str(number) for number in range(250, log_writer.MAX_LINES + 250)]
 
 
@@ -96,7 +96,7 @@ def test_lines_are_buffered_while_the_output_fails() -> None:
     output.is_full = False
     writer.add(line("room again"))
     assert output.written == [
-        "the log could not be written; lines dropped here: 2",
+        "the log could not be written; number of lines dropped: 2",
         *("2", "3", "room again"),
     ]
 

@@ -362,7 +362,7 @@ class TestOnDisk:
         self.run(evolve(settings, join=("elsewhere:1",)))
         assert any("node0 resumed as a member" in event for event in events)
         assert not any("is joining" in event for event in events)
-        assert any("--join has no effect" in event for event in events)
+        assert any("--join is ignored" in event for event in events)
         assert not any("on record" in event for event in events)
 
     def test_restart_at_a_new_address_warns_that_peers_use_the_old_one(
@@ -394,7 +394,7 @@ class TestOnDisk:
         del events[:]
         self.run(moved)
         assert not any("on record" in event for event in events)
-        assert any("--join has no effect" in event for event in events)
+        assert any("--join is ignored" in event for event in events)
 
     def test_nonvoter_option_warns_and_does_not_demote_an_existing_voter(
         self, settings: Settings, events: list[str]

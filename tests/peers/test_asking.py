@@ -183,7 +183,7 @@ class WaitingTests(AskingTestCase):
         self.assertNoResult(late)
         self.network.advance(0.2)
         failure = self.failureResultOf(late, TimeoutError)
-        assert "did not answer within 5.0 s" in str(failure.value)
+        assert "did not respond within 5.0 s" in str(failure.value)
         self.leader.serving[0].errback(errors.LeadershipLost("it stepped down"))
         self.answer(1, Applied(2, None))
         assert self.successResultOf(other) == Applied(2, None)

@@ -69,7 +69,9 @@ class EncryptionTests(PeersTestCase):
         return lines
 
     def test_all_bytes_are_encrypted_when_both_sides_use_tls(self) -> None:
-        assert self.dial(Security(), Security()) == ["linked to n2 at 127.0.0.1:12002"]
+        assert self.dial(Security(), Security()) == [
+            "connected to n2 at 127.0.0.1:12002"
+        ]
         assert self.is_linked
         assert self.encrypted == [True]
         assert len(self.network.wires) == 1
@@ -96,16 +98,18 @@ class EncryptionTests(PeersTestCase):
         lines = self.dial(Security(), None)
         assert not self.is_linked
         assert (
-            "no link to n2: the server at 127.0.0.1:12002 did not respond with TLS; if "
+            "no connection to n2: the server at 127.0.0.1:12002 did not respond "
+            "with TLS; if "
             "it is running without --secure, restart it with that option" in lines
         )
         assert any(
-            "speaks TLS; start this node with --secure too" in line for line in lines
+            "uses TLS; start this node with --secure too" in line for line in lines
         )
         lines = self.dial(None, Security())
         assert not self.is_linked
         assert (
-            "no link to n2: the server at 127.0.0.1:12002 says: this port speaks TLS; "
+            "no connection to n2: the server at 127.0.0.1:12002 rejected the "
+            "connection: this port speaks TLS; "
             "start your node with --secure" in lines
         )
         assert any(
@@ -142,7 +146,10 @@ class EncryptionTests(PeersTestCase):
             (stranger.issue(), "certificate verify failed: "),
             (own.issue(days=-1), "certificate has expired"),
             (own.issue(uses=SERVER), "unsuitable certificate purpose"),
-            (own.issue(["localhost"]), "node.hraftd, so it is not a peer"),
+            (
+                own.issue(["localhost"]),
+                "node.hraftd, so the client is not a cluster node",
+            ),
             # With the right certificate it could be linked without TLS.
             (stranger.issue(), "certificate verify failed: "),
         ):
@@ -171,5 +178,5 @@ class EncryptionTests(PeersTestCase):
         links.configure(CLUSTER, servers(n3=12003))
         self.network.advance(HANDSHAKE_SECONDS + 0.1)
         (line,) = self.logged(LogLevel.warn)
-        assert "no server answers at 127.0.0.1:12003 (timed out)" in line
+        assert "no server is responding at 127.0.0.1:12003 (timed out)" in line
         self.end(links)

@@ -46,7 +46,7 @@ class LinksTestCase(PeersTestCase):
 
     def linked(self, **options: Any) -> PeerLinks:
         links = self.links(*servers(n1=12001, n2=12002), **options)
-        assert self.logged() == ["linked to n2 at 127.0.0.1:12002"]
+        assert self.logged() == ["connected to n2 at 127.0.0.1:12002"]
         return links
 
     def ask(self, links: PeerLinks, request: Any, to: str = "n2") -> Deferred[Any]:
@@ -127,7 +127,7 @@ class VersionTests(LinksTestCase):
             "n2 is too old for this cluster, which requires wire version 4; it "
             "supports only up to version 3, so upgrade it to hraftd 0.4.0 or later"
         )
-        assert {reason, f"no link to n2: {reason}"} <= set(self.logged())
+        assert {reason, f"no connection to n2: {reason}"} <= set(self.logged())
 
 
 class CallTests(LinksTestCase):
@@ -161,7 +161,7 @@ class CallTests(LinksTestCase):
         for to in ("n2", "n1"):
             failure = self.failureResultOf(links.call(Call(to, vote())), NotConnected)
             assert failure.check(ConnectionError)
-            assert str(failure.value) == f"no link to {to} is open"
+            assert str(failure.value) == f"not connected to {to}"
             links.configure(CLUSTER, servers(n1=12001, n2=12002))
 
     def test_call_does_not_wait_for_the_link_or_its_handshake(self) -> None:
@@ -216,11 +216,12 @@ class TimeLimitTests(LinksTestCase):
         self.network.advance(0.2)
         for answer in [*answers, late]:
             failure = self.failureResultOf(answer, NotConnected)
-            assert "did not answer within 2.0 s" in str(failure.value)
+            assert "did not respond within 2.0 s" in str(failure.value)
         assert wire.client.aborted
         assert self.logged() == [
-            "no link to n2: the server at 127.0.0.1:12002 did not answer within 2.0 s",
-            "linked to n2 at 127.0.0.1:12002",
+            "no connection to n2: the server at 127.0.0.1:12002 did not respond "
+            "within 2.0 s",
+            "connected to n2 at 127.0.0.1:12002",
         ]
 
     def test_entry_and_snapshot_rpcs_get_longer_timeouts(self) -> None:
@@ -298,8 +299,8 @@ class ReconnectTests(LinksTestCase):
         self.raft_server.hold = False
         self.successResultOf(self.ask(links, vote()))
         warned, informed = self.logged()
-        assert warned.startswith("no link to n2: the connection to the server at")
-        assert informed == "linked to n2 at 127.0.0.1:12002"
+        assert warned.startswith("no connection to n2: the connection to the server at")
+        assert informed == "connected to n2 at 127.0.0.1:12002"
 
     def test_reconnect_backoff_grows_with_jitter(self) -> None:
         """The delay grows from 0.05 s to 1 s, and is shortened by up to half."""
@@ -317,7 +318,8 @@ class ReconnectTests(LinksTestCase):
             assert longest / 2 <= pause <= longest + 0.0051
         assert len(set(pauses[6:])) > 5, "no two servers should call in step"
         assert self.logged() == [
-            "no link to n2: no server answers at 127.0.0.1:12002 (Connection refused)"
+            "no connection to n2: no server is responding at 127.0.0.1:12002 "
+            "(Connection refused)"
         ]
 
     def test_link_to_a_restarted_server_reconnects_and_resets_its_backoff(self) -> None:
@@ -355,7 +357,8 @@ class ReconnectTests(LinksTestCase):
         assert len(self.network.dialled) > 8
         assert self.logged() == [
             "refused n1 at 127.0.0.1: n2 is in cluster-2",
-            "no link to n2: the server at 127.0.0.1:12002 says: n2 is in cluster-2",
+            "no connection to n2: the server at 127.0.0.1:12002 rejected the "
+            "connection: n2 is in cluster-2",
         ]
         assert self.network.open_wires == []
         self.failureResultOf(self.ask(links, vote()), NotConnected)
@@ -435,7 +438,7 @@ class ConfigureTests(LinksTestCase):
         answer = self.ask(links, vote())
         links.configure(CLUSTER, servers(n1=12001, n3=12003))
         failure = self.failureResultOf(answer, NotConnected)
-        assert str(failure.value) == "the link to n2 is closed"
+        assert str(failure.value) == "the connection to n2 is closed"
         self.failureResultOf(self.ask(links, vote()), NotConnected)
         self.successResultOf(self.ask(links, vote(), to="n3"))
         self.network.advance(3)
@@ -494,7 +497,7 @@ class ConfigureTests(LinksTestCase):
         self.ask(links, vote()).addErrback(again)
         links.configure(CLUSTER, servers(n1=12001))
         self.network.settle()
-        assert seen == ["no link to n2 is open"]
+        assert seen == ["not connected to n2"]
         self.successResultOf(self.ask(links, vote(), to="n3"))
 
 
@@ -598,11 +601,16 @@ class ProbeTests(LinksTestCase):
             (
                 "n4",
                 "127.0.0.1:12003",
-                "at 127.0.0.1:12003 says: this server is n3, not n4",
+                "at 127.0.0.1:12003 rejected the connection: the peer expected to "
+                "reach n4",
             ),
-            ("n5", "127.0.0.1:12005", "at 127.0.0.1:12005 says: n5 is in cluster-2"),
+            (
+                "n5",
+                "127.0.0.1:12005",
+                "at 127.0.0.1:12005 rejected the connection: n5 is in cluster-2",
+            ),
             ("n1", "127.0.0.1:12001", "cannot accept a peer that has the same id"),
-            ("n3", "127.0.0.1:1", "answers at 127.0.0.1:1 (Connection refused)"),
+            ("n3", "127.0.0.1:1", "responding at 127.0.0.1:1 (Connection refused)"),
             ("n3", "[::1:2", "invalid address '[::1:2'"),
         ):
             assert sentence in self.sentence(self.probe(server_id, raft))
@@ -640,7 +648,7 @@ class ProbeTests(LinksTestCase):
             self.network.advance(1.5)
             self.assertNoResult(probe)
             self.network.advance(1.6)
-            assert "answer" in self.sentence(probe)
+            assert "respond" in self.sentence(probe)
             assert self.logged(LogLevel.warn) == []
             assert len(self.network.open_wires) == 1
         self.successResultOf(self.ask(self.peer_links, vote()))
@@ -673,7 +681,7 @@ class NameTests(LinksTestCase):
     def test_unresolvable_host_name_is_logged_and_retried(self) -> None:
         self.resolve()
         assert self.logged() == [
-            "no link to n2: no server answers at node2.example:12002 "
+            "no connection to n2: no server is responding at node2.example:12002 "
             "(the host name cannot "
             "be resolved)"
         ]

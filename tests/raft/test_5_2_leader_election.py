@@ -226,10 +226,10 @@ def test_second_leader_in_a_term_is_a_protocol_violation() -> None:
 
 def test_server_with_a_log_or_a_term_cannot_bootstrap() -> None:
     """Such a server has already been in a cluster."""
-    with pytest.raises(ValueError, match="already has a log or a term"):
+    with pytest.raises(ValueError, match="already has log entries or a nonzero term"):
         server().bootstrap(member("a"))
     fresh = ConsensusModule("a", HardState(3), Log(), server()._rng)
-    with pytest.raises(ValueError, match="already has a log or a term"):
+    with pytest.raises(ValueError, match="already has log entries or a nonzero term"):
         fresh.bootstrap(member("a"))
 
 
@@ -290,7 +290,7 @@ def test_server_reports_the_actual_reason_for_refusing_a_vote() -> None:
     for reason, request in {
         "my term is later": RequestVote(2, "c", 9, 2),
         "my log is newer": RequestVote(4, "c", 9, 2),
-        "I have voted already": RequestVote(3, "c", 2, 3),
+        "I have already voted": RequestVote(3, "c", 2, 3),
         None: RequestVote(3, "b", 2, 3),
     }.items():
         assert core.why_no_vote(request) == reason

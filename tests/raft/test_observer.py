@@ -57,14 +57,14 @@ def test_leader_must_have_a_majority_of_votes_on_disk(
     if is_elected:
         observer.elected(cores[0])
     else:
-        with violated("a leads term 2 without the votes of"):
+        with violated("a became the leader of term 2 without a majority"):
             observer.elected(cores[0])
 
 
 def test_server_may_restart_empty_only_if_its_disk_was_wiped() -> None:
     observer, *_ = watched((1, 1), (1,), (1,))
     empty = server("a", (), voters="")
-    with violated("a started with a state that differs"):
+    with violated("the state that a started with differs"):
         observer.observe(empty)
     observer.forget("a")
     observer.observe(empty)
@@ -89,7 +89,7 @@ def test_stale_match_index_for_a_wiped_server_is_allowed_only_if_deposed(
     if is_deposed:
         observer.observe(a)
     else:
-        with violated("a has an invalid match index of 2 for b; it was 0 before"):
+        with violated("a has an invalid match index for b: it changed from 0 to 2"):
             observer.observe(a)
 
 
@@ -103,10 +103,12 @@ def test_leader_append_only_violation_is_detected() -> None:
     a.log.truncate(3)
     a.stable_index = 2
     a.log.append([Entry(3, 4, b"changed"), Entry(4, 4, b"new")])
-    with violated("Log Matching|Leader Append-Only: a leads term 4 and has changed"):
+    with violated("Log Matching|Leader Append-Only: a changed its log"):
         observer.observe(a)
     a.log.truncate(3)
-    with violated("Leader Append-Only: a leads term 4 and has changed its log after"):
+    with violated(
+        "Leader Append-Only: a changed its log after entry .* leader of term 4"
+    ):
         observer.observe(a)
 
 
@@ -153,16 +155,14 @@ def test_commit_index_must_not_decrease() -> None:
     a.commit_index = 2
     observer.observe(a)
     a.commit_index = 1
-    with violated("the commit index of a went from 2 to 1"):
+    with violated("the commit index of a changed from 2 to 1"):
         observer.observe(a)
 
 
 def test_commit_index_must_lie_within_the_log() -> None:
     observer, a, *_ = watched((1,), (1,), (1,))
     a.commit_index = 2
-    with violated(
-        "the commit index of a went from 0 to 2, .* at 0 and a log that ends at 1"
-    ):
+    with violated("the commit index of a changed from 0 to 2, .*index 0.*index 1"):
         observer.observe(a)
 
 
@@ -179,7 +179,7 @@ def test_committed_entry_must_be_on_disk_on_a_majority_of_servers() -> None:
     observer, a, *_ = watched((1, 4), (1,), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2
-    with violated(r"a has committed entry 2 of term 4, .* on the disks of \['a'\]"):
+    with violated(r"a committed entry 2 of term 4 before .* on the disks of \['a'\]"):
         observer.observe(a)
 
 
@@ -249,7 +249,9 @@ def test_active_configuration_must_come_from_the_log() -> None:
     observer.observe(a)
     for index in (2, 3):
         a.log.configuration_index, a.log.configuration = index, newer
-        with violated(f"a uses a configuration from entry {index} that is not in"):
+        with violated(
+            f"a uses the configuration from entry {index}, but its log has no"
+        ):
             observer.observe(a)
 
 
@@ -314,7 +316,7 @@ def test_restarted_server_state_must_match_its_disk() -> None:
         server(log=(1, 1, 1), term=4),
     ):
         observer, *_ = watched((1, 1), (1,), (1,))
-        with violated("a started with a state that differs"):
+        with violated("the state that a started with differs"):
             observer.observe(again)
     observer, *_ = watched((1, 1), (1,), (1,))
     observer.observe(server(log=(1, 1), term=4))
@@ -334,7 +336,7 @@ def test_entries_must_be_applied_in_order_and_only_once_committed(wrong: Entry) 
     a._take_role(Leader(a))
     a.commit_index = 2
     observer.observe(a)
-    with violated("State Machine Safety: a applies entry"):
+    with violated("State Machine Safety: a applied entry"):
         observer.handed_out(a, evolve(NOTHING, committed=(wrong,)))
     observer.handed_out(a, evolve(NOTHING, committed=a.log.between(1, 2)))
 
@@ -347,7 +349,7 @@ def test_applied_entries_must_be_on_disk() -> None:
     c.log.append(a.log.between(2, 2))
     c.commit_index = 2
     observer.observe(c)
-    with violated("State Machine Safety: c applies entry 2 of term 4"):
+    with violated("State Machine Safety: c applied entry 2 of term 4"):
         observer.handed_out(c, evolve(NOTHING, committed=a.log.between(1, 2)))
 
 
@@ -387,7 +389,7 @@ def test_requests_must_not_use_a_term_that_is_not_on_disk(
     for saved in (None, HardState(5, None), HardState(5, "b")):
         observer, *_ = watched((1,), (1,), (1,))
         observer.saved("a", evolve(NOTHING, hard_state=saved))
-        with violated("a sent a request in term 5, but its disk holds term"):
+        with violated("a sent a request in term 5 before saving .* its disk has term"):
             observer.called("a", request_)
     observer, *_ = watched((1,), (1,), (1,))
     observer.called("a", RequestVote(5, "a", 1, 1, pre_vote=True))
@@ -437,7 +439,7 @@ def test_entries_must_be_on_disk_before_they_are_acknowledged() -> None:
 
 def test_gap_in_the_log_on_disk_is_detected() -> None:
     observer, *_ = watched((1, 1), (1,), (1,))
-    with violated("a left a gap on its disk after entry 2"):
+    with violated("the disk of a has a gap after entry 2"):
         observer.saved("a", evolve(NOTHING, entries=(Entry(4, 1, b""),)))
 
 

@@ -66,7 +66,7 @@ def test_only_applied_entries_may_be_compacted() -> None:
     observer, _, b = history()
     b.commit_index = 4
     observer.observe(b)
-    with violated("b has a snapshot at 4, but has applied only up to 0"):
+    with violated("b has a snapshot at index 4, but .* only up to index 0"):
         observer.compacted("b", *snapshot_at(b, 4), 1)
 
 
@@ -79,7 +79,8 @@ def test_snapshot_must_end_at_a_committed_entry(
     b.log.install(snapshot_of([b""], last_index, last_term, b.configuration))
     b.commit_to(last_index)
     with violated(
-        f"b has a snapshot at entry {last_index} of term {last_term}, which is not"
+        f"the snapshot of b ends with entry {last_index} of term {last_term}, which "
+        "is not"
     ):
         observer.observe(b)
 
@@ -90,11 +91,11 @@ def test_canonical_raft_250_a_snapshot_has_a_committed_configuration() -> None:
     older = a.configuration
     newer = older.with_server(member("d"))
     snapshot, pieces = snapshot_at(a, 4, newer)
-    with violated("the snapshot of a at index 4 does not have the configuration"):
+    with violated("the snapshot of a at index 4 does not contain the configuration"):
         observer.compacted("a", snapshot, pieces, 5)
     b.log.install(snapshot)
     b.commit_to(4)
-    with violated("the snapshot of b at index 4 does not have the configuration"):
+    with violated("the snapshot of b at index 4 does not contain the configuration"):
         observer.observe(b)
 
 
@@ -106,7 +107,7 @@ def test_configuration_after_compaction_must_come_from_the_snapshot() -> None:
     a.log.compact(snapshot, 5)
     observer.observe(a)
     a.log.configuration = a.configuration.without("c")
-    with violated("a uses a configuration that differs from its snapshot"):
+    with violated("the configuration that a uses differs from .* snapshot"):
         observer.observe(a)
 
 
@@ -138,7 +139,8 @@ def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
     observer, a, _ = history()
     snapshot, (first, second) = snapshot_at(a, 4)
     with violated(
-        f"b wrote a snapshot chunk at offset {second.offset} after receiving 0 bytes"
+        f"b wrote a snapshot chunk at offset {second.offset}, but the next expected "
+        "offset is 0"
     ):
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
     observer, a, _ = history()
@@ -158,7 +160,8 @@ def test_partly_received_snapshot_must_not_be_resumed_after_a_restart() -> None:
     observer.saved("b", evolve(NOTHING, pieces=(first,)))
     observer.observe(server("b", (1, 4, 4, 4, 4), term=4))
     with violated(
-        f"b wrote a snapshot chunk at offset {second.offset} after receiving 0 bytes"
+        f"b wrote a snapshot chunk at offset {second.offset}, but the next expected "
+        "offset is 0"
     ):
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
 
@@ -186,7 +189,9 @@ def test_camunda_3573_older_snapshot_must_not_replace_a_newer_one() -> None:
 
 def test_compaction_must_keep_entries_after_the_snapshot() -> None:
     observer, a, _ = history()
-    with violated("a has deleted entry 5 of term 4, which is not in its snapshot at 4"):
+    with violated(
+        "a deleted entry 5 of term 4, although its snapshot at index 4 does not"
+    ):
         observer.compacted("a", *snapshot_at(a, 4), 6)
 
 
@@ -201,7 +206,7 @@ def test_install_must_keep_committed_entries_after_the_snapshot() -> None:
     observer, a, _ = history(committed=5)
     gap = evolve(NOTHING, pieces=pieces, snapshot=snapshot, entries=(Entry(6, 4, b""),))
     observer.committed.pop(5)
-    with violated("b left a gap on its disk after entry 4"):
+    with violated("the disk of b has a gap after entry 4"):
         observer.saved("b", gap)
 
 
@@ -223,9 +228,7 @@ def test_commit_index_must_not_be_below_the_snapshot_index() -> None:
     """Every entry that a snapshot covers is committed."""
     observer, a, b = history()
     b.log.install(snapshot_at(a, 4)[0])
-    with violated(
-        "the commit index of b went from 0 to 0, .* at 4 and a log that ends at 5"
-    ):
+    with violated("the commit index of b changed from 0 to 0, .*index 4.*index 5"):
         observer.observe(b)
 
 
@@ -254,7 +257,7 @@ def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
     snapshot, pieces = snapshot_at(a, 4)
     observer.saved("a", evolve(NOTHING, hard_state=HardState(4, "a")))
     request = InstallSnapshot(4, "a", snapshot, pieces[0], False)
-    with violated("a sent a nonexistent chunk, at offset 0"):
+    with violated("a sent a chunk that is not part of .*offset 0"):
         observer.called("a", request)
     observer.compacted("a", snapshot, pieces, 5)
     observer.called("a", request)
@@ -263,7 +266,7 @@ def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
         evolve(request, piece=pieces[1]),
         evolve(request, piece=Piece(0, b"x")),
     ):
-        with violated("sent a nonexistent chunk"):
+        with violated("sent a chunk that is not part of"):
             observer.called("a", wrong)
 
 
@@ -271,10 +274,10 @@ def test_restored_snapshot_must_be_on_disk_and_newer_than_the_state() -> None:
     """A state never moves backwards, and its source must survive a crash."""
     observer, a, b = history()
     snapshot, pieces = snapshot_at(a, 3)
-    with violated("b restored a snapshot at index 3, but has applied up to 0"):
+    with violated("b restored .* index 3, but it has applied entries up to 0"):
         observer.restored(b, snapshot)
     observer.compacted("a", snapshot, pieces, 4)
-    with violated("a restored a snapshot at index 3, but has applied up to 4"):
+    with violated("a restored .* index 3, but it has applied entries up to 4"):
         observer.restored(a, snapshot)
 
 
@@ -290,11 +293,11 @@ def test_snapshot_install_must_not_skip_or_reapply_entries(first: int) -> None:
     observer.observe(b)
     saved = evolve(NOTHING, pieces=pieces, snapshot=snapshot, entries=behind)
     observer.saved("b", saved)
-    with violated("State Machine Safety: b applies entry 5 of term 4 after entry 0"):
+    with violated("State Machine Safety: b applied entry 5 of term 4 after entry 0"):
         observer.handed_out(b, evolve(NOTHING, committed=behind))
     observer.restored(b, snapshot)
     wrong = Entry(first, 4, b"%d of 4" % first)
-    with violated(f"State Machine Safety: b applies entry {first} of term 4 after"):
+    with violated(f"State Machine Safety: b applied entry {first} of term 4 after"):
         observer.handed_out(b, evolve(NOTHING, committed=(wrong,)))
 
 
@@ -308,11 +311,11 @@ def test_restarted_server_must_use_the_snapshot_on_its_disk() -> None:
     def start(log: Log) -> ConsensusModule:
         return ConsensusModule("a", HardState(4), log, server()._rng)
 
-    with violated("a started with a state that differs"):
+    with violated("the state that a started with differs"):
         observer.observe(start(Log(a.log.between(1, 5))))
-    with violated("a started with a state that differs"):
+    with violated("the state that a started with differs"):
         observer.observe(start(Log(disk[:-1], snapshot)))
-    with violated("a started with a state that differs"):
+    with violated("the state that a started with differs"):
         observer.observe(start(Log(disk, evolve(snapshot, digest=b""))))
     observer.observe(start(Log(disk, snapshot)))
 
@@ -326,7 +329,7 @@ def test_entries_in_memory_must_stay_within_the_limit() -> None:
     a.commit_index = 4
     observer.observe(a)
     ready = evolve(NOTHING, committed=a.log.between(1, 4))
-    with violated("a has applied everything but still has 4 entries in memory"):
+    with violated("a has applied its whole log, but still keeps 4 entries in memory"):
         observer.handed_out(a, ready)
 
 

@@ -135,12 +135,12 @@ def test_outgoing_rpcs_are_held_back_during_a_save() -> None:
 def test_only_the_save_in_progress_can_be_acknowledged() -> None:
     """Acknowledging anything else is a bug in the driver."""
     core = server()
-    with pytest.raises(ValueError, match="not the one that is currently being saved"):
+    with pytest.raises(ValueError, match="the Ready that is currently being saved"):
         core.advance(core.ready())
     append(core, 3, (1, 1), make(2, 3))
     ready = core.ready()
     core.advance(ready)
-    with pytest.raises(ValueError, match="not the one that is currently being saved"):
+    with pytest.raises(ValueError, match="the Ready that is currently being saved"):
         core.advance(ready)
 
 

@@ -53,6 +53,9 @@ RENAMED = {
     ("", "--read-level"): {"none"},
 }
 
+#: Arguments whose default is an error message for people, which may be reworded.
+MESSAGES = {"sentence"}
+
 
 @cache
 def offered(version: str) -> dict[str, Any]:
@@ -70,7 +73,7 @@ def no_longer_taken(before: list[str], now: list[str]) -> str | None:
         _, may_be_left_out_now, default_now = by_name[name].partition("=")
         if may_be_left_out and not may_be_left_out_now:
             return f"{name} has to be given"
-        if default and default != default_now:
+        if default and default != default_now and name not in MESSAGES:
             return f"{name} is {default_now} by default"
         if not argument.startswith("*") and now.index(by_name[name]) != place:
             return f"{name} has another place"

@@ -51,7 +51,7 @@ def test_simulation_detects_broken_batch_deduplication(monkeypatch):
 @pytest.mark.parametrize(
     ("calls", "reason"),
     [
-        ([(Bank.note_time,)], "uses the time"),
+        ([(Bank.note_time,)], "depends on the time"),
         ([(Bank.note_one_list_twice,), (Bank.extend_last_note,)], "in two places"),
         ([(Bank.move_unchecked, "a", "x", 1)], "changed the object and then raised"),
         ([(Bank.move_unchecked, "a", "b", 60)], "the check returned False"),

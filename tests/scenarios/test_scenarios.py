@@ -26,8 +26,7 @@ def test_transcripts_of_the_papers_figures_exist() -> None:
 def test_wrong_result_in_a_transcript_is_detected() -> None:
     text = "Prose.\n\n> newcomer a\nnonsense\n\nMore prose.\n"
     assert Script().play(text) == (
-        "Prose.\n\n> newcomer a\na starts and knows no leader in term 0\n\n"
-        "More prose.\n"
+        "Prose.\n\n> newcomer a\na starts and has no leader in term 0\n\nMore prose.\n"
     )
 
 

@@ -106,13 +106,13 @@ def test_user_can_have_two_passwords() -> None:
     [
         ("app", "incomplete"),
         ("app x read", "SHA256"),
-        (f"app {'0' * 64} reed", "invalid right 'reed'"),
-        (f"app {'0' * 64} read:", "invalid right"),
+        (f"app {'0' * 64} reed", "invalid access right 'reed'"),
+        (f"app {'0' * 64} read:", "invalid access right"),
         (f"app {'0' * 64} read:%FF", "not valid UTF-8"),
         (f"a:b {'0' * 64} read", "not a valid user name"),
         (f"admin {'0' * 64} read", "admin.password"),
         (f"anyone {'0' * 64} read", "SHA256"),
-        (f"app {'0' * 64} admin", "invalid right"),
+        (f"app {'0' * 64} admin", "invalid access right"),
     ],
 )
 def test_invalid_line_is_reported_without_revealing_its_digest(

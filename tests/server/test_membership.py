@@ -302,7 +302,7 @@ class AskingTests(ChangesTestCase):
         assert self.group.sent_by("c", LeaderRequest) == []
 
     def test_forwarding_fails_unless_another_server_is_the_leader(self) -> None:
-        """The server knows no leader, is the leader itself, or has stopped."""
+        """The server has no leader, is the leader itself, or has stopped."""
         request = ReadIndex(ReadConfirmation.NONE)
         self.failureResultOf(self.a.ask_leader(request, 5.0), LeaderUnreachable)
         assert self.group.sent_by("a", LeaderRequest) == []

@@ -70,7 +70,7 @@ def test_writes_do_not_wait_for_the_leaders_slow_disk(logged) -> None:
     assert keep_writing(group, 7) < TICK
     assert group.leader().status().term == 2
     assert slow_parts(group.leader()) == [("slow_disk", "a")]
-    line = "disk syncs on a take at least 0.30 s; writes are not delayed"
+    line = "disk syncs on a are taking 0.30 s or more; writes are not delayed"
     assert logged().count(line) == 1
 
     slow_down(group, "a", 0)

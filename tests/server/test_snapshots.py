@@ -568,7 +568,7 @@ class OvertakenTests(BehindTestCase):
     def check(self, snapshot: Snapshot) -> None:
         failure = self.failureResultOf(self.taken, SnapshotImpossible)
         assert self.group.failures == []
-        assert "newer snapshot" in str(failure.value)
+        assert "a newer one arrived" in str(failure.value)
         assert self.group.stores["c"].being_read == 0
         self.be_level()
         assert self.group.servers["c"].status().snapshot_index == snapshot.last_index

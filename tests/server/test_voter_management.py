@@ -167,9 +167,9 @@ class LogTests(VoteCase):
         lines = [str(formatEvent(event)) for event in events]
         assert [line for line in lines if "tolerates" in line or "vote" in line] == [
             "with c not responding, the cluster tolerates no failure",
-            "c has not responded for 2 s and loses its vote; it can vote again when it "
-            "is back",
-            "with the voters a, b, d, the cluster tolerates one more failure",
+            "c has not responded for 2 s and loses its vote; it can become a voter "
+            "again when it returns",
+            "with voters a, b, d, the cluster tolerates one more failure",
             "with d not responding, the cluster tolerates no failure",
         ]
 

@@ -90,7 +90,7 @@ FIGURES = (
     ),
     Figure(
         "partition",
-        r"(s\d) is paused.*leads term.*\1 goes on.*\1 steps down",
+        r"(s\d) is paused.*leads term.*\1 resumes.*\1 steps down",
         10,
     ),
     Figure(

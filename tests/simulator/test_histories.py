@@ -91,7 +91,7 @@ def test_read_concurrent_with_a_write_may_see_either_value() -> None:
         (done(ReadLevel.NONE, Read(Versioned("9", 5)), 20, 21), "never written"),
         (done(ReadLevel.NONE, Read(Versioned("3", 4)), 20, 21), "never written"),
         (done(write(4), Applied(6, None), 20, 21), "not in the log"),
-        (done(write(1), Applied(2, None), 20, 21), "ordered before entry"),
+        (done(write(1), Applied(2, None), 20, 21), "took effect before entry"),
         (done(write(3), unavailable("no"), 20, 21), "was refused"),
         (done(write(3), Refusal(421, "no"), 20, 21), "was refused"),
         (done(Delete("k"), Applied(4, False), 1, 21), "wrong result"),
@@ -135,7 +135,7 @@ REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
     [
         (AGAIN.command, "token", Applied(3, DONE), None),
         (cas("1", "9"), None, Applied(5, REFUSED), None),
-        (AGAIN.command, "token", Applied(4, DONE), "token had already been used"),
+        (AGAIN.command, "token", Applied(4, DONE), "skipped it as a duplicate"),
         (AGAIN.command, "token", Applied(3, REFUSED), "returned the wrong result"),
         (cas("1", "9"), None, Applied(5, DONE), "returned the wrong result"),
         (AGAIN.command, "token", unavailable("no"), "refused but is in the log"),

@@ -113,7 +113,7 @@ def test_liveness_check_detects_a_cluster_stuck_on_a_hung_disk(
     """Both remedies for a leader's bad disk are disabled here."""
     monkeypatch.setattr("hraftd.server.raft_server.MAX_UNSYNCED_BYTES", 0)
     monkeypatch.setattr("hraftd.server.failover.Failover.poll", lambda _: False)
-    with pytest.raises(ScheduleFailed, match=r"no write through s. succeeds"):
+    with pytest.raises(ScheduleFailed, match=r"no write sent to s. succeeded"):
         Schedule(1, seconds=1.0, servers=3, only=["hung disk"]).run()
 
 
@@ -180,7 +180,7 @@ def test_schedule_fails_if_a_stopped_server_leaves_a_request_pending(
 ) -> None:
     """Clients eventually time out, so they would not notice."""
     monkeypatch.setattr(RaftServer, "read_barrier", lambda *_: Deferred())
-    _run_until_one_fails("has stopped and never answers", range(TRIES), only=["stop"])
+    _run_until_one_fails("stopped without responding to", range(TRIES), only=["stop"])
 
 
 def test_schedule_fails_if_an_uncommitted_membership_change_is_confirmed(
@@ -192,7 +192,9 @@ def test_schedule_fails_if_an_uncommitted_membership_change_is_confirmed(
 
     monkeypatch.setattr(MembershipChanges, "_until_committed", confirm_at_once)
     only = ["add", "remove"]
-    _run_until_one_fails("answered before it was committed", range(TRIES), only=only)
+    _run_until_one_fails(
+        "acknowledged before it was committed", range(TRIES), only=only
+    )
 
 
 def test_schedule_fails_if_the_extra_check_raises() -> None:

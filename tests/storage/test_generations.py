@@ -56,7 +56,7 @@ def test_out_of_order_pieces_are_refused_and_change_nothing(
 def give_up(generations: Generations) -> None:
     """Take a snapshot whose pieces turn out not to match it."""
     generations.take(LATEST[0])
-    with pytest.raises(ValueError, match="do not match the snapshot"):
+    with pytest.raises(ValueError, match="do not add up to the snapshot"):
         generations.compact(snapshot_of(OWN, 5), 1)
 
 

@@ -242,8 +242,13 @@ class TestReceiving:
         for entries, pieces, finished, what in (
             ((), LEADERS[2:], None, "chunk at"),
             (commands(4, 1), (LEADERS[1], LEADERS[1]), None, "chunk at"),
-            ((), LEADERS[1:2], snapshot, "do not match the snapshot"),
-            (commands(6, 1), (LEADERS[1], wrong), snapshot, "do not match the snap"),
+            ((), LEADERS[1:2], snapshot, "do not add up to the snapshot"),
+            (
+                commands(6, 1),
+                (LEADERS[1], wrong),
+                snapshot,
+                "do not add up to the snap",
+            ),
             (commands(5, 1), last, snapshot, "cannot write entry 5:"),
             (commands(7, 1), last, snapshot, "cannot write entry 7:"),
         ):

@@ -176,7 +176,9 @@ class RouteTests(SynchronousTestCase):
         answer = self.successResultOf(browser.start("POST", "/key", body))
         assert answer.code == 503
         assert answer.headers["Retry-After"] == "1"
-        assert answer.json == {"error": "too many requests wait already; try again"}
+        assert answer.json == {
+            "error": "too many requests are already waiting; try again"
+        }
 
     def test_long_body_is_discarded_when_the_client_disconnects(self) -> None:
         clock = Clock()

@@ -150,8 +150,8 @@ def test_denial_message_gives_advice_or_identifies_the_user_and_key(
     """The message is the same whether or not the key exists."""
     for user, sentence in (
         (None, "authentication required; use -u NAME:PASSWORD"),
-        ("app:wrong", "wrong name or password"),
-        ("reader:app_password", "wrong name or password"),
+        ("app:wrong", "wrong user name or password"),
+        ("reader:app_password", "wrong user name or password"),
     ):
         answer = nodes.ask("GET /key/app/x", user)
         assert (answer.code, answer.json) == (401, {"error": sentence})

@@ -584,7 +584,7 @@ class CutOffTests(SynchronousTestCase):
         body = b'{"create_request": {"key": "YQ=="}}'
         answer = cluster.ask("c", "POST", "/v3/watch", body)
         assert answer.code == 503
-        assert b"has been leaderless" in answer.body
+        assert b"has had no leader" in answer.body
 
 
 class ClusterTests(SynchronousTestCase):

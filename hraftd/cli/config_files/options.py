@@ -32,7 +32,7 @@ def add_import_options(parser: ArgumentParser) -> None:
         "file",
         metavar="FILE",
         help="a JSON, TOML, YAML or .env file, or the output of consul kv export or "
-        "etcdctl get -w json; - reads the standard input",
+        "etcdctl get -w json; - reads standard input",
     )
     parser.add_argument(
         "--prefix",

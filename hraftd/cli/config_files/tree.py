@@ -19,7 +19,10 @@ MAX_NODES = 400_000
 MAX_SIZE = 32 << 20
 
 TOO_DEEP = f"the data is nested more than {MAX_DEPTH} levels deep"
-TOO_MANY = f"the file contains more than {MAX_NODES:,} names and values; split it"
+TOO_MANY = (
+    f"the file is too complex: it contains more than {MAX_NODES:,} names and values; "
+    "split it into smaller files"
+)
 
 _JSON_LITERAL = re.compile(
     r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?"

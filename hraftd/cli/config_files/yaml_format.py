@@ -134,7 +134,7 @@ class _Composer:
         self._nodes += nodes
         self._characters += characters
         if self._nodes > MAX_NODES or self._characters > MAX_SIZE:
-            raise InvalidFile("the aliases expand to too much data", _line(event))
+            raise InvalidFile("the YAML aliases expand to too much data", _line(event))
         return node
 
     def _mapping(self, depth: int) -> Table:
@@ -144,8 +144,8 @@ class _Composer:
             name = self._node(event, depth)
             if not isinstance(name, Scalar):
                 reason = (
-                    "a name cannot be a list or a mapping; put {{ templates }} in "
-                    "quotes"
+                    "a YAML key cannot be a list or a mapping; if this is a "
+                    "{{ template }}, put it in quotes"
                 )
                 raise InvalidFile(reason, _line(event))
             if not name.is_string and name.text != name.text.strip():

@@ -136,7 +136,7 @@ class _Runner:
     def _report_lost_watch(self, failure: Failure) -> None:
         self._say(
             f"stopped watching the keys: {failure.getErrorMessage()}; the command "
-            "will keep running, but will not be restarted"
+            "will keep running, but will no longer be restarted when they change"
         )
 
     def _say(self, text: str) -> None:

@@ -61,11 +61,14 @@ def to_variables(
     for key in sorted(values):
         name = variable_name(key, prefix)
         if name in keys:
-            raise UnusableKeys(f"the keys {keys[name]!r} and {key!r} both set {name}")
+            raise UnusableKeys(
+                f"the keys {keys[name]!r} and {key!r} both map to the environment "
+                f"variable {name}"
+            )
         if _PROTECTED.fullmatch(name) and name not in allowed:
             raise UnusableKeys(
-                f"the key {key!r} would set {name}, which is protected; rename the key "
-                f"or add --allow {name}"
+                f"the key {key!r} would set the protected environment variable "
+                f"{name}; rename the key or add --allow {name}"
             )
         _check_value(key, name, values[key])
         keys[name] = key

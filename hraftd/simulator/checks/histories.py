@@ -252,7 +252,11 @@ class _Order:
             key for key, deadline in self.deadlines.items() if deadline <= self.clock
         ]
         require(
-            len(due) <= EXPIRED_AT_ONCE, lambda: f"entry {index} cannot expire all keys"
+            len(due) <= EXPIRED_AT_ONCE,
+            lambda: (
+                f"entry {index} is an expiry command that cannot remove all the keys "
+                "that are due"
+            ),
         )
         for key in due:
             self._changed(key, index, None)
@@ -317,8 +321,8 @@ def _check_independent(index: int, writes: Sequence[Write]) -> None:
         shared = _keys_of(one, changed_only=True) & _keys_of(other, changed_only=False)
         if shared:
             raise InvariantViolated(
-                f"one write in entry {index} changes {min(shared)}, which another one "
-                "changes or reads"
+                f"two writes that share entry {index} conflict: one changes "
+                f"{min(shared)}, and the other changes or reads it"
             )
 
 
@@ -444,8 +448,9 @@ def check_history(
                 before = known_before[operation]
                 if index <= before:
                     raise InvariantViolated(
-                        f"{operation} is ordered before entry {before}, which had "
-                        "already been observed when it began"
+                        f"{operation} is not linearizable: it took effect before "
+                        f"entry {before}, which a client had already observed when "
+                        "the operation began"
                     )
                 known = max(known, index)
             case Read():
@@ -472,8 +477,8 @@ def _check_write(operation: Operation, command: Command, order: _Order) -> None:
             require(
                 (index, encoded) in order.results,
                 lambda: (
-                    f"{operation} was acknowledged at an entry where it was not "
-                    "applied, because its token had already been used"
+                    f"{operation} was acknowledged with the index of an entry that "
+                    "skipped it as a duplicate"
                 ),
             )
             require(

@@ -105,14 +105,14 @@ class DegradedMinority:
         match self._rng.randrange(2 if leads else 3):
             case 0:
                 disk.is_hung = True
-                return f"the disk of {name} hangs"
+                return f"{name}'s disk is hung"
             case 1:
                 disk.fastest = disk.slowest = _SLOW_SYNC
-                return f"the disk of {name} is slow"
+                return f"{name}'s disk is slow"
             case _:
                 for other in self._cluster.machines:
                     self._cluster.network.path(other, name).bandwidth = _THIN_LINK
-                return f"the links to {name} are thin"
+                return f"the links to {name} have low bandwidth"
 
     def _write(self, machine: Machine, what: str) -> None:
         """Commit an empty entry through this server, and wait for it to be applied."""
@@ -129,7 +129,7 @@ class DegradedMinority:
         while not succeeded:
             require(
                 world.now < deadline,
-                f"no write through {machine.server_id} succeeds within "
+                f"no write sent to {machine.server_id} succeeded within "
                 f"{WRITE_TIMEOUTS} election timeouts while {what}",
             )
             write = machine.server.read_barrier(ReadConfirmation.LOG)

@@ -160,7 +160,8 @@ class Monitor:
             self._show(
                 require,
                 response.vote_granted == (why is None),
-                f"{core.server_id} would say {why or 'yes'}, and answers {response}",
+                f"{core.server_id} answered a vote request with {response}, but "
+                f"why_no_vote() returned {why!r}",
             )
             return response
 
@@ -271,8 +272,8 @@ class Monitor:
             self._show(
                 require,
                 index >= committed,
-                f"{follower_id} is told to read at entry {index}, but entry "
-                f"{committed} was committed when it asked",
+                f"{follower_id} was given read index {index}, but entry {committed} "
+                "was already committed when it asked",
             )
             return index
 
@@ -288,7 +289,8 @@ class Monitor:
             require,
             known == state,
             lambda: shortened(
-                f"{server_id} has {state} behind entry {index}, and others had {known}"
+                f"the state of {server_id} after entry {index} is {state}, but other "
+                f"servers had {known}"
             ),
         )
 
@@ -318,8 +320,8 @@ class Monitor:
         require(
             known == state,
             lambda: shortened(
-                f"{server_id} has {state} in a snapshot at {snapshot.last_index}, "
-                f"and it should be {known}"
+                f"the snapshot of {server_id} at index {snapshot.last_index} contains "
+                f"{state}, but should contain {known}"
             ),
         )
 

@@ -91,8 +91,8 @@ class ObservedDisks:
             received = sum(len(one.data) for one in disk.received)
             require(
                 piece.offset == received,
-                f"{server_id} wrote a snapshot chunk at offset {piece.offset} after "
-                f"receiving {received} bytes",
+                f"{server_id} wrote a snapshot chunk at offset {piece.offset}, but "
+                f"the next expected offset is {received}",
             )
             disk.received.append(piece)
         if ready.snapshot is not None:
@@ -120,7 +120,7 @@ class ObservedDisks:
         before = next(reversed(disk.entries), disk.snapshot_index)
         require(
             not entries or entries[0].index == before + 1,
-            f"{server_id} left a gap on its disk after entry {before}",
+            f"the log on the disk of {server_id} has a gap after entry {before}",
         )
         disk.entries.update(written)
         disk.compared = min(disk.compared, first - 1)
@@ -136,15 +136,15 @@ class ObservedDisks:
         disk = self._disks[server_id]
         require(
             snapshot.last_index <= disk.applied,
-            f"{server_id} has a snapshot at {snapshot.last_index}, but has applied "
-            f"only up to {disk.applied}",
+            f"{server_id} has a snapshot at index {snapshot.last_index}, but has "
+            f"applied entries only up to index {disk.applied}",
         )
         self._keep_snapshot(server_id, disk, snapshot, tuple(pieces))
         for index in [index for index in disk.entries if index < first_index]:
             require(
                 index <= snapshot.last_index,
-                f"{server_id} has deleted {name(disk.entries[index])}, which is not in "
-                f"its snapshot at {snapshot.last_index}",
+                f"{server_id} deleted {name(disk.entries[index])}, although its "
+                f"snapshot at index {snapshot.last_index} does not cover that entry",
             )
             del disk.entries[index]
 
@@ -160,7 +160,7 @@ class ObservedDisks:
         require(
             snapshot.last_index > disk.snapshot_index,
             f"{server_id} replaced its snapshot at index {disk.snapshot_index} with "
-            f"one at index {snapshot.last_index}",
+            f"one at index {snapshot.last_index}, which is not newer",
         )
         data = b"".join(piece.data for piece in pieces)
         require(
@@ -182,15 +182,15 @@ class ObservedDisks:
         last = self.committed.get(snapshot.last_index)
         require(
             last is not None and last.term == snapshot.last_term,
-            f"{server_id} has a snapshot at entry {snapshot.last_index} of term "
-            f"{snapshot.last_term}, which is not committed",
+            f"the snapshot of {server_id} ends with entry {snapshot.last_index} of "
+            f"term {snapshot.last_term}, which is not committed",
         )
         indexes = [i for i in self._configurations if i <= snapshot.last_index]
         require(
             bool(indexes)
             and self._configurations[indexes[-1]] == snapshot.configuration,
             f"the snapshot of {server_id} at index {snapshot.last_index} does not "
-            "have the configuration that was committed there",
+            "contain the configuration that was in effect at that index",
         )
 
     def _holds(self, disk: ObservedDisk, index: int, term: int) -> bool:
@@ -210,8 +210,9 @@ class ObservedDisks:
             saved.current_term > request.term
             or (saved.current_term, saved.voted_for) == (request.term, server_id),
             lambda: (
-                f"{server_id} sent a request in term {request.term}, but its disk "
-                f"holds term {saved.current_term} and a vote for {saved.voted_for}"
+                f"{server_id} sent a request in term {request.term} before saving "
+                f"that term and its vote: its disk has term {saved.current_term} and "
+                f"a vote for {saved.voted_for}"
             ),
         )
         if isinstance(request, InstallSnapshot):
@@ -219,9 +220,8 @@ class ObservedDisks:
             require(
                 request.piece in pieces
                 and request.done is (request.piece == pieces[-1]),
-                f"{server_id} sent a nonexistent chunk, at offset "
-                f"{request.piece.offset} of the snapshot at index "
-                f"{request.snapshot.last_index}",
+                f"{server_id} sent a chunk that is not part of its snapshot at index "
+                f"{request.snapshot.last_index} (offset {request.piece.offset})",
             )
 
     def answered(self, server_id: str, request: Request, response: Response) -> None:

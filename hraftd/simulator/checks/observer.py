@@ -157,7 +157,8 @@ class Observer(ObservedDisks):
             server.hard_state == saved_hard_state
             and log.snapshot == disk.snapshot
             and held == {entry.index: entry for entry in saved},
-            f"{server.server_id} started with a state that differs from its disk",
+            f"the state that {server.server_id} started with differs from the state "
+            "on its disk",
         )
         life = self._lives[server.server_id] = _Life(
             server=server,
@@ -179,7 +180,7 @@ class Observer(ObservedDisks):
             require(
                 snapshot.last_index > before,
                 f"{life.server.server_id} replaced its snapshot at index {before} "
-                f"with one at index {snapshot.last_index}",
+                f"with one at index {snapshot.last_index}, which is not newer",
             )
         life.snapshot = snapshot
 
@@ -232,8 +233,8 @@ class Observer(ObservedDisks):
             expected = log.snapshot and log.snapshot.configuration
             require(
                 expected is None or server.configuration == expected,
-                f"{server.server_id} uses a configuration that differs from its "
-                f"snapshot at index {log.snapshot_index}",
+                f"the configuration that {server.server_id} uses differs from the one "
+                f"in its snapshot at index {log.snapshot_index}",
             )
             return
         entry = life.entries.get(index)
@@ -242,8 +243,8 @@ class Observer(ObservedDisks):
             and entry is not None
             and entry.payload == server.configuration,
             lambda: (
-                f"{server.server_id} uses a configuration from entry {index} that is "
-                "not in its log"
+                f"{server.server_id} uses the configuration from entry {index}, but "
+                "its log has no such entry"
             ),
         )
         if index == life.configuration_index or server.led_term is None:
@@ -265,8 +266,8 @@ class Observer(ObservedDisks):
         if term == life.led_term:
             require(
                 kept >= life.last_index,
-                f"Leader Append-Only: {server.server_id} leads term {term} and has "
-                f"changed its log after entry {kept}",
+                f"Leader Append-Only: {server.server_id} changed its log after entry "
+                f"{kept} while it was the leader of term {term}",
             )
             return
         elected = self.leaders.setdefault(term, server.server_id)
@@ -288,9 +289,10 @@ class Observer(ObservedDisks):
             <= commit_index
             <= server.log.last_index,
             lambda: (
-                f"the commit index of {server.server_id} went from "
-                f"{life.commit_index} to {commit_index}, with a snapshot at "
-                f"{log.snapshot_index} and a log that ends at {server.log.last_index}"
+                f"the commit index of {server.server_id} changed from "
+                f"{life.commit_index} to {commit_index}, but it must never decrease, "
+                f"and must lie between the snapshot (index {log.snapshot_index}) and "
+                f"the end of the log (index {server.log.last_index})"
             ),
         )
         first = max(min(life.commit_index, kept), log.memory_index) + 1
@@ -329,8 +331,8 @@ class Observer(ObservedDisks):
         require(
             server.configuration.is_majority(holders)
             or life.configuration.is_majority(holders),
-            f"{server.server_id} has committed {name(entry)}, which is only on the "
-            f"disks of {sorted(holders)}",
+            f"{server.server_id} committed {name(entry)} before a majority had saved "
+            f"it; it is only on the disks of {sorted(holders)}",
         )
         self.committed[entry.index] = entry
         self._committed_in[entry.index] = server.current_term
@@ -392,8 +394,8 @@ class Observer(ObservedDisks):
             )
             require(
                 is_there and (before is not progress or match_index > matched),
-                f"{life.server.server_id} has an invalid match index of {match_index} "
-                f"for {server_id}; it was {matched} before",
+                f"{life.server.server_id} has an invalid match index for {server_id}: "
+                f"it changed from {matched} to {match_index}",
             )
             life.known[server_id] = (progress, match_index)
 
@@ -417,7 +419,8 @@ class Observer(ObservedDisks):
         voters = {voter.id for voter in server.configuration.voters}
         require(
             server.configuration.is_majority(voters - against),
-            f"{leader_id} leads term {term} without the votes of {sorted(against)}",
+            f"{leader_id} became the leader of term {term} without a majority: it did "
+            f"not get the votes of {sorted(against)}",
         )
 
     def handed_out(self, server: ConsensusModule, ready: Ready) -> None:
@@ -434,9 +437,9 @@ class Observer(ObservedDisks):
                 )
             ):
                 raise InvariantViolated(
-                    f"State Machine Safety: {server.server_id} applies {name(entry)} "
-                    f"after entry {disk.applied}, but it is not the next, not "
-                    "committed, or not on disk"
+                    f"State Machine Safety: {server.server_id} applied {name(entry)} "
+                    f"after entry {disk.applied}, but that entry is out of order, "
+                    "uncommitted or not on disk"
                 )
             disk.applied = entry.index
         in_memory = server.log.last_index - server.log.memory_index
@@ -445,8 +448,8 @@ class Observer(ObservedDisks):
             or min(disk.applied, server.stable_index) < server.log.last_index
             or in_memory <= server.timing.memory_entries,
             lambda: (
-                f"{server.server_id} has applied everything but still has {in_memory} "
-                "entries in memory"
+                f"{server.server_id} has applied its whole log, but still keeps "
+                f"{in_memory} entries in memory"
             ),
         )
         for confirmed in ready.confirmed_reads:
@@ -462,9 +465,9 @@ class Observer(ObservedDisks):
         disk = self._disks[server.server_id]
         require(
             snapshot == disk.snapshot and snapshot.last_index > disk.applied,
-            f"{server.server_id} restored a snapshot at index {snapshot.last_index}, "
-            f"but has applied up to {disk.applied}, and the snapshot on its disk is "
-            f"at {disk.snapshot_index}",
+            f"{server.server_id} restored the wrong snapshot: it restored index "
+            f"{snapshot.last_index}, but it has applied entries up to {disk.applied}, "
+            f"and the snapshot on its disk is at index {disk.snapshot_index}",
         )
         disk.applied = snapshot.last_index
 

@@ -76,7 +76,8 @@ class VoteRules:
                     self._is_responsive(learner.id)
                     for learner in configuration.learners
                 ),
-                f"{server_id} lost its vote although no other server could take it",
+                f"{server_id} lost its vote although no other server could replace it "
+                "as a voter",
             )
             entry = take_vote(server_id)
             self._transcript.count(
@@ -85,8 +86,8 @@ class VoteRules:
             silence = self._silence(server_id)
             require(
                 silence >= self._policy.dead_after * _TOLERANCE,
-                f"{server_id} lost its vote although it responded to {core.server_id} "
-                f"{silence:.2f} s ago",
+                f"{server_id} lost its vote although it had responded to "
+                f"{core.server_id} only {silence:.2f} s earlier",
             )
             self._required_index.pop(server_id, None)
             return entry
@@ -122,7 +123,7 @@ class VoteRules:
             require(
                 has is not None and has >= needed,
                 f"{server_id} became a voter with only {has} of the required {needed} "
-                "entries",
+                "log entries",
             )
         answering = {
             voter.id for voter in before.voters if self._is_responsive(voter.id)
@@ -130,7 +131,7 @@ class VoteRules:
         require(
             answering == before.voter_ids or after.is_majority(answering),
             lambda: (
-                f"{self._core.server_id} made {sorted(given)} voters, so the "
-                f"responding servers {sorted(answering)} are no longer a majority"
+                f"{self._core.server_id} promoted {sorted(given)} to voters, which "
+                f"left the responsive servers {sorted(answering)} without a majority"
             ),
         )

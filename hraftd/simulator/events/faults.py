@@ -142,7 +142,7 @@ class Faults:
 
     def _resume(self, machine: Machine) -> None:
         if machine.running is not None and machine.running.process.is_paused:
-            self.cluster.transcript.say(machine.server_id, "goes on after a pause")
+            self.cluster.transcript.say(machine.server_id, "resumes after a pause")
             self.cluster.world.resume(
                 machine.running.process, timers_first=self.rng.random() < 0.5
             )

@@ -61,7 +61,9 @@ class Founders:
             if server.cluster_id is not None and server.status().commit_index:
                 self.begun.add(server.cluster_id)
                 self.cluster.cluster_id = server.cluster_id
-        require(len(self.begun) <= 1, f"there are several clusters: {self.begun}")
+        require(
+            len(self.begun) <= 1, f"more than one cluster was created: {self.begun}"
+        )
 
 
 class _Participant:

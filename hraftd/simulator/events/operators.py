@@ -325,7 +325,8 @@ class Operators:
             require(
                 not isinstance(result, int)
                 or result in self.cluster.monitor.observer.committed,
-                f"the change at {result} was answered before it was committed",
+                f"the membership change at {result} was acknowledged before it was "
+                "committed",
             )
             over("done", result)
 

@@ -335,7 +335,7 @@ class Machine:
             require(
                 not running.unanswered,
                 lambda: (
-                    f"{self.server_id} has stopped and never answers "
+                    f"{self.server_id} stopped without responding to "
                     f"{sorted(running.unanswered.values())}"
                 ),
             )

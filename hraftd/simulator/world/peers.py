@@ -60,7 +60,7 @@ class SimulatedPeers(PeerLinks):
         opening: Deferred[Connection] = Deferred()
         address, cluster_id = server.raft, self._cluster_id
         assert cluster_id is not None
-        late = Failure(NotConnected(f"no server answers at {address}"))
+        late = Failure(NotConnected(f"no server is responding at {address}"))
         opening.addTimeout(ANSWER_SECONDS, self._clock, lambda *_: late)
 
         def over(error: Exception) -> None:

@@ -199,7 +199,7 @@ class SimulatedStorage:
     def _break_down(self, operation: _Operation) -> None:
         """Fail this write and all others; its data may still reach the disk."""
         disk = self._disk
-        what = "is full" if disk.is_full else "does not write"
+        what = "is full" if disk.is_full else "failed to write"
         self._refusal = DiskTrouble(f"the disk of {disk.server_id} {what}")
         if not disk.is_full and disk.rng.random() < 0.5:
             operation.carry_out()

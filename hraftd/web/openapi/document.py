@@ -26,7 +26,7 @@ _STRING: Json = {"type": "string"}
 _RETRY_AFTER: Json = {"Retry-After": {"required": True, "schema": {"type": "integer"}}}
 _ETAG: Json = {
     "ETag": {
-        "description": "The version of the key, in quotes.",
+        "description": "The index of the key's last change, in quotes.",
         "schema": {"type": "string", "pattern": '^"[0-9]+"$'},
     }
 }
@@ -102,7 +102,7 @@ def _raw(description: str, *kinds: str) -> Json:
 
 
 #: The response to a conditional request for a version that the client already has.
-_NOT_MODIFIED: Json = {"description": "The client already has this version."}
+_NOT_MODIFIED: Json = {"description": "The client already has the current value."}
 
 
 # Parameters.
@@ -212,13 +212,13 @@ _PARAMETERS = {
     "if_match": _parameter(
         "header",
         "If-Match",
-        "Proceed only if the key has one of these versions.",
+        "Proceed only if the key has one of these indexes.",
         _TAGS,
     ),
     "if_none_match": _parameter(
         "header",
         "If-None-Match",
-        "Proceed only if the key has none of these versions.",
+        "Proceed only if the key has none of these indexes.",
         _TAGS,
     ),
     "token": _parameter(
@@ -366,7 +366,7 @@ _PATHS: Json = {
         ),
         "patch": _operation(
             operation_id="expireKey",
-            summary="Change the TTL of a key, but not its value or version",
+            summary="Change the TTL of a key, but not its value or index",
             response=_success("Written"),
             errors=(404, 412, *_WRITE_ERRORS),
             parameters=(

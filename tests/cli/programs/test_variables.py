@@ -35,7 +35,10 @@ def test_a_prefix_without_a_separator_gets_a_trailing_slash(
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ({"a/db/x": "", "a/DB_X": ""}, "'a/DB_X' and 'a/db/x' both set DB_X"),
+        (
+            {"a/db/x": "", "a/DB_X": ""},
+            "'a/DB_X' and 'a/db/x' both map to the environment variable DB_X",
+        ),
         ({"a/": ""}, "not a valid variable name"),
         ({"a/2fa": ""}, "not a valid variable name"),
         ({"a/x=y": ""}, "not a valid variable name"),
