@@ -279,7 +279,7 @@ def leader_among(nodes: Sequence[Node]) -> Node:
     return leader
 
 
-def until_level(nodes: Sequence[Node], seconds: float = DEADLINE) -> int:
+def until_caught_up(nodes: Sequence[Node], seconds: float = DEADLINE) -> int:
     """Wait until these nodes have applied their entire logs, and return that index."""
 
     def level() -> int | None:

@@ -12,7 +12,7 @@ from contextlib import closing
 _SHARES = 5
 
 
-def own_share(ports: range) -> range:
+def reserved_ports(ports: range) -> range:
     """
     Return the ports that are reserved for this process.
 
@@ -26,7 +26,7 @@ def own_share(ports: range) -> range:
 
 #: Below the ephemeral ports of Linux, macOS and Windows, so that no outgoing connection
 #: takes the port of a server that is being restarted.
-_PORTS = own_share(range(15_000, 32_000))
+_PORTS = reserved_ports(range(15_000, 32_000))
 
 _taken: set[int] = set()
 

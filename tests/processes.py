@@ -144,7 +144,7 @@ class Program:
             print(f"--- {self.line[0]}\n{self.log}")
 
     @contextmanager
-    def standing_still(self) -> Iterator[None]:
+    def suspended(self) -> Iterator[None]:
         """Suspend the process during the context, without its knowledge."""
         self.send(signal.SIGSTOP)
         try:

@@ -74,7 +74,7 @@ class HeldWorld(World):
         while queue and queue[0][0] < self.now + _AT_ONCE:
             self.run_until(queue[0][0])
 
-    def pass_without(self, clocks: Sequence[ProcessClock], seconds: float) -> None:
+    def advance_except(self, clocks: Sequence[ProcessClock], seconds: float) -> None:
         """Advance time, except for the processes that use these clocks."""
         stopped = [clock.process for clock in clocks]
         waiting = [
@@ -347,7 +347,7 @@ class Group:
         self.network.fastest = self.network.slowest = 0.0
         self.network.rate = inf
         self.network.on_send = self._sent
-        self.world.happened = self._happened
+        self.world.happened = self._after_event
         #: All messages that were sent, and those that are being held back.
         self.sent: list[Message] = []
         self.waiting: list[Message] = []
@@ -356,7 +356,7 @@ class Group:
         self._cut: set[str] = set()
         self._requests: dict[tuple[Connection, int], object] = {}
 
-    def _happened(self, process: Process) -> None:
+    def _after_event(self, process: Process) -> None:
         self.monitor.poll(process.name)
         if self.monitor.violation is not None:
             raise self.monitor.violation
@@ -457,7 +457,7 @@ class Group:
             for one in self.cluster.running
             if one.server_id != server_id
         ]
-        self.world.pass_without(others, TICK)
+        self.world.advance_except(others, TICK)
         self.turn()
 
     def ticks(self, count: int) -> None:

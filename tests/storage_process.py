@@ -24,11 +24,11 @@ def say(*words: object) -> None:
 
 
 def entry_of_term(term: int) -> Entry:
-    """Return the entry that :func:`save_for_ever` saves together with a term."""
+    """Return the entry that :func:`save_forever` saves together with a term."""
     return Entry(term, term, b"x" * (term % 5000))
 
 
-async def save_for_ever(storage: SqliteStorage) -> None:
+async def save_forever(storage: SqliteStorage) -> None:
     """Save a term, a vote and an entry, again and again, until killed."""
     term = storage.load().hard_state.current_term
     while True:
@@ -45,7 +45,7 @@ async def try_to_load(storage: SqliteStorage) -> None:
         say("refused:", error)
 
 
-TASKS = {"save": save_for_ever, "load": try_to_load}
+TASKS = {"save": save_forever, "load": try_to_load}
 
 
 def main(reactor: object, task: str, data_dir: str) -> Deferred[None]:

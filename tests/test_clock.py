@@ -40,7 +40,7 @@ def test_scheduled_timers_keep_their_delay_on_switching_to_monotonic_time(
     assert sorted(fired) == ["earlier", "later"]
 
 
-class WithinTests(SynchronousTestCase):
+class WithTimeoutTests(SynchronousTestCase):
     """``with_timeout``, with a limit of ten seconds."""
 
     def setUp(self) -> None:
@@ -93,7 +93,7 @@ class TooLate(Exception):
     """The timeout has expired."""
 
 
-class DeadlineTests(SynchronousTestCase):
+class TimeoutQueueTests(SynchronousTestCase):
     """``TimeoutQueue``, which uses one timer for all waiters."""
 
     def setUp(self) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
-from hraftd.cli.output import in_words, writing
+from hraftd.cli.output import count_keys, writing
 from hraftd.common.paths import exists, is_dir, is_file
 from hraftd.security.private_files import replacing
 
@@ -91,7 +91,7 @@ def check_restore(options: Namespace, screen: Screen) -> None:
         raise CommandError(
             FAILED, f"{options.file}: {error.strerror}; specify a backup file"
         ) from error
-    if not options.yes and not screen.is_agreed(
+    if not options.yes and not screen.confirm(
         f"This will replace all keys at {', '.join(options.endpoint)} with the "
         f"contents of {options.file}. "
     ):
@@ -205,5 +205,5 @@ async def restore(client: Client, options: Namespace, screen: Screen) -> int:
     if options.json:
         screen.json({"index": restored.index, "keys": restored.keys})
     else:
-        screen.line(f"done, index {restored.index}: {in_words(restored.keys)}")
+        screen.line(f"done, index {restored.index}: {count_keys(restored.keys)}")
     return DONE

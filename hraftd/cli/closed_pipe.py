@@ -25,7 +25,7 @@ BROKEN_PIPE = 141
 
 
 @contextmanager
-def ending_quietly() -> Iterator[None]:
+def exit_quietly() -> Iterator[None]:
     """Exit without a traceback on Ctrl-C, or when the output pipe is closed."""
     try:
         try:
@@ -37,19 +37,19 @@ def ending_quietly() -> Iterator[None]:
         # Ctrl-C during an import. After that, each command handles Ctrl-C itself.
         raise SystemExit(INTERRUPTED) from None
     except OSError as error:
-        if not means_closed(error):
+        if not is_broken_pipe(error):
             raise
-        leave_unwritten()
+        discard_buffered_output()
         raise SystemExit(BROKEN_PIPE) from error
 
 
-def leave_unwritten() -> None:
+def discard_buffered_output() -> None:
     """Discard buffered output, so that Python does not try to flush it at exit."""
     with suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def means_closed(error: OSError) -> bool:
+def is_broken_pipe(error: OSError) -> bool:
     """Return whether an error means that the output was closed by its reader."""
     # Windows reports a closed pipe as a generic error.
     return isinstance(error, BrokenPipeError) or (

@@ -111,7 +111,7 @@ def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     return list(arguments[:position]), list(arguments[position:])
 
 
-def option_of_commands(before: Sequence[str]) -> str | None:
+def find_command_option(before: Sequence[str]) -> str | None:
     """Return the first option that is valid only with a command, if any."""
     options = [word.partition("=")[0] for word in before]
     return next(
@@ -119,7 +119,7 @@ def option_of_commands(before: Sequence[str]) -> str | None:
     )
 
 
-def meant_by(word: str) -> str | None:
+def suggest_command(word: str) -> str | None:
     """Return the command that an unknown word probably means, or ``None``."""
     if word.lower() in _SYNONYMS:
         return _SYNONYMS[word.lower()]
@@ -136,9 +136,9 @@ def is_bare_word(argument: str) -> bool:
     return bool(re.fullmatch(rf"[^-./~\\{_DASHES}][^/\\]*", argument))
 
 
-def about_unknown(word: str) -> str:
+def unknown_command_message(word: str) -> str:
     """Return the error message for an unknown command, with a suggestion."""
-    if (command := meant_by(word)) is not None:
+    if (command := suggest_command(word)) is not None:
         hint = f"did you mean {command}?"
     elif word.lower() in _RUN:
         hint = "to run a node, omit the command."
@@ -150,7 +150,7 @@ def about_unknown(word: str) -> str:
     )
 
 
-def meant_option(argument: str) -> str | None:
+def fix_typographic_dash(argument: str) -> str | None:
     """Return the intended option if it was typed with a typographic dash, or None."""
     if argument[:1] not in tuple(_DASHES):
         return None

@@ -11,7 +11,7 @@ from attrs import asdict
 from twisted.internet.task import deferLater
 
 from hraftd.cli.exit_codes import DONE, FAILED, NOT_MET, USAGE, CommandError
-from hraftd.cli.output import in_words, printable
+from hraftd.cli.output import count_keys, printable
 from hraftd.client import Unavailable
 from hraftd.gateway.limits import Limits
 
@@ -144,7 +144,7 @@ async def _delete_prefix(client: Client, options: Namespace, screen: Screen) -> 
     if options.json:
         screen.json(asdict(done))
     else:
-        screen.line(f"done, index {done.index}: {in_words(done.deleted)} deleted")
+        screen.line(f"done, index {done.index}: {count_keys(done.deleted)} deleted")
     return DONE
 
 

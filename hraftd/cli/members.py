@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.cli.exit_codes import DONE, UNAVAILABLE, CommandError
-from hraftd.cli.output import in_words
+from hraftd.cli.output import count_keys
 from hraftd.client import HraftdError
 
 if TYPE_CHECKING:
@@ -187,7 +187,7 @@ def _show(
                 own.get("last_applied"),
                 member["lag"],
                 None if contact is None else _ago(contact),
-                "unreachable" if member["error"] else in_words(own.get("keys")),
+                "unreachable" if member["error"] else count_keys(own.get("keys")),
             )
         )
     screen.table(
@@ -195,8 +195,8 @@ def _show(
         rows,
     )
     if leader is not None and tolerated == 0:
-        screen.line(_why_none_may_fail(leader))
-    for problem in (*_slow_parts(members, leader), *_troubles(members)):
+        screen.line(_explain_no_tolerance(leader))
+    for problem in (*_slow_parts(members, leader), *_member_warnings(members)):
         screen.line(problem)
     if named is not None:
         # Include the node that was contacted first, which may no longer be a member.
@@ -231,7 +231,7 @@ def _slow_parts(
     return list(lines.values())
 
 
-def _troubles(members: Iterable[Mapping[str, Any]]) -> list[str]:
+def _member_warnings(members: Iterable[Mapping[str, Any]]) -> list[str]:
     """Return each member's problems, and any mismatch between their users files."""
     lines = []
     members_by_users: dict[str, list[str]] = {}
@@ -251,7 +251,7 @@ def _troubles(members: Iterable[Mapping[str, Any]]) -> list[str]:
     return lines
 
 
-def _why_none_may_fail(leader: Mapping[str, Any]) -> str:
+def _explain_no_tolerance(leader: Mapping[str, Any]) -> str:
     """Explain why the cluster can tolerate no further failure."""
     voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
     hung = [

@@ -14,7 +14,7 @@ from os.path import expanduser
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from hraftd.common.parsing import parse_duration, parse_whole
+from hraftd.common.parsing import parse_duration, parse_whole_number
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -59,7 +59,7 @@ def new_ttl(text: str) -> float:
 
 def count(text: str) -> int:
     """Parse a positive integer."""
-    number = _read(parse_whole, text)
+    number = _read(parse_whole_number, text)
     if not number:
         raise ArgumentTypeError(f"{text!r} is not a positive integer")
     return number

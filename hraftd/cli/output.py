@@ -7,7 +7,7 @@ unchanged, except for line breaks in a table.
 
 If the reader has closed the pipe, as ``head`` does, writing raises
 :exc:`BrokenPipeError` and :mod:`hraftd.cli.closed_pipe` ends the process. Any other
-write error, such as a full disk, raises :exc:`NotWritten`.
+write error, such as a full disk, raises :exc:`OutputError`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NoReturn, TextIO
 
 from attrs import define, field
 
-from hraftd.cli.closed_pipe import means_closed
+from hraftd.cli.closed_pipe import is_broken_pipe
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -55,12 +55,12 @@ def printable(text: str, keep: str = "") -> str:
     )
 
 
-def in_words(keys: object) -> str:
+def count_keys(keys: object) -> str:
     """Return a number of keys with its noun: ``1 key`` or ``2 keys``."""
     return f"{keys} key" if keys == 1 else f"{keys} keys"
 
 
-class NotWritten(OSError):
+class OutputError(OSError):
     """The output cannot be written."""
 
 
@@ -69,15 +69,15 @@ def writing() -> Iterator[None]:
     """
     Translate errors raised while writing to standard output.
 
-    :raises NotWritten: if the output cannot be written.
+    :raises OutputError: if the output cannot be written.
     :raises BrokenPipeError: if the reader has closed the pipe.
     """
     try:
         yield
     except OSError as error:
-        if means_closed(error):
+        if is_broken_pipe(error):
             raise
-        raise NotWritten(error.errno, error.strerror) from error
+        raise OutputError(error.errno, error.strerror) from error
 
 
 def _new_console(out: TextIO) -> Console:
@@ -85,11 +85,11 @@ def _new_console(out: TextIO) -> Console:
     # Imported here because rich is slow to import, and most commands do not need it.
     from rich.console import Console
 
-    class Raising(Console):
+    class RaisingConsole(Console):
         def on_broken_pipe(self) -> NoReturn:
             raise
 
-    return Raising(
+    return RaisingConsole(
         file=out,
         force_terminal=None if out.isatty() else False,
         highlight=False,
@@ -140,7 +140,7 @@ class Screen:
         self.err.write(f"{printable(text)}\n")
         self.err.flush()
 
-    def is_agreed(self, question: str) -> bool:
+    def confirm(self, question: str) -> bool:
         """Prompt the user, and return whether the answer is ``yes``."""
         self.err.write(f"{question}Type yes to continue: ")
         self.err.flush()

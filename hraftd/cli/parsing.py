@@ -12,7 +12,7 @@ from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from hraftd.cli.command_names import COMMANDS, meant_option, version_line
+from hraftd.cli.command_names import COMMANDS, fix_typographic_dash, version_line
 from hraftd.cli.config_files.options import add_export_options, add_import_options
 from hraftd.cli.environment import add_access, given_endpoints
 from hraftd.cli.exit_codes import USAGE, CommandError
@@ -402,7 +402,7 @@ def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
     for argument in arguments:
         if argument == "--":
             return
-        meant = meant_option(argument)
+        meant = fix_typographic_dash(argument)
         if meant is not None and meant.partition("=")[0] in options:
             parser.error(
                 f"{argument!r} starts with a typographic dash instead of a hyphen; "

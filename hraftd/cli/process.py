@@ -9,10 +9,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
-from hraftd.cli.closed_pipe import leave_unwritten
+from hraftd.cli.closed_pipe import discard_buffered_output
 from hraftd.cli.command_names import CHANGES
 from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, UNKNOWN, CommandError
-from hraftd.cli.output import NotWritten, Screen
+from hraftd.cli.output import OutputError, Screen
 from hraftd.cli.parsing import read_options, runs_program
 
 if TYPE_CHECKING:
@@ -52,13 +52,13 @@ def run_command(
 
                 return security.ACTIONS[name](options, screen)
             case _:
-                return _on_the_reactor(name, options, screen)
+                return _run_on_reactor(name, options, screen)
     except CommandError as stop:
         if stop.line:
             screen.error(f"hraftd {name}: {stop.line}")
         return stop.status
-    except NotWritten as error:
-        leave_unwritten()
+    except OutputError as error:
+        discard_buffered_output()
         reason = f"cannot write the output: {error.strerror}"
         if name in CHANGES:
             screen.error(f"hraftd {name}: the command succeeded, but {reason}")
@@ -70,7 +70,7 @@ def run_command(
         return INTERRUPTED
 
 
-def _on_the_reactor(name: str, options: Namespace, screen: Screen) -> int:
+def _run_on_reactor(name: str, options: Namespace, screen: Screen) -> int:
     from twisted.internet import reactor
     from twisted.internet.defer import CancelledError, Deferred
     from twisted.internet.error import ReactorNotRunning

@@ -63,12 +63,12 @@ def recover(options: Namespace, screen: Screen) -> int:
     try:
         members = read_members(options.members_file)
         with stopped_node(options.data_dir) as node:
-            node.check_is_among(members)
+            node.check_is_member(members)
             for line in _plan(node, members):
                 screen.line(line)
             if not options.despite_leader:
                 _check_leaderless(node)
-            if not options.yes and not screen.is_agreed(""):
+            if not options.yes and not screen.confirm(""):
                 raise CannotRecover("nothing was changed")
             node.replace_members(members, time.time())
     except (CannotRecover, StorageError) as error:

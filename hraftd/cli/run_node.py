@@ -30,11 +30,13 @@ def run_node(arguments: Sequence[str]) -> None:
     # On Windows twistd has no option for a pid file.
     pid_file = [] if platformType == "win32" else ["--pidfile="]
     sys.argv[1:] = ["--nodaemon", *pid_file, "hraftd", *arguments]
-    cast("Any", twistd).ServerOptions.subCommands = property(_only_hraftd)
+    cast("Any", twistd).ServerOptions.subCommands = property(_register_plugin)
     twistd.run()
 
 
-def _only_hraftd(options: Any) -> list[tuple[str, None, Callable[[], Options], str]]:
+def _register_plugin(
+    options: Any,
+) -> list[tuple[str, None, Callable[[], Options], str]]:
     """Register hraftd as the only ``twistd`` plugin, and return its subcommand."""
     maker = ServiceMaker("hraftd", "hraftd.cli.tap", "Run a node", "hraftd")
     options.loadedPlugins = {maker.tapname: maker}

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define
 
-from hraftd.cli.command_names import CHANGES, COMMANDS, meant_by
+from hraftd.cli.command_names import CHANGES, COMMANDS, suggest_command
 from hraftd.cli.dispatch import ACTIONS, ask, new_client, prepare
 from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, USAGE, CommandError
 from hraftd.cli.parsing import new_parser, read_options, runs_program
@@ -76,7 +76,7 @@ class _Shell:
             case [name, *_] if name in COMMANDS:
                 raise CommandError(USAGE, f"{name} is not available in this shell")
             case [name, *_]:
-                meant = meant_by(name)
+                meant = suggest_command(name)
                 hint = "try help" if meant is None else f"did you mean {meant}?"
                 raise CommandError(USAGE, f"unknown command {name!r}; {hint}")
         return DONE

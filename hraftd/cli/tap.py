@@ -27,7 +27,7 @@ from hraftd.common.timeouts import with_timeout
 from hraftd.node.log_lines import LogLines, output_for
 from hraftd.node.log_writer import LogWriter
 from hraftd.node.node import CannotStart, Node
-from hraftd.node.signals import ending_at_once, keep_running, stop_once
+from hraftd.node.signals import exit_on_signal, install_log_signals, stop_once
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -99,8 +99,8 @@ class _NodeService(Node):
         writer = None if self._log_lines is None else self._log_lines.writer
         if writer is not None:
             self.log_writers.append(writer)
-        keep_running(self.log_writers)
-        with ending_at_once():
+        install_log_signals(self.log_writers)
+        with exit_on_signal():
             try:
                 super().startService()
             except CannotStart as error:
@@ -111,11 +111,11 @@ class _NodeService(Node):
         # starts.
         reactor.callWhenRunning(stop_once)
         if writer is not None:
-            reactor.callWhenRunning(writer.never_wait)
+            reactor.callWhenRunning(writer.set_nonblocking)
             reactor.addSystemEventTrigger("after", "shutdown", writer.finish)
 
-    def _import_rest(self, site: HttpSite) -> None:
-        super()._import_rest(site)
+    def _finish_imports(self, site: HttpSite) -> None:
+        super()._finish_imports(site)
         # Likewise, do not scan the modules that were imported after startup.
         gc.freeze()
 

@@ -174,9 +174,9 @@ class BackupUpload:
         #: The request, which is cancelled if the upload stalls for too long.
         self.request: Deferred[IResponse] | None = None
         self._seconds = seconds
-        self._timer = reactor.callLater(seconds, self._stuck)
+        self._timer = reactor.callLater(seconds, self._on_stall)
 
-    def _stuck(self) -> None:
+    def _on_stall(self) -> None:
         self.is_stuck = True
         if self.request is not None:
             self.request.cancel()

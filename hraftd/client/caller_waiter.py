@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import CancelledError
 
-from hraftd.client.background import closed_meanwhile
+from hraftd.client.background import closed_error
 from hraftd.client.errors import Closed, HraftdError
 
 if TYPE_CHECKING:
@@ -52,8 +52,8 @@ class CallerWaiter(ABC):
         try:
             return await self._session.attempts(call, self)
         except CancelledError:
-            may_have_happened = call.request.changes_something
-            raise closed_meanwhile(may_have_happened=may_have_happened) from None
+            may_have_happened = call.request.is_mutating
+            raise closed_error(may_have_happened=may_have_happened) from None
         except HraftdError as error:
             # The client's internal frames would tell the application nothing.
             raise error.with_traceback(None) from None

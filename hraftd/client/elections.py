@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from hraftd.client.errors import Compacted, Unavailable
-from hraftd.client.locks import Lock, holder_in
+from hraftd.client.locks import Lock, parse_holder
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
@@ -47,7 +47,7 @@ class Election(Lock):
     def leader(self) -> Deferred[str | None]:
         """Return the current leader, or ``None`` if there is none."""
         return self._client.get(self.name, level="linearizable").addCallback(
-            lambda found: None if found is None else holder_in(found.value)
+            lambda found: None if found is None else parse_holder(found.value)
         )
 
     async def observe(self) -> AsyncGenerator[Elected, None]:
@@ -80,4 +80,4 @@ class Election(Lock):
 
 
 def _elected(value: str | None, index: int) -> Elected:
-    return Elected(None if value is None else holder_in(value), index)
+    return Elected(None if value is None else parse_holder(value), index)

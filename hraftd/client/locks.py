@@ -82,7 +82,7 @@ SHORTEST_ATTEMPT = 1.0
 _TOO_LATE = "it was not renewed in time, and may have expired"
 
 
-def holder_in(value: str) -> str:
+def parse_holder(value: str) -> str:
     """Extract the holder's name from the value of a lock's key."""
     return value.partition(" ")[2]
 
@@ -320,7 +320,7 @@ class Lock:
                 if other is None:
                     left = max(left, SHORTEST_ATTEMPT)
                 elif left <= 0:
-                    holder = holder_in(other.value) or "another program"
+                    holder = parse_holder(other.value) or "another program"
                     raise NotAcquired(f"the lock {self.name!r} is held by {holder}")
                 elif not entry.key:
                     entry.choose(index)

@@ -46,12 +46,12 @@ class Request:
     expected: tuple[int, ...] = (200,)
 
     @property
-    def changes_something(self) -> bool:
+    def is_mutating(self) -> bool:
         """Whether it may change state, in which case its outcome can be unknown."""
         return self.kind in (RequestKind.WRITE, RequestKind.CHANGE)
 
     @property
-    def can_be_repeated(self) -> bool:
+    def is_idempotent(self) -> bool:
         """Whether sending it twice has the same effect as sending it once."""
         return self.kind is not RequestKind.CHANGE
 

@@ -187,7 +187,7 @@ def value_of(key: str, reply: Reply) -> VersionedValue | None:
     )
 
 
-def found_or_none(content: Mapping[str, Any]) -> VersionedValue | None:
+def parse_optional_value(content: Mapping[str, Any]) -> VersionedValue | None:
     """Parse a value and its index; return ``None`` if the key does not exist."""
     return None if content.get("value", "") is None else read(content, VersionedValue)
 

@@ -49,8 +49,8 @@ from hraftd.client.reactor_check import is_running, warn_if_never_sent
 from hraftd.client.request import RequestKind
 from hraftd.client.responses import (
     InvalidResponse,
-    found_or_none,
     named_leader,
+    parse_optional_value,
     retry_after,
 )
 from hraftd.client.validation import checked_level, checked_timeout
@@ -198,7 +198,7 @@ class RetryingRequest(Generic[_T]):
                         self._retry_after = requested_delay = outcome.seconds
             rounds += 1
             if rounds >= _ROUNDS_WITHOUT_NODES and all(
-                self._is_hopeless(address) for address, _ in asked
+                self._is_permanent_failure(address) for address, _ in asked
             ):
                 self._give_up()
             # Back off for at most half of the remaining time.
@@ -209,7 +209,7 @@ class RetryingRequest(Generic[_T]):
             sleep = partial(deferLater, self._session.reactor, delay)
             await self._waiter.run_in_reactor(sleep)
 
-    def _is_hopeless(self, address: str) -> bool:
+    def _is_permanent_failure(self, address: str) -> bool:
         """Return whether it is pointless to retry a node."""
         error = self._unreached.get(address)
         if error is None:
@@ -256,7 +256,7 @@ class RetryingRequest(Generic[_T]):
         ):
             self._give_up("stopped retrying")
         share = head_timeout = left
-        if request.can_be_repeated and (
+        if request.is_idempotent and (
             others_left or self._head_timeout < _MAX_HEAD_TIMEOUT
         ):
             if others_left:
@@ -282,7 +282,7 @@ class RetryingRequest(Generic[_T]):
             raise _RetryLater from None
         self._unreached.pop(address, None)
         if reply.status == 503 and reply.is_error and not others_left:
-            session.connections.move_on(address)
+            session.connections.discard_connections(address)
         try:
             result = self._result(address, reply)
         except InvalidResponse as error:
@@ -303,15 +303,15 @@ class RetryingRequest(Generic[_T]):
             reply.status == 200 or reply.is_error
         ):
             result = self._read_reply(reply)
-            endpoints.has_answered(address)
+            endpoints.record_success(address)
             return result
         if not reply.is_error:
             raise InvalidResponse(reply.message)
         match reply.status:
             case 421 | 307:
                 leader = named_leader(reply)
-                endpoints.has_answered(address)
-                endpoints.does_not_lead(address)
+                endpoints.record_success(address)
+                endpoints.forget_leader(address)
                 self._record(
                     address, f"not the leader (the leader is {leader or 'unknown'})"
                 )
@@ -319,14 +319,16 @@ class RetryingRequest(Generic[_T]):
                     endpoints.leads(leader)
                 raise _RedirectToLeader(leader)
             case 503:
-                endpoints.does_not_lead(address)
+                endpoints.forget_leader(address)
                 self._record(address, reply.message)
                 raise _RetryLater(retry_after(reply))
             case 412:
                 # This is definite even if an earlier response was lost: the cluster
                 # answers all attempts with the same idempotency key alike.
-                endpoints.has_answered(address)
-                raise PreconditionFailed(reply.message, found_or_none(reply.content))
+                endpoints.record_success(address)
+                raise PreconditionFailed(
+                    reply.message, parse_optional_value(reply.content)
+                )
             case status if 400 <= status < 500:
                 # Only this node has refused. If an earlier response was lost, another
                 # node may have applied the request.
@@ -344,10 +346,10 @@ class RetryingRequest(Generic[_T]):
         :param since: when the attempt began.
         """
         self._record(address, reason)
-        if self._request.changes_something:
+        if self._request.is_mutating:
             if self._unknown_since is None:
                 self._unknown_since = since
-            if not self._request.can_be_repeated:
+            if not self._request.is_idempotent:
                 self._give_up()
         raise _RetryLater
 
@@ -439,7 +441,7 @@ class Session:
     def has_failed(self, address: str, error: Exception) -> None:
         """Prefer other nodes from now on, and reconnect before reusing this address."""
         self.endpoints.has_failed(address, error)
-        self.connections.move_on(address)
+        self.connections.discard_connections(address)
 
     def level_of(self, level: str | None) -> str | None:
         """Return the given read level, or the client's default."""

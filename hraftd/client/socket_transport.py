@@ -83,7 +83,7 @@ class SocketTransport:
     ) -> Reply:
         """See :meth:`hraftd.client.connections.Connections.exchange`."""
         began = self._seconds()
-        connection = self.pool.take(address) if request.can_be_repeated else None
+        connection = self.pool.take(address) if request.is_idempotent else None
         if connection is None:
             opening = partial(self._open, address, request, head_timeout)
             connection = await waiter.run_in_reactor(opening)
@@ -94,7 +94,7 @@ class SocketTransport:
         except BaseException:
             connection.close()
             raise
-        if response.keep_alive and request.can_be_repeated:
+        if response.keep_alive and request.is_idempotent:
             self.pool.put(address, connection)
         else:
             connection.close()
@@ -104,7 +104,7 @@ class SocketTransport:
         self, address: str, request: Request, seconds: float
     ) -> Deferred[Connection]:
         """Open a connection; fail with ``NotSent`` or ``ResponseLost``."""
-        is_unsent = request.changes_something
+        is_unsent = request.is_mutating
 
         def failed(failure: Failure) -> Failure:
             assert failure.value is not None
@@ -128,7 +128,7 @@ class SocketTransport:
         """Send a request and read its response. Both timeouts count from ``began``."""
         elapsed = self._seconds() - began
         if elapsed >= seconds:
-            raise timed_out(seconds, is_unsent=request.changes_something)
+            raise timed_out(seconds, is_unsent=request.is_mutating)
         if elapsed >= head_timeout:
             # The connection was opened in time, but the caller's event loop was
             # blocked. That says nothing about the node, so its time starts again.
@@ -148,7 +148,7 @@ class SocketTransport:
         except NotHttp as error:
             # A server for another protocol has not applied a write. But on a reused
             # connection these bytes may just be the tail of the previous response.
-            is_unsent = request.changes_something and not connection.is_reused
+            is_unsent = request.is_mutating and not connection.is_reused
             raise classify(error, is_unsent=is_unsent) from None
         except _FAILURES as error:
             raise classify(error, is_unsent=False) from None

@@ -18,7 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from hraftd.client.auth import choose_access
-from hraftd.client.background import background, closed_meanwhile
+from hraftd.client.background import background, closed_error
 from hraftd.client.client import Client
 from hraftd.client.cluster import ClusterMethods
 from hraftd.client.endpoints import Endpoints
@@ -100,7 +100,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
     def _current_backend(self) -> _Backend:
         """Return the backend of this process."""
         backend = self._backend
-        if backend.background.leave_to_parent():
+        if backend.background.abandon_if_inherited():
             # The process was forked since the last call. If two threads make a backend
             # now, both work.
             is_closed = backend.client._session.is_closed
@@ -162,7 +162,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
 def _closed(failure: Failure) -> Failure:
     """Turn the cancellation of a read into ``Closed``."""
     failure.trap(CancelledError)
-    return Failure(closed_meanwhile(may_have_happened=False))
+    return Failure(closed_error(may_have_happened=False))
 
 
 def reads(work: Callable[[], Awaitable[_T]]) -> Callable[[], Deferred[_T]]:
@@ -194,7 +194,7 @@ def makes(
     return described(call, like or method, returns)
 
 
-def makes_mirror(
+def wraps_mirror(
     method: Callable[Concatenate[Any, _P], Mirror],
     kind: Callable[[Callable[[], Mirror]], _T],
 ) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
@@ -277,7 +277,7 @@ class BaseMirror(Mirrored):
     def _local(self) -> LocalMirror:
         """Return the mirror's state for the current process."""
         local = self._latest
-        if local.background.leave_to_parent():
+        if local.background.abandon_if_inherited():
             mirror = self._new_mirror()
             new = LocalMirror(background(), mirror, mirror._inherit(local.mirror))
             local = self._latest = local.successors.setdefault(new.background, new)
@@ -302,7 +302,7 @@ class BaseMirror(Mirrored):
         """Start following changes once the keys are loaded, and set ``is_started``."""
 
 
-class BaseKept:
+class BaseKeptKey:
     """The base class for keys that are kept alive during a block, such as locks."""
 
     def __init__(self, background: Background, kept: Any) -> None:
@@ -310,7 +310,7 @@ class BaseKept:
         self._kept = kept
 
 
-class BaseLock(BaseKept):
+class BaseLock(BaseKeptKey):
     """The base class for blocking and asyncio locks."""
 
     _kept: Lock

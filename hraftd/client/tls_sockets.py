@@ -6,7 +6,7 @@ import ssl
 from typing import TYPE_CHECKING
 
 from hraftd.client.sockets import READ_BYTES, Connection
-from hraftd.security.tls import HungUp, NotEncrypted
+from hraftd.security.tls import ClosedByServer, NotEncrypted
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,7 +52,7 @@ class TlsConnection(Connection):
         while not self._advance_handshake():
             records = await self._exchange_records(waiter, deadline)
             if not records:
-                raise HungUp
+                raise ClosedByServer
             if not (has_replied or records.startswith(_FIRST_BYTES)):
                 raise NotEncrypted
             has_replied = True

@@ -13,8 +13,8 @@ from attrs import field, frozen
 from hraftd.client.responses import (
     InvalidResponse,
     VersionedValue,
-    found_or_none,
     index_in,
+    parse_optional_value,
     read,
 )
 from hraftd.client.validation import checked_ttl, in_json, ttl_options, utf8
@@ -182,6 +182,6 @@ def _result(operation: Operation, raw: Any) -> int | bool | VersionedValue | Non
         case Expire():
             return read(raw.get("exists"), bool)
         case Get():
-            return found_or_none(raw)
+            return parse_optional_value(raw)
         case _:
             assert_never(operation)

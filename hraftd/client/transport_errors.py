@@ -13,7 +13,7 @@ from ssl import SSLError
 from twisted.internet import defer
 from twisted.internet import error as twisted_errors
 
-from hraftd.client.auth import advice, has_hung_up
+from hraftd.client.auth import advice, is_disconnect
 from hraftd.client.responses import InvalidResponse
 
 
@@ -86,7 +86,7 @@ def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost
     outcome = kind(_describe(cause))
     match cause:
         case SSLError():
-            outcome.is_no_node = has_hung_up(cause)
+            outcome.is_no_node = is_disconnect(cause)
             outcome.is_untrusted = not outcome.is_no_node
         case (
             NotHttp()

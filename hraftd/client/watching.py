@@ -290,7 +290,7 @@ class Watch:
         for events, index in arrived:
             if events or index != self._reached.index:
                 self._reset_backoff()
-                self._session.endpoints.has_answered(self._address)
+                self._session.endpoints.record_success(self._address)
             if (listing := self._listing) is not None:
                 # The listing already reflects some of these changes, and neither a key
                 # nor the index may move backwards.

@@ -83,7 +83,7 @@ def parse_duration(text: str) -> Decimal:
     return Decimal(parsed[1]) * _UNITS[parsed[2]]
 
 
-def parse_truth(text: str) -> bool:
+def parse_boolean(text: str) -> bool:
     """
     Parse a boolean, such as ``true``, ``yes``, ``on`` or ``1``.
 
@@ -99,7 +99,7 @@ def parse_truth(text: str) -> bool:
     return word in _YES
 
 
-def parse_whole(text: str) -> int:
+def parse_whole_number(text: str) -> int:
     """
     Parse a non-negative integer, also accepting forms like ``17.0`` or ``1.7E1``.
 

@@ -120,7 +120,7 @@ class BackupReader:
             self._size += len(piece)
             self._digest.update(piece)
             if self._size >= self.header.size:
-                self._check_whole(self.header)
+                self._verify_digest(self.header)
             pieces.append(piece)
         if self.is_complete and self._buffer:
             raise BackupDamaged("there is extra data after the end of the backup")
@@ -170,6 +170,6 @@ class BackupReader:
         del buffer[:end]
         return piece
 
-    def _check_whole(self, header: BackupHeader) -> None:
+    def _verify_digest(self, header: BackupHeader) -> None:
         if self._size > header.size or self._digest.digest() != header.digest:
             raise BackupDamaged("the backup is corrupt: its digest does not match")

@@ -26,12 +26,12 @@ from twisted.logger import Logger
 from hraftd.etcd.layout import LEASES
 from hraftd.etcd.leases import has_leases
 from hraftd.gateway.backup_file import BackupHeader, frame
-from hraftd.gateway.client_requests import no_snapshot
+from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.commands import ETCD_VERSION, BackupPiece, RequireVersion
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot_header import version_of_snapshot
-from hraftd.kv.staged_backup import MAY_BE_LOST, name_with
+from hraftd.kv.staged_backup import MAY_BE_LOST, encode_restore_name
 from hraftd.server.refusals import Refusal, unavailable, unknown
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ class Backups:
         """
         await self.requests.until_fresh(consistency)
         cluster_id = self.server.cluster_id
-        reading = await self.server.read_snapshot().addErrback(no_snapshot)
+        reading = await self.server.read_snapshot().addErrback(snapshot_refusal)
         index = self.requests.store.client_index(reading.snapshot.last_index)
         return Backup(cluster_id or "", reading, index)
 
@@ -135,7 +135,7 @@ class RestoreUpload:
                     "cannot raise the cluster's index; clients may see lower indexes "
                     "than before"
                 )
-        self._name = name_with(self._name, index_offset)
+        self._name = encode_restore_name(self._name, index_offset)
 
     async def put(self, piece: bytes) -> Applied:
         """

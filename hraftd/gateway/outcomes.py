@@ -19,7 +19,7 @@ def outcome_of(index: int, plain: object) -> Applied:
     try:
         result = result_of(plain)
     except CodecError:
-        raise not_understood() from None
+        raise undecodable_result() from None
     if isinstance(result, RecordedResult):
         # For a retry, report the index of the original entry.
         index, result = result.index, result.result
@@ -39,7 +39,7 @@ def outcome_of(index: int, plain: object) -> Applied:
     return Applied(index, result)
 
 
-def not_understood() -> Refusal:
+def undecodable_result() -> Refusal:
     """Return the refusal for a write whose result this node cannot decode."""
     return unknown(
         "cannot decode the leader's response (the leader may be running a different "

@@ -46,7 +46,7 @@ class RoleChange:
 
 
 @frozen
-class Reached:
+class ReachabilityChange:
     """A node has started or stopped responding."""
 
     at: float
@@ -58,7 +58,7 @@ class Reached:
     kind: str = field(default="process", init=False)
 
 
-Moment: TypeAlias = RoleChange | Reached
+Moment: TypeAlias = RoleChange | ReachabilityChange
 
 
 @frozen
@@ -118,7 +118,7 @@ class Timeline:
             state = "up" if is_up else "lost"
             if state != seen.state and (is_up or now >= self._lost_from):
                 at = now if is_up else now - silent * 1000
-                self._add(Reached(at, node, state, seen.state))
+                self._add(ReachabilityChange(at, node, state, seen.state))
                 role = "unknown" if state == "lost" and seen.role else seen.role
                 seen = evolve(seen, state=state, role=role)
             role = status.role if is_me else member.role

@@ -58,9 +58,9 @@ class VersionGate:
 
     def allows(self, version: int) -> bool:
         """Return whether commands of a wire version may be used now."""
-        return version <= self._store.version or not self.too_old_for(version)
+        return version <= self._store.version or not self.outdated_members(version)
 
-    def too_old_for(self, version: int) -> list[str]:
+    def outdated_members(self, version: int) -> list[str]:
         """Return the members that are not known to speak a wire version."""
         return [
             member.id
@@ -83,7 +83,7 @@ class VersionGate:
 
     def why_not(self, version: int) -> str:
         """Return the error message for a wire version that is not allowed yet."""
-        members = ", ".join(self.too_old_for(version))
+        members = ", ".join(self.outdated_members(version))
         return (
             "this request requires every member to support wire protocol version "
             f"{version}; upgrade or start {members}"

@@ -179,7 +179,7 @@ STAMP_BYTES = len(_STAMP) + _MILLISECONDS.size
 _Columns: TypeAlias = "tuple[Sequence[str], Sequence[bytes]]"
 
 
-class LongSet(msgspec.Struct, frozen=True):
+class IncrementalSet(msgspec.Struct, frozen=True):
     """A :class:`Set` that is decoded incrementally."""
 
     #: Batches of keys, with their values in UTF-8. Raises :exc:`ValueError` on reaching
@@ -188,7 +188,7 @@ class LongSet(msgspec.Struct, frozen=True):
     ttl: int | None = None
 
 
-def all_at_once(steps: Generator[None, None, _T]) -> _T:
+def run_to_completion(steps: Generator[None, None, _T]) -> _T:
     """Run a generator to completion, and return its result."""
     while True:
         try:
@@ -248,7 +248,7 @@ def is_delete_only(command: bytes) -> bool:
         return _read_etcd(command, position + 1).only_deletes
     if kind != _TRANSACTION:
         return kind in (_DELETE, _DELETE_PREFIX, _EXPIRE)
-    transaction, _ = all_at_once(_read_transaction(command, position + 1))
+    transaction, _ = run_to_completion(_read_transaction(command, position + 1))
     operations = (*transaction.then, *transaction.otherwise)
     return not any(isinstance(each, Set) for each in operations)
 
@@ -323,8 +323,8 @@ def encode_command(command: Command) -> bytes:
         not checked; :func:`hraftd.kv.batches.batched` has done that.
     """
     try:
-        if _suits_lines(command):
-            return b"".join(_in_lines(command))
+        if _can_encode_as_lines(command):
+            return b"".join(_encode_as_lines(command))
         return _encode(command)
     except UnicodeEncodeError as error:
         raise CodecError("a key or value is not valid Unicode") from error
@@ -342,7 +342,9 @@ def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
     parts: list[bytes] = []
     try:
         for part in (
-            _in_lines(command) if _suits_lines(command) else _encode_parts(command)
+            _encode_as_lines(command)
+            if _can_encode_as_lines(command)
+            else _encode_parts(command)
         ):
             parts.append(part)
             yield
@@ -354,7 +356,7 @@ def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
     return b"".join(parts)
 
 
-def _suits_lines(command: Command) -> TypeGuard[Set]:
+def _can_encode_as_lines(command: Command) -> TypeGuard[Set]:
     return (
         isinstance(command, Set)
         and command.ttl is None
@@ -362,7 +364,7 @@ def _suits_lines(command: Command) -> TypeGuard[Set]:
     )
 
 
-def _in_lines(command: Set) -> Iterator[bytes]:
+def _encode_as_lines(command: Set) -> Iterator[bytes]:
     """Encode a ``Set`` as lines (``P``), or as ``S`` if its text contains a newline."""
     # Each part is preceded by a newline.
     columns: tuple[list[bytes], list[bytes]] = ([], [])
@@ -457,10 +459,10 @@ def _set_header(command: Set) -> bytes:
 
 def _transaction_header(command: Transaction) -> bytes:
     conditions = b"".join(map(_encode_condition, command.conditions))
-    return _letter_of(command) + _COUNT.pack(len(command.conditions)) + conditions
+    return _transaction_tag(command) + _COUNT.pack(len(command.conditions)) + conditions
 
 
-def _letter_of(command: Transaction) -> bytes:
+def _transaction_tag(command: Transaction) -> bytes:
     kinds = map(type, command.then + command.otherwise)
     return _TRANSACTION if _TTL_OPERATIONS.isdisjoint(kinds) else _TTL_TRANSACTION
 
@@ -565,7 +567,7 @@ def _read_command(data: bytes) -> tuple[Command, int]:
     elif kind == _ETCD and token is None:
         command, end = _read_etcd(data, position + 1), len(data)
     elif kind in _TRANSACTIONS:
-        command, end = all_at_once(_read_transaction(data, position + 1))
+        command, end = run_to_completion(_read_transaction(data, position + 1))
     elif kind == _DELETE_PREFIX:
         prefix, end = _read_text(data, position + 1)
         command = DeletePrefix(prefix)
@@ -580,7 +582,7 @@ def _read_command(data: bytes) -> tuple[Command, int]:
 
 def decode_long(
     data: bytes, position: int, before_value: bytes
-) -> Generator[None, None, LongSet | Transaction | None]:
+) -> Generator[None, None, IncrementalSet | Transaction | None]:
     """
     Decode a large write incrementally, yielding between short steps.
 
@@ -599,13 +601,13 @@ def decode_long(
             )
         return transaction
     if kind == _SET_IN_LINES and position == 1:
-        return LongSet(_iterate_lines(data, before_value))
+        return IncrementalSet(_iterate_lines(data, before_value))
     ttl: int | None = None
     if kind == _SET_EXPIRING:
         ttl, position = _read_milliseconds(data, position, least=1)
     elif kind != _SET:
         return None
-    return LongSet(_iterate_pairs(data, position, before_value), ttl)
+    return IncrementalSet(_iterate_pairs(data, position, before_value), ttl)
 
 
 def _iterate_pairs(
@@ -745,7 +747,7 @@ def _read_transaction(
                 yield
         parts.append(tuple(items))
     transaction = Transaction(*parts)
-    if letter != _letter_of(transaction):
+    if letter != _transaction_tag(transaction):
         raise CodecError(
             "the transaction contains operations that are not valid for command type "
             f"{letter!r}"

@@ -74,7 +74,7 @@ class IdempotencyRecord(msgspec.Struct, frozen=True):
         return decode_value(self.record[_RESULT:])
 
 
-def own_token(user: str, token: str) -> str:
+def scoped_token(user: str, token: str) -> str:
     """Scope a token to a user, so that different users' tokens never collide."""
     return blake2b(f"{user} {token}".encode(), digest_size=24).hexdigest()
 
@@ -136,7 +136,7 @@ class IdempotencyTable:
 
     def _add(self, token: str, index: int, record: bytes) -> None:
         if self._dropped:
-            self._clear_some()
+            self._evict_batch()
         if index != self._last and (
             len(self._chunks[-1]) >= CHUNK_TOKENS or self._sizes[-1] >= CHUNK_BYTES
         ):
@@ -159,7 +159,7 @@ class IdempotencyTable:
             self._bytes -= self._sizes.popleft()
             self._oldest = _index_in(next(iter(self._chunks[0].values())))
 
-    def _clear_some(self) -> None:
+    def _evict_batch(self) -> None:
         """
         Remove a few evicted tokens from the lookup map.
 

@@ -25,7 +25,7 @@ _REMOTE = ("CI", "SSH_CONNECTION", "SSH_TTY")
 _DISPLAYS = ("DISPLAY", "WAYLAND_DISPLAY")
 
 
-def can_be_seen(environment: Mapping[str, str], *, is_terminal: bool) -> bool:
+def can_show_browser(environment: Mapping[str, str], *, is_terminal: bool) -> bool:
     """Return whether the user who typed the command would see a browser open."""
     if not is_terminal or any(environment.get(name) for name in _REMOTE):
         return False

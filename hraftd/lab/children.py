@@ -46,7 +46,7 @@ _MAX_REPORTS = 20_000
 _LINE_BYTES = 8_192
 
 
-def as_typed() -> str:
+def shell_command() -> str:
     """Return a command that runs hraftd from another terminal, in any directory."""
     found = shutil.which("hraftd")
     program = shutil.which("hraftd", path=str(Path(sys.executable).parent))
@@ -113,7 +113,8 @@ class Child:
     The process of one node.
 
     :ivar state: the node's latest state report; ``None`` until the first one arrives.
-    :ivar is_paused: whether the process is paused; see :meth:`pause` and :meth:`go_on`.
+    :ivar is_paused: whether the process is paused; see :meth:`pause` and
+        :meth:`resume`.
     """
 
     def __init__(
@@ -215,7 +216,7 @@ class Child:
             with suppress(ChildProcessError):
                 os.waitid(os.P_PID, self._process.pid, still)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume a paused process."""
         self.is_paused = False
         if sys.platform != "win32":
@@ -224,7 +225,7 @@ class Child:
     def stop(self) -> None:
         """Ask the node to stop, and do not wait for it."""
         if self.is_paused:
-            self.go_on()
+            self.resume()
         with suppress(OSError):
             self._process.stdin.close()
 

@@ -23,8 +23,8 @@ from attrs import define, field
 from hraftd.cli.command_names import quoted
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.common.paths import exists
-from hraftd.lab.browser import can_be_seen, open_browser, play
-from hraftd.lab.children import Nodes, as_typed
+from hraftd.lab.browser import can_show_browser, open_browser, play
+from hraftd.lab.children import Nodes, shell_command
 from hraftd.lab.page_server import PageServer
 from hraftd.lab.plan import SECURITY, choose
 
@@ -80,7 +80,7 @@ def run(wanted: DevOptions, screen: Screen) -> int:
 
     :raises CommandError: if it cannot be started, or all nodes have exited.
     """
-    is_seen = can_be_seen(os.environ, is_terminal=screen.is_terminal)
+    is_seen = can_show_browser(os.environ, is_terminal=screen.is_terminal)
     in_browser = wanted.browser and is_seen
     if wanted.puzzle is not None:
         return play(wanted.puzzle, screen, in_browser)
@@ -192,7 +192,7 @@ class DevCluster:
             elif (leader := self._leader()) is not None:
                 is_ready = True
                 self._page.is_ready = True
-                self._introduce(leader)
+                self._print_instructions(leader)
             elif time.monotonic() > ready_by:
                 why = (
                     f"the nodes did not form a cluster within {_READY_TIMEOUT:g} "
@@ -266,7 +266,7 @@ class DevCluster:
                 ended.append(line.name)
         return ended
 
-    def _introduce(self, leader: NodePlan) -> None:
+    def _print_instructions(self, leader: NodePlan) -> None:
         """Print the list of nodes, and some example commands to try."""
         if self.wanted.json:
             self.screen.json(self._document(leader))
@@ -295,7 +295,7 @@ class DevCluster:
             settings="\n".join(f"    {line}" for line in lines),
             curl=curl,
             scheme=scheme,
-            hraftd=as_typed(),
+            hraftd=shell_command(),
             start=quoted(*nodes.arguments(leader)),
             directory=nodes.directory,
             how_long=", and is kept after it stops"

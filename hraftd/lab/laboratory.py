@@ -147,7 +147,7 @@ class Laboratory:
                 return place
         raise LabError(f"unknown node {name!r}")
 
-    def anybody(self) -> NodePlan:
+    def any_node(self) -> NodePlan:
         """Return the leader with the highest term, or else any running node."""
         up = [one for one in self.nodes.places if self._state_of(one.id) == "up"]
         if not up:
@@ -169,7 +169,7 @@ class Laboratory:
                 case "still":
                     raise LabError(f"{place.id} is not running")
                 case "up" if child.is_running:
-                    child.go_on()
+                    child.resume()
                 case "up":
                     self.nodes.start(place)
                     self._order(place.id, disk=self._disk_of(place.id))

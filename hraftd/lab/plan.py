@@ -150,7 +150,7 @@ def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan
             plan = _first_free(plan, is_free)
     else:
         plan = saved
-        _check_agrees(wanted, saved)
+        _check_matches_saved(wanted, saved)
     for port in _ports(plan):
         if not is_free(port):
             raise CommandError(
@@ -183,7 +183,7 @@ def _first_free(plan: Plan, is_free: Callable[[int], bool]) -> Plan:
     )
 
 
-def _check_agrees(wanted: DevOptions, saved: Plan) -> None:
+def _check_matches_saved(wanted: DevOptions, saved: Plan) -> None:
     for option, requested, actual in (
         ("--nodes", wanted.nodes, saved.nodes),
         ("--port", wanted.port, saved.port),
@@ -209,7 +209,7 @@ def _read_plan(directory: Path) -> Plan | None:
             ) from None
         return None
     except OSError as error:
-        raise _unusable(directory, error) from error
+        raise _data_dir_error(directory, error) from error
     try:
         return Plan(**json.loads(text))
     except (RecursionError, TypeError, ValueError) as error:
@@ -225,10 +225,10 @@ def _write_plan(directory: Path, plan: Plan) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         (directory / NOTE).write_text(json.dumps(asdict(plan)) + "\n", "utf-8")
     except OSError as error:
-        raise _unusable(directory, error) from error
+        raise _data_dir_error(directory, error) from error
 
 
-def _unusable(directory: Path, error: OSError) -> CommandError:
+def _data_dir_error(directory: Path, error: OSError) -> CommandError:
     return CommandError(
         FAILED, f"--data-dir {directory}: {error.strerror}; use another one"
     )

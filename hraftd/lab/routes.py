@@ -274,7 +274,7 @@ class Routes:
     async def write(self, request: Request) -> bytes:
         """Send a write to the leader, or to any running node if there is none."""
         try:
-            place = self._laboratory.anybody()
+            place = self._laboratory.any_node()
         except LabError as error:
             raise Refusal(503, str(error)) from error
         reply = await self._forward(request, place)

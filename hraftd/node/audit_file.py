@@ -53,7 +53,7 @@ def open_audit_log(path: Path) -> tuple[AuditLog, LogWriter]:
         writer = LogWriter(AuditFile(path.absolute()), MAX_LINES)
     except OSError as error:
         raise CannotStart(f"--audit-log: {error}") from error
-    writer.never_wait()
+    writer.set_nonblocking()
 
     def add(text: str) -> None:
         writer.add(LogLine(time(), "info", text))

@@ -130,7 +130,7 @@ class LogWriter:
         self._requests.append(self._output.rotate)
         self._wake()
 
-    def never_wait(self) -> None:
+    def set_nonblocking(self) -> None:
         """Make :meth:`add` non-blocking; call this once the reactor is running."""
         self._callers_wait = False
         self._wake()

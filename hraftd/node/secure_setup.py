@@ -146,7 +146,7 @@ def _is_reachable(endpoint: str) -> bool:
     return address is not None and not is_loopback(address)
 
 
-def behind_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory:
+def wrap_in_tls(site: HttpSite, security: NodeSecurity, clock: Any) -> TlsFactory:
     """Wrap the HTTP site in TLS, with throttled logging of failed handshakes."""
     from hraftd.security.fairness import TimeSlicer
     from hraftd.security.tls import TlsFactory

@@ -32,7 +32,7 @@ def _number(name: str) -> signal.Signals | None:
     return getattr(signal, name, None)
 
 
-def keep_running(writers: Iterable[LogWriter]) -> None:
+def install_log_signals(writers: Iterable[LogWriter]) -> None:
     """Reopen the logs on SIGHUP, rotate them on SIGUSR1, and ignore SIGTTOU."""
 
     def reopen(number: int, frame: FrameType | None) -> None:
@@ -61,7 +61,7 @@ def keep_running(writers: Iterable[LogWriter]) -> None:
 
 
 @contextmanager
-def ending_at_once() -> Iterator[None]:
+def exit_on_signal() -> Iterator[None]:
     """
     Let SIGINT and SIGTERM end the process at once, until the reactor handles them.
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.interfaces import ISystemHandle, ITCPTransport
 from twisted.internet.protocol import Protocol, connectionDone
 
-from hraftd.common.reactor_patches import send_at_once
+from hraftd.common.reactor_patches import write_directly
 
 if TYPE_CHECKING:
     from twisted.python.failure import Failure
@@ -127,7 +127,7 @@ class BoxStream(Protocol):
 
     def send(self, written: bytes) -> None:
         """Send a box directly if the socket can take it, otherwise buffer it."""
-        send_at_once(self.transport, written)
+        write_directly(self.transport, written)
 
     def dataReceived(self, data: bytes) -> None:
         """Dispatch each complete AMP box, unless reading is paused or has ended."""

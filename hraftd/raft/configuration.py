@@ -155,7 +155,7 @@ class Configuration:
         suffrage = Suffrage.LEARNER
         if newcomer.suffrage is Suffrage.NONVOTER:
             suffrage = Suffrage.NONVOTER
-            self._check_others_vote(newcomer.id)
+            self._check_not_last_voter(newcomer.id)
         elif known is not None and known.suffrage is not Suffrage.NONVOTER:
             suffrage = known.suffrage
         member = evolve(newcomer, http=http, suffrage=suffrage)
@@ -169,12 +169,12 @@ class Configuration:
         :raises MembershipConflict: if it is the only voter.
         """
         leaving = self.by_id[server_id]
-        self._check_others_vote(server_id)
+        self._check_not_last_voter(server_id)
         return Configuration(
             tuple(server for server in self.servers if server is not leaving)
         )
 
-    def _check_others_vote(self, server_id: str) -> None:
+    def _check_not_last_voter(self, server_id: str) -> None:
         if [server.id for server in self.voters] == [server_id]:
             raise MembershipConflict(
                 f"{server_id} is the only voter, and a cluster needs at least one; "
@@ -196,7 +196,7 @@ class Configuration:
         :raises KeyError: if there is no such member.
         :raises MembershipConflict: if it is the only voter.
         """
-        self._check_others_vote(server_id)
+        self._check_not_last_voter(server_id)
         return self._with(evolve(self.by_id[server_id], suffrage=Suffrage.LEARNER))
 
     def _with(self, member: Server) -> Configuration:

@@ -83,7 +83,7 @@ class Log:
         self.snapshot_term = 0 if snapshot is None else snapshot.last_term
         base = Configuration() if snapshot is None else snapshot.configuration
         self._configurations = [(self.snapshot_index, base)]
-        self._put_latest_in_force()
+        self._use_latest_configuration()
         #: The first index of each term, with that term. The first pair is the entry
         #: right before ``first_index``. Terms never decrease along a log.
         self._terms = [(self.snapshot_index, self.snapshot_term)]
@@ -109,7 +109,7 @@ class Log:
         """The term of the last entry; for an empty log, the snapshot's term or 0."""
         return self._terms[-1][1]
 
-    def _put_latest_in_force(self) -> None:
+    def _use_latest_configuration(self) -> None:
         """Use the latest configuration, committed or not (dissertation 4.1)."""
         self.configuration_index, self.configuration = self._configurations[-1]
 
@@ -260,7 +260,7 @@ class Log:
                 and entry.index > self.snapshot_index
             ):
                 self._configurations.append((entry.index, entry.payload))
-                self._put_latest_in_force()
+                self._use_latest_configuration()
 
     def truncate(self, index: int) -> None:
         """
@@ -281,7 +281,7 @@ class Log:
             self._terms.pop()
         while self.configuration_index >= index:
             self._configurations.pop()
-            self._put_latest_in_force()
+            self._use_latest_configuration()
 
     def forget(self, index: int, max_entries: int, max_bytes: int) -> None:
         """
@@ -336,7 +336,7 @@ class Log:
             (snapshot.last_index, snapshot.configuration),
             *(one for one in self._configurations if one[0] > snapshot.last_index),
         ]
-        self._put_latest_in_force()
+        self._use_latest_configuration()
         self.snapshot = snapshot
         self.snapshot_index = snapshot.last_index
         self.snapshot_term = snapshot.last_term

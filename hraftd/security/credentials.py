@@ -138,8 +138,8 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
         http = contexts.for_http(of_http.pem, for_nodes=http)
     return Certificates(
         http,
-        contexts.for_peers_in(of_node.pem, ca_pem),
-        contexts.for_peers_out(of_node.pem, ca_pem),
+        contexts.for_inbound_peers(of_node.pem, ca_pem),
+        contexts.for_outbound_peers(of_node.pem, ca_pem),
         of_node,
         of_http,
         "; ".join(problems),

@@ -27,7 +27,7 @@ from hraftd.security.errors import SecurityError
 from hraftd.security.private_files import replacing
 from hraftd.security.users import (
     ANYONE,
-    Listed,
+    UserEntry,
     Users,
     check_name,
     name_in,
@@ -220,9 +220,9 @@ def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
     return len(numbers)
 
 
-def listed_users(directory: Path) -> list[Listed]:
+def listed_users(directory: Path) -> list[UserEntry]:
     """Return the entries of the ``users`` file."""
-    return [Listed.of(line) for line in _lines(directory) if name_in(line)]
+    return [UserEntry.of(line) for line in _lines(directory) if name_in(line)]
 
 
 def _lines(directory: Path) -> list[str]:

@@ -7,7 +7,7 @@ more than reading a key. Any client can trigger this work, and a thousand client
 so at once when they reconnect after a failure. A leader that served them back to back
 would send its heartbeats too late and lose its leadership.
 
-*A closed connection frees its file descriptor immediately* (:func:`close_at_once`).
+*A closed connection frees its file descriptor immediately* (:func:`abort_connection`).
 Twisted does not close an aborted connection until the next reactor iteration, but one
 iteration may accept a hundred clients. If a port merely aborted old connections to make
 room for new ones, the process could run out of descriptors before any of the old ones
@@ -101,7 +101,7 @@ class TimeSlicer:
             self._clock.callLater(0, self._take_turn)
 
 
-def close_at_once(transport: Any) -> None:
+def abort_connection(transport: Any) -> None:
     """
     Abort a connection, and notify its protocol before returning.
 

@@ -33,7 +33,7 @@ from twisted.internet.interfaces import (
 from twisted.python.failure import Failure
 from zope.interface import alsoProvides, implementer
 
-from hraftd.common.reactor_patches import after_others, send_at_once
+from hraftd.common.reactor_patches import defer_until_polled, write_directly
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -79,7 +79,7 @@ class NotEncrypted(ssl.SSLError):
         super().__init__(0, "the server does not speak TLS")
 
 
-class HungUp(NotEncrypted):
+class ClosedByServer(NotEncrypted):
     """
     The server closed the connection without sending anything.
 
@@ -241,7 +241,7 @@ class TlsLayer(protocol.Protocol):
             above.connectionLost(reason)
         elif not self.ready.called:
             if not self._has_begun and reason.check(ConnectionDone, ConnectionLost):
-                reason = Failure(HungUp())
+                reason = Failure(ClosedByServer())
             self.ready.errback(reason)
         # Release the large buffers, in case something still refers to this layer.
         self._is_shut_down = True
@@ -377,7 +377,7 @@ class TlsLayer(protocol.Protocol):
     def writeSequence(self, parts: Iterable[bytes]) -> None:
         self.write(b"".join(parts))
 
-    def send_at_once(self, data: bytes) -> None:
+    def write_directly(self, data: bytes) -> None:
         """Encrypt data, and send it once the other ready connections are served."""
         if not self._is_ready:
             self._early_writes.append(data)
@@ -386,12 +386,12 @@ class TlsLayer(protocol.Protocol):
         if len(data) > _RECORD_BYTES:
             self._send()
         else:
-            after_others(self._send)
+            defer_until_polled(self._send)
 
     def _send(self) -> None:
         """Send the encrypted data, unless it has been flushed in the meantime."""
         if records := self._to_send.read():
-            send_at_once(self.transport, records)
+            write_directly(self.transport, records)
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
         """Register a producer, which is paused while the transport's buffer is full."""

@@ -134,7 +134,7 @@ def name_in(line: str) -> str:
 
 
 @frozen
-class Listed:
+class UserEntry:
     """An entry of the ``users`` file."""
 
     name: str
@@ -144,7 +144,7 @@ class Listed:
     sha256: str
 
     @classmethod
-    def of(cls, line: str) -> Listed:
+    def of(cls, line: str) -> UserEntry:
         name, digest, *rights = line.split()
         return cls(name, tuple(map(unquote, rights)), digest[:8])
 

@@ -61,10 +61,10 @@ class PeerAddressBook:
         """Configure the wrapped peers, substituting any temporary addresses."""
         self._latest = cluster_id, servers
         if self.elsewhere:
-            servers = tuple(map(self.where_found, servers))
+            servers = tuple(map(self.with_dialled_address, servers))
         self._peers.configure(cluster_id, servers)
 
-    def where_found(self, server: Server) -> Server:
+    def with_dialled_address(self, server: Server) -> Server:
         """Return the member with the address that is actually dialled."""
         found = self.elsewhere.get(server.id)
         # A new address in the configuration overrides the temporary one.

@@ -61,7 +61,7 @@ class Change:
         is_nonvoter = wanted.suffrage is Suffrage.NONVOTER
         return _has_addresses_of(member, wanted) and is_nonvoter != member.is_voter
 
-    def is_overtaken(self, configuration: Configuration) -> bool:
+    def is_superseded(self, configuration: Configuration) -> bool:
         """
         Whether another change has removed or altered the server in the meantime.
 
@@ -110,7 +110,7 @@ class MembershipChanges:
                 known is None or known.raft != server.raft
             ):
                 if known is not None:
-                    await self._check_gone(known)
+                    await self._check_old_address_is_dead(known)
                 await self._probe(server)
             if self._stopped:
                 raise Stopped("this server is not running")
@@ -132,7 +132,7 @@ class MembershipChanges:
         dialled at the new address.
         """
         if self._peers.is_linked(server.id) or (
-            self._peers.where_found(known).raft == server.raft
+            self._peers.with_dialled_address(known).raft == server.raft
         ):
             return
         with suppress(UnreachableServer):
@@ -153,7 +153,7 @@ class MembershipChanges:
                 raise Stopped("this server is not running") from error
             raise UnreachableServer(str(error)) from error
 
-    async def _check_gone(self, member: Server) -> None:
+    async def _check_old_address_is_dead(self, member: Server) -> None:
         """Check that a moving member no longer responds at its old address."""
         try:
             await self._probe(member)
@@ -212,7 +212,7 @@ class MembershipChanges:
             lambda change: change.since <= index and change.is_done(configuration),
         )
         for change in list(self._changes.values()):
-            if change.since <= index and change.is_overtaken(configuration):
+            if change.since <= index and change.is_superseded(configuration):
                 what = "changed" if configuration.get(change.server_id) else "removed"
                 overtaken = MembershipConflict(
                     f"{change.server_id} was {what} while it was catching up"

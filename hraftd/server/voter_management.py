@@ -114,7 +114,7 @@ class VoterManager:
             leader.check_change()
         except (ChangeInProgress, TransferInProgress):
             return False
-        return self._take_vote(leader) or self._forget(leader)
+        return self._demote_voter(leader) or self._forget(leader)
 
     def _silent(
         self, leader: Leader, members: tuple[Server, ...], seconds: float
@@ -131,7 +131,7 @@ class VoterManager:
         silence = (self._core.now - last_contact[server_id]) * TICK
         return self._core.configuration.get(server_id) if silence >= seconds else None
 
-    def _take_vote(self, leader: Leader) -> bool:
+    def _demote_voter(self, leader: Leader) -> bool:
         configuration = self._core.configuration
         voters = configuration.voters
         dead = self._silent(leader, voters, self._policy.dead_after)

@@ -11,14 +11,14 @@ from random import SystemRandom
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from hraftd.cli.closed_pipe import ending_quietly
+from hraftd.cli.closed_pipe import exit_quietly
 from hraftd.cli.option_values import count
 from hraftd.simulator.diagram import draw
 from hraftd.simulator.events.faults import KINDS
 from hraftd.simulator.events.operators import ACTIONS
 from hraftd.simulator.page import write_page
 from hraftd.simulator.recording import Recording
-from hraftd.simulator.runs import collect_rarely, run_many, silence
+from hraftd.simulator.runs import reduce_gc_frequency, run_many, silence
 from hraftd.simulator.schedule import Schedule, ScheduleFailed
 from hraftd.simulator.specification.steps import run_as_tla
 from hraftd.simulator.summary import Summary, duration
@@ -273,6 +273,6 @@ def _clear_progress() -> None:
 
 
 if __name__ == "__main__":
-    collect_rarely()
-    with ending_quietly():
+    reduce_gc_frequency()
+    with exit_quietly():
         sys.exit(main(sys.argv[1:]))

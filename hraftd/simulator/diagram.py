@@ -20,7 +20,7 @@ from hraftd.interfaces import Applied
 from hraftd.kv.commands import Delete, Set
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.checks.histories import Read
-from hraftd.simulator.story import WITHOUT_VOTE, in_words, part_of, sentences
+from hraftd.simulator.story import WITHOUT_VOTE, message_label, part_of, sentences
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -169,7 +169,7 @@ class _Picture:
         for states in self._servers.values():
             yield from (state.time for state in states)
         for message in self._recording.messages:
-            if in_words(message)[1]:
+            if message_label(message)[1]:
                 yield from (message.sent, _end_of(message))
         for request in self._requests:
             yield from (request.invoked, request.returned or request.invoked)
@@ -334,7 +334,7 @@ class _Picture:
         is_there = message.arrived is not None and message.arrived <= self._last
         if not is_there:
             x2 = (x1 + x2) / 2
-        kind, words = in_words(message)
+        kind, words = message_label(message)
         colour = _colour_of(getattr(message.content, "term", None))
         style = f"{colour} {kind}" if words else f"{colour} {kind} pale"
         title = _details(message)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from hraftd.lab.stage_files import as_one_file
 from hraftd.server.timers import TICK
 from hraftd.simulator.recording import State
-from hraftd.simulator.story import WITHOUT_VOTE, in_words, part_of, sentences
+from hraftd.simulator.story import WITHOUT_VOTE, message_label, part_of, sentences
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -133,7 +133,7 @@ def _partitions(recording: Recording) -> Iterator[_Event]:
 
 def _messages(recording: Recording) -> Iterator[_Event]:
     for message in recording.messages:
-        style, words = in_words(message)
+        style, words = message_label(message)
         if style == "forwarded" or message.is_under_way:
             continue
         sent = _ms(message.sent)

@@ -116,7 +116,7 @@ class Recording:
             poll=self._polled,
             enter=self._entered,
             leave=self._left,
-            object_to=self._objected,
+            record_error=self._on_error,
         )
         hear(
             world,
@@ -160,7 +160,7 @@ class Recording:
         self._end(self.pauses, server_id)
         self._add(server_id, State(self.schedule.world.now, "down"))
 
-    def _objected(self, error: Exception) -> None:
+    def _on_error(self, error: Exception) -> None:
         if self.violation is None:
             self.violation, self.violated = error, self.schedule.world.now
 

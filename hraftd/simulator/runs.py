@@ -50,7 +50,7 @@ def silence() -> None:
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
 
 
-def collect_rarely() -> None:
+def reduce_gc_frequency() -> None:
     """Reduce the frequency of garbage collection while a simulation runs."""
     # Frequent collections slow the simulation down noticeably, and even an hour of
     # virtual time does not exhaust memory. Garbage is collected between schedules.
@@ -84,7 +84,7 @@ def _init_worker() -> None:
     # Ctrl-C reaches every process, but only the parent should handle it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     silence()
-    collect_rarely()
+    reduce_gc_frequency()
 
 
 def run_many(

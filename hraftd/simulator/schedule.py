@@ -178,7 +178,7 @@ class Schedule:
             value_length=rng.choice((0, 0, 0, 3000)),
             expiring=rng.choice(((), (), keys, keys[::2])),
         )
-        self._choose_crowd()
+        self._choose_burst_mode()
         some = rng.choice((0.15, 0.3, 0.5))
         self.faults = Faults(
             self.cluster,
@@ -215,9 +215,9 @@ class Schedule:
         self._set_clocks()
         self._names = names
         self._slowest_disk = rng.choice((FAST, FAST, 0.01, 0.1))
-        self.world.happened = self._happened
+        self.world.happened = self._after_event
 
-    def _choose_crowd(self) -> None:
+    def _choose_burst_mode(self) -> None:
         """In some runs, make clients send simultaneously so that writes are batched."""
         rng = Random(f"{self.seed} crowd")
         # A schedule that is meant to show bootstrapping needs no busy clients.
@@ -282,7 +282,7 @@ class Schedule:
             # Skip the oldest generation, which is large in a test run.
             gc.collect(1)
         except Exception as error:
-            self.monitor.object_to(error)
+            self.monitor.record_error(error)
         finally:
             globalLogPublisher.removeObserver(self)
         violation = self.monitor.violation
@@ -317,11 +317,11 @@ class Schedule:
         """Add a log event to the transcript; an unexpected failure ends the run."""
         failure = event.get("log_failure")
         if failure is not None and event["log_level"] >= LogLevel.error:
-            self.monitor.object_to(failure.value)
+            self.monitor.record_error(failure.value)
         elif self.is_traced:
             self.transcript.say("log", formatEvent(event))
 
-    def _happened(self, process: Process) -> None:
+    def _after_event(self, process: Process) -> None:
         self.monitor.poll(process.name)
         if self.monitor.violation is not None:
             raise self.monitor.violation

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.lab.node.labels import answer_in_words, request_in_words
+from hraftd.lab.node.labels import request_label, response_label
 from hraftd.raft.messages import Request, Response
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ def part_of(
 
 
 def _busiest(recording: Recording, now: float) -> tuple[float, float]:
-    sent = [message.sent for message in recording.messages if in_words(message)[1]]
+    sent = [message.sent for message in recording.messages if message_label(message)[1]]
     sent += [one.invoked for one in recording.schedule.clients.operations]
     sent.sort()
     if recording.violated is not None:
@@ -224,7 +224,7 @@ def _listed(names: list[str]) -> str:
 # Messages.
 
 
-def in_words(message: Message) -> tuple[str, str]:
+def message_label(message: Message) -> tuple[str, str]:
     """
     Return the style and the label of a message's arrow.
 
@@ -234,9 +234,9 @@ def in_words(message: Message) -> tuple[str, str]:
     """
     question, content = message.question, message.content
     if question is None and isinstance(content, Request):
-        return request_in_words(content)
+        return request_label(content)
     if question is not None and isinstance(question.content, Request):
         assert isinstance(content, Response)
-        return answer_in_words(question.content, content)
+        return response_label(question.content, content)
     name = f"at {content}" if isinstance(content, int) else type(content).__name__
     return "forwarded", name

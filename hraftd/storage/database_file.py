@@ -234,12 +234,12 @@ class DatabaseFile:
                 self._remove_mark()
                 self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             elif size and size - self._mark.end < _WAL_GROWTH // 4:
-                self._lengthen_wal()
+                self._preallocate_wal()
         except Exception as error:
             raise self._latched(self._explain_failure(error, "written")) from error
         return changed
 
-    def _lengthen_wal(self) -> None:
+    def _preallocate_wal(self) -> None:
         """
         Append zeros to the write-ahead log, for SQLite to overwrite.
 
@@ -293,7 +293,7 @@ class DatabaseFile:
     def _refuse_damaged_wal(self) -> None:
         """Check for damage that SQLite would mistake for the end of the WAL."""
         synced = self._mark.read()
-        is_gone = synced is not None and self._mark.is_all_there_is(synced)
+        is_gone = synced is not None and self._mark.is_wal_lost(synced)
         if not is_gone and describe_damage(self._wal_path, synced) is None:
             return
         # It may look damaged because another process is writing it at this moment.
@@ -305,7 +305,7 @@ class DatabaseFile:
             raise Damage(f"in {self._wal_path.name}, {damage}")
         if (
             synced is not None
-            and self._mark.is_all_there_is(synced)
+            and self._mark.is_wal_lost(synced)
             and not self._mark.is_in_database(synced)
         ):
             raise Damage(f"{self._wal_path.name} is missing or has been replaced")

@@ -297,7 +297,7 @@ def truncate_log(
     yield from insert_entries(kept)
 
 
-def end_of_some(connection: sqlite3.Connection, first_index: int) -> int:
+def end_of_batch(connection: sqlite3.Connection, first_index: int) -> int:
     """
     Return where the next batch of compacted entries to delete ends.
 

@@ -116,9 +116,9 @@ class SqliteStorage:
         self._is_loaded = True
         if stored.snapshot is None:
             return stored
-        return evolve(stored, pieces=self._read_before_all(stored.pieces))
+        return evolve(stored, pieces=self._read_stored_pieces(stored.pieces))
 
-    def _read_before_all(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    def _read_stored_pieces(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the stored snapshot's pieces, failing if the disk thread is in use."""
         remaining = iter(pieces)
         while True:

@@ -104,7 +104,7 @@ class SyncMark:
         salt_1, salt_2, frames, page_size, page_number, crc = _FIELDS.unpack(fields)
         return Synced((salt_1, salt_2), frames, page_size, page_number, crc)
 
-    def is_all_there_is(self, synced: Synced) -> bool:
+    def is_wal_lost(self, synced: Synced) -> bool:
         """
         Whether the write-ahead log has been deleted or replaced since it was synced.
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.kv.records import index_and_value, versioned
 from hraftd.kv.results import Removed, TransactionResult
-from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_met
+from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_satisfied
 from hraftd.web.parsing.transactions import value_and_index
 from hraftd.web.responses import (
     answer,
@@ -52,9 +52,9 @@ def value_of(
         reply.setHeader(b"Hraftd-TTL", b"%.3f" % ttl)
     if conditions is not NO_PRECONDITIONS:
         found = None if record is None else versioned(record)
-        if not are_met(conditions.if_match, found):
-            return not_met(reply, found)
-        if found is not None and not are_met(conditions.if_none_match, found):
+        if not are_satisfied(conditions.if_match, found):
+            return precondition_failed(reply, found)
+        if found is not None and not are_satisfied(conditions.if_none_match, found):
             tag(reply, found.index)
             return not_modified(reply)
     if record is None:
@@ -94,17 +94,17 @@ def listed(
     return answer(reply, 200, {"index": index, "keys": keys, "more": listing.more})
 
 
-def all_written(reply: Reply, outcome: Applied) -> bytes:
+def keys_written(reply: Reply, outcome: Applied) -> bytes:
     """Respond to a write that set keys."""
     body = b'{"index": %d}\n' % outcome.index
     reply.describe(200, _JSON, len(body))
     return body
 
 
-def one_written(reply: Reply, outcome: Applied) -> bytes:
+def key_written(reply: Reply, outcome: Applied) -> bytes:
     """Respond to a write that set one key, with its new version as the ETag."""
     tag(reply, outcome.index)
-    return all_written(reply, outcome)
+    return keys_written(reply, outcome)
 
 
 def deleted(reply: Reply, outcome: Applied) -> bytes:
@@ -127,10 +127,10 @@ def ttl_changed(reply: Reply, outcome: Applied) -> bytes:
     """Respond to a TTL change, with a 404 if the key does not exist."""
     assert isinstance(outcome.result, TransactionResult)
     [exists] = outcome.result.results
-    return all_written(reply, outcome) if exists else refuse(reply, 404, _NO_KEY)
+    return keys_written(reply, outcome) if exists else refuse(reply, 404, _NO_KEY)
 
 
-def not_met(reply: Reply, found: Versioned | None) -> bytes:
+def precondition_failed(reply: Reply, found: Versioned | None) -> bytes:
     """Respond to a failed precondition with the key's current value."""
     if found is not None:
         tag(reply, found.index)

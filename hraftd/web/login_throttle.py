@@ -37,7 +37,7 @@ class LoginThrottle:
         self._over_at = 0.0
 
     @property
-    def are_many(self) -> bool:
+    def is_throttling(self) -> bool:
         """Whether any address is currently throttled."""
         return self._clock.seconds() < self._over_at
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from hraftd.lab.plan import Plan, is_free
 from tests.other_processes import ctrl_c
-from tests.ports import own_share
+from tests.ports import reserved_ports
 from tests.processes import DEADLINE, ROOT, Program, environment, until
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def free_base() -> int:
         # Stay below the ports of single nodes (tests/ports.py), which other processes
         # may be starting right now. The Raft ports are 1000 higher. All of them stay
         # below the ports in the manual, which terminal.py replaces in any output.
-        ports = own_share(range(2_000, 9_900, 10))
+        ports = reserved_ports(range(2_000, 9_900, 10))
         plan = Plan(3, random.SystemRandom().choice(ports))
         if all(
             is_free(place.http_port) and is_free(place.raft_port)

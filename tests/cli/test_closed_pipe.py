@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from hraftd.cli.closed_pipe import BROKEN_PIPE, ending_quietly
+from hraftd.cli.closed_pipe import BROKEN_PIPE, exit_quietly
 
 from .real import DEADLINE, ROOT
 
@@ -44,12 +44,12 @@ def test_program_exits_quietly_when_its_output_is_closed(arguments: list[str]) -
 
 def test_errors_other_than_a_closed_pipe_propagate() -> None:
     for error in (OSError(errno.ENOSPC, "full"), ValueError("x")):
-        with pytest.raises(type(error)), ending_quietly():
+        with pytest.raises(type(error)), exit_quietly():
             raise error
-    with pytest.raises(SystemExit, match="7"), ending_quietly():
+    with pytest.raises(SystemExit, match="7"), exit_quietly():
         raise SystemExit(7)
     # Ctrl-C while a command is being imported.
-    with pytest.raises(SystemExit, match="130"), ending_quietly():
+    with pytest.raises(SystemExit, match="130"), exit_quietly():
         raise KeyboardInterrupt
-    with ending_quietly():
+    with exit_quietly():
         pass

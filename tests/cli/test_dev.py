@@ -23,7 +23,7 @@ import pytest
 from hraftd.cli.closed_pipe import BROKEN_PIPE
 from hraftd.cli.exit_codes import FAILED, INTERRUPTED, NOT_MET, UNKNOWN, USAGE
 from hraftd.cli.parsing import read_options
-from hraftd.lab.browser import can_be_seen
+from hraftd.lab.browser import can_show_browser
 from hraftd.lab.children import Child, Events
 from hraftd.lab.cluster import STOPPED
 from hraftd.lab.command import chosen_options
@@ -436,7 +436,7 @@ def test_browser_opens_only_in_a_local_interactive_session(
     environment: dict[str, str], is_terminal: bool, expected: bool
 ) -> None:
     """It stays closed without a display or a terminal, over ssh, and in CI."""
-    assert can_be_seen(environment, is_terminal=is_terminal) is expected
+    assert can_show_browser(environment, is_terminal=is_terminal) is expected
 
 
 def test_no_browser_and_secure_options_are_parsed() -> None:

@@ -11,7 +11,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
-from hraftd.cli.members import _ago, _troubles
+from hraftd.cli.members import _ago, _member_warnings
 
 from . import Shell, Terminal
 
@@ -92,7 +92,7 @@ def test_status_reports_problems_that_an_administrator_should_fix() -> None:
             ("node2", "aa", []),
         )
     ]
-    assert _troubles(members) == [
+    assert _member_warnings(members) == [
         "node1: the port is open",
         "node1 and node0, node2 have different users; copy the users file to "
         "every node",

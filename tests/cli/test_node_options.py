@@ -171,7 +171,7 @@ class TestSettings:
     def test_go_style_single_dash_options_and_flag_values_are_accepted(
         self, typed: str, meant: str
     ) -> None:
-        assert Options().as_spelled(typed.split()) == meant.split()
+        assert Options().normalize_go_options(typed.split()) == meant.split()
 
     def test_bare_name_is_accepted_for_an_existing_or_default_data_directory(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.cli.exit_codes import DONE, INTERRUPTED, NOT_MET, UNKNOWN, USAGE
-from hraftd.cli.output import NotWritten, Screen
+from hraftd.cli.output import OutputError, Screen
 from hraftd.cli.process import run_command
 from hraftd.client.background import background
 from tests.client.served import ServedNode
@@ -110,10 +110,10 @@ def test_failure_to_write_output_reports_an_unknown_outcome(
     """The exit status must not claim that nothing was changed."""
 
     def fail(*_: object) -> None:
-        raise NotWritten(28, "No space left on device")
+        raise OutputError(28, "No space left on device")
 
     monkeypatch.setattr(Screen, "line", fail)
-    monkeypatch.setattr("hraftd.cli.process.leave_unwritten", lambda: None)
+    monkeypatch.setattr("hraftd.cli.process.discard_buffered_output", lambda: None)
     status, _, [line] = run("set a 1\nset b 1\n")
     assert (status, line[:47]) == (
         UNKNOWN,

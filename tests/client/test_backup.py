@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import globalLogPublisher
 
 from hraftd.client import OutcomeUnknown, Refused, Restored, Unavailable
-from tests.client import HEAD, LOST, SILENT, A, B, Said, World, busy, chunk
+from tests.client import HEAD, LOST, SILENT, A, B, FakeResponse, World, busy, chunk
 
 END = b"0\r\n\r\n"
 
@@ -20,7 +20,7 @@ def serving(what: Any) -> Any:
 
     def answer(asked: Any) -> Any:
         if asked.target == "/status":
-            return Said(200, {"role": "leader"})
+            return FakeResponse(200, {"role": "leader"})
         return what(asked) if callable(what) else what
 
     return answer
@@ -29,7 +29,7 @@ def serving(what: Any) -> Any:
 def test_backup_skips_a_node_with_a_hung_disk() -> None:
     world = World(A, B)
     hung = {"me": {"id": "a"}, "slow": [{"problem": "hung_disk", "id": "a"}]}
-    world[A].otherwise = Said(200, hung)
+    world[A].otherwise = FakeResponse(200, hung)
     world[B].otherwise = serving(HEAD + chunk(b"one") + END)
     assert world.result_of(world.client.backup(lambda piece: None)) == 3
 
@@ -86,7 +86,7 @@ def test_cancelling_a_backup_closes_the_connection() -> None:
 def test_backup_raises_refused_on_404_and_unavailable_on_503() -> None:
     """The node responds with 404 and 503 respectively."""
     world = World(A)
-    world[A].otherwise = serving(Said(404, {"error": "nothing"}))
+    world[A].otherwise = serving(FakeResponse(404, {"error": "nothing"}))
     with pytest.raises(Refused):
         world.result_of(world.client.backup(lambda piece: None))
     world[A].otherwise = serving(busy(2))
@@ -99,7 +99,7 @@ def test_restore_is_streamed_to_a_reachable_node() -> None:
     """It is sent in chunks of bounded size, and the node forwards it to the leader."""
     world = World(B, A)
     del world.network.sites[B]
-    world[A].otherwise = serving(Said(200, {"index": 9, "keys": 2}))
+    world[A].otherwise = serving(FakeResponse(200, {"index": 9, "keys": 2}))
     body = b"0123456789abcdef" * 20_000
     file = BytesIO(body)
     sizes: list[int] = []
@@ -119,12 +119,12 @@ def test_restore_is_streamed_to_a_reachable_node() -> None:
     [
         (LOST, OutcomeUnknown),
         (SILENT, OutcomeUnknown),
-        (Said(504, {"error": "unknown"}), OutcomeUnknown),
-        (Said(200, {"index": 9}), OutcomeUnknown),
+        (FakeResponse(504, {"error": "unknown"}), OutcomeUnknown),
+        (FakeResponse(200, {"index": 9}), OutcomeUnknown),
         (busy(), Unavailable),
-        (Said(421, {"error": "not the leader"}), Unavailable),
-        (Said(400, {"error": "damaged"}), Refused),
-        (Said(409, {"error": "overtaken"}), Refused),
+        (FakeResponse(421, {"error": "not the leader"}), Unavailable),
+        (FakeResponse(400, {"error": "damaged"}), Refused),
+        (FakeResponse(409, {"error": "overtaken"}), Refused),
     ],
 )
 def test_fully_uploaded_restore_has_an_unknown_outcome_unless_rejected(
@@ -179,7 +179,7 @@ def test_cancelled_or_rejected_restore_logs_no_error(is_cancelled: bool) -> None
             restoring.cancel()
             expected: Any = CancelledError
         else:
-            connection.say(Said(400, {"error": "this is no backup"}))
+            connection.say(FakeResponse(400, {"error": "this is no backup"}))
             expected = Refused
         with pytest.raises(expected):
             world.result_of(restoring)

@@ -14,10 +14,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hraftd.client import Failed, OutcomeUnknown
-from tests.client import LOST, SILENT, UNSURE, A, B, C, Said, World, busy, done, led_by
+from tests.client import (
+    LOST,
+    SILENT,
+    UNSURE,
+    A,
+    B,
+    C,
+    FakeResponse,
+    World,
+    busy,
+    done,
+    led_by,
+)
 
 if TYPE_CHECKING:
-    from tests.client import Asked
+    from tests.client import ReceivedRequest
 
 ADDRESSES = (A, B, C)
 
@@ -27,7 +39,7 @@ NEW_LEADER = (False, None)
 FAULTS = [
     NEW_LEADER,
     (False, busy(1)),
-    (False, Said(503, {"error": "too much to do"})),
+    (False, FakeResponse(503, {"error": "too much to do"})),
     *product((False, True, "later"), (LOST, SILENT, UNSURE)),
 ]
 
@@ -48,7 +60,7 @@ class Model(World):
         for node in self.nodes.values():
             node.otherwise = self.receive
 
-    def apply(self, asked: Asked) -> Said:
+    def apply(self, asked: ReceivedRequest) -> FakeResponse:
         """Apply a write, unless it was already applied."""
         assert asked.token is not None
         if asked.token not in self.carried_out:
@@ -56,7 +68,7 @@ class Model(World):
             self.carried_out[asked.token] = [self.index]
         return done(self.carried_out[asked.token][0])
 
-    def receive(self, asked: Asked) -> Any:
+    def receive(self, asked: ReceivedRequest) -> Any:
         """Handle a request as a node would, injecting the next fault."""
         fault = applies, answer = self.faults.pop() if self.faults else (True, None)
         if fault == NEW_LEADER and self.leaders:

@@ -80,7 +80,7 @@ def test_interrupted_release_still_frees_the_lock(node: Node) -> None:
     async def release_in_time() -> None:
         async with aio.Client(node.http) as client:
             lock = await client.lock("job", 600).__aenter__()
-            with node.standing_still(), pytest.raises(TimeoutError):
+            with node.suspended(), pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.3):
                     await lock.__aexit__(None, None, None)
 
@@ -88,7 +88,7 @@ def test_interrupted_release_still_frees_the_lock(node: Node) -> None:
         lock = client.lock("job", 600).__enter__()
         before = signal.signal(signal.SIGALRM, interrupt)
         signal.setitimer(signal.ITIMER_REAL, 0.3)
-        with node.standing_still(), pytest.raises(InterruptedError):
+        with node.suspended(), pytest.raises(InterruptedError):
             lock.__exit__(None, None, None)
         signal.signal(signal.SIGALRM, before)
         with client.lock("job", 600, wait=20):

@@ -17,7 +17,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs
 
 from hraftd.client import Client, Closed, Refused, aio, blocking
-from tests.client import HEAD, A, B, Said, World, done
+from tests.client import HEAD, A, B, FakeResponse, World, done
 from tests.client.test_recipes import RECIPES
 
 if TYPE_CHECKING:
@@ -145,9 +145,9 @@ def test_on_change_exceptions_are_printed_by_default(address: str, kind: str) ->
 
 def test_mirror_logs_a_fatal_error_and_raises_it_on_access() -> None:
     world = World(A)
-    page = Said(200, {"index": 5, "keys": [], "more": False})
+    page = FakeResponse(200, {"index": 5, "keys": [], "more": False})
     world[A].script.extend([HEAD, page])
-    world[A].otherwise = Said(403, {"error": "not allowed"})
+    world[A].otherwise = FakeResponse(403, {"error": "not allowed"})
     mirror = world.result_of(world.client.mirror("p/").__aenter__())
     with capturedLogs() as events:
         world[A].open[0].say("lost")

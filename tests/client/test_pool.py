@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.client import OutcomeUnknown, Unavailable
 from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
-from tests.client import LOST, A, Said, World, done
+from tests.client import LOST, A, FakeResponse, World, done
 
 
 @pytest.fixture
@@ -73,14 +73,14 @@ def test_write_to_a_stopped_node_raises_unavailable_not_outcome_unknown(
 
 
 def test_an_unsolicited_response_is_not_mistaken_for_the_next_one(world: World) -> None:
-    world[A].open[0].say(Said(408, {"error": "idle for too long"}))
+    world[A].open[0].say(FakeResponse(408, {"error": "idle for too long"}))
     world.pass_time()
     write(world)
     assert len(world.asked) == len(world[A].connections) == 2
 
 
 def test_connection_close_header_is_honoured(world: World) -> None:
-    world[A].otherwise = Said(200, {"index": 1}, {"Connection": "close"})
+    world[A].otherwise = FakeResponse(200, {"index": 1}, {"Connection": "close"})
     write(world)
     world.pass_time()
     assert not world[A].open

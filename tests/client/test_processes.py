@@ -57,7 +57,7 @@ async def test_writes_are_applied_once_while_the_leader_is_killed(
                 except OutcomeUnknown:
                     told[key] = None
 
-        async def until_more(count: int) -> None:
+        async def wait_for_more(count: int) -> None:
             enough = len(told) + count
             await becomes(lambda: len(told) >= enough)
 
@@ -66,13 +66,13 @@ async def test_writes_are_applied_once_while_the_leader_is_killed(
             consumeErrors=True,
         )
         for _ in range(2):
-            await until_more(100)
+            await wait_for_more(100)
             leader = await deferToThread(leader_among, trio)
             leader.kill()
-            await until_more(100)
+            await wait_for_more(100)
             assert f"request to {leader.http} failed" in caplog.text
             await deferToThread(leader.start)
-        await until_more(50)
+        await wait_for_more(50)
         stopping = True
         await writing
         found = {
@@ -135,7 +135,7 @@ def test_mirrors_survive_failover_and_replacement_of_the_cluster(
     addresses = [node.http for node in trio]
     twisted = Client(addresses, reactor=background().reactor)
 
-    def go_through_it(client: blocking.Client, mirrors: Sequence[Any]) -> None:
+    def exercise_mirrors(client: blocking.Client, mirrors: Sequence[Any]) -> None:
         def have(**expected: str) -> None:
             until(lambda: all(dict(one.items()) == expected for one in mirrors))
 
@@ -159,7 +159,7 @@ def test_mirrors_survive_failover_and_replacement_of_the_cluster(
             async with aio.Client(addresses) as other, other.mirror() as second:
                 third = background().wait(twisted.mirror().__aenter__)
                 mirrors = (first, second, third)
-                await asyncio.to_thread(go_through_it, client, mirrors)
+                await asyncio.to_thread(exercise_mirrors, client, mirrors)
         background().wait(twisted.close)
 
     asyncio.run(main())

@@ -58,7 +58,7 @@ class Report:
 
         return map(insist, clients)
 
-    def goes_on(self) -> Callable[[], object]:
+    def progress_condition(self) -> Callable[[], object]:
         """Return a condition that becomes true if the recipe works from now on."""
         assert self.tokens == sorted(set(self.tokens))
         count = len(self.tokens)
@@ -85,7 +85,7 @@ class Workers:
             yield RECIPES.work(client, me, partial(lead, me))
         yield RECIPES.show_leaders(clients[0], self.shown.append)
 
-    def goes_on(self) -> Callable[[], object]:
+    def progress_condition(self) -> Callable[[], object]:
         return lambda: self.leading and self.shown[-1:] == self.leading
 
 
@@ -102,7 +102,7 @@ class Servers:
             yield RECIPES.announce(clients[0], str(number), "h:1", forever)
         yield RECIPES.balance(clients[1], poll, None)
 
-    def goes_on(self) -> Callable[[], object]:
+    def progress_condition(self) -> Callable[[], object]:
         return lambda: len(self.known) == 5
 
 
@@ -123,7 +123,7 @@ class Configuration:
         yield from map(change, clients)
         yield RECIPES.configuration(clients[1], forever, self.applied.append)
 
-    def goes_on(self) -> Callable[[], object]:
+    def progress_condition(self) -> Callable[[], object]:
         assert self.applied == sorted(self.applied)
         made = self.made
         return lambda: self.applied[-1:] > [made + 5]
@@ -149,7 +149,7 @@ class Job:
 
         return map(machine, clients)
 
-    def goes_on(self) -> Callable[[], object]:
+    def progress_condition(self) -> Callable[[], object]:
         # A day may have been repeated because recording it failed.
         assert len(self.days) - len(set(self.days)) <= 2
         count = len(self.days)
@@ -170,25 +170,25 @@ def test_every_recipe_recovers_after_an_outage(trio: list[Node]) -> None:
             for each in recipe.tasks(clients)
         ]
 
-        async def all_go_on() -> None:
-            waiting = [(recipe, recipe.goes_on()) for recipe in recipes]
+        async def wait_for_all_to_progress() -> None:
+            waiting = [(recipe, recipe.progress_condition()) for recipe in recipes]
             end = time.monotonic() + DEADLINE
             while waiting := [each for each in waiting if not each[1]()]:
                 assert time.monotonic() < end, waiting
                 assert not any(task.done() for task in running), running
                 await asyncio.sleep(0.05)
 
-        await all_go_on()
+        await wait_for_all_to_progress()
         leader = await asyncio.to_thread(leader_among, trio)
         leader.kill()
-        await all_go_on()
+        await wait_for_all_to_progress()
         other = trio[0] if leader is trio[1] else trio[1]
         other.kill()
         with pytest.raises(Unavailable):
             await clients[0].get("a", level="linearizable", timeout=OUTAGE)
         await asyncio.to_thread(leader.start)
         await asyncio.to_thread(other.start)
-        await all_go_on()
+        await wait_for_all_to_progress()
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)

@@ -26,7 +26,7 @@ from tests.client import (
     A,
     B,
     C,
-    Said,
+    FakeResponse,
     World,
     busy,
     chunk,
@@ -57,8 +57,8 @@ def remove(client: Client) -> Any:
 
 
 STATUS = Request(RequestKind.LOCAL, "GET", "/status")
-TOO_LARGE = Said(413, {"error": "too large"})
-NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
+TOO_LARGE = FakeResponse(413, {"error": "too large"})
+NOT_MET = FakeResponse(412, {"error": "not met", "value": "w", "index": 8})
 
 
 @pytest.mark.parametrize(
@@ -69,14 +69,19 @@ NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
         # A redirect to the leader is followed, even to an address that was not
         # configured.
         (write, {A: [led_by(C)], C: [done(3)]}, 3, [A, C]),
-        (write, {A: [Said(307, led_by(C).content)], C: [done(3)]}, 3, [A, C]),
+        (write, {A: [FakeResponse(307, led_by(C).content)], C: [done(3)]}, 3, [A, C]),
         # A node without a leader is no reason to wait: another node may know the
         # leader.
         (write, {A: [busy(5)], B: [done(2)]}, 2, [A, B]),
         # The outcome is unknown, so the write is retried with the same token.
         (write, {A: [LOST], B: [done(4)]}, 4, [A, B]),
         (write, {A: [UNSURE], B: [done(4)]}, 4, [A, B]),
-        (write, {A: [Said(500, {"error": "a fault"})], B: [done(4)]}, 4, [A, B]),
+        (
+            write,
+            {A: [FakeResponse(500, {"error": "a fault"})], B: [done(4)]},
+            4,
+            [A, B],
+        ),
         # No later response turns an unknown outcome into a failure, except a failed
         # precondition: all nodes give the same result for a token.
         (write, {A: [LOST, SILENT]}, OutcomeUnknown, None),
@@ -89,14 +94,14 @@ NOT_MET = Said(412, {"error": "not met", "value": "w", "index": 8})
         (remove, {A: [led_by(C)], B: [done(12)]}, 12, [A, B]),
         (remove, {A: [LOST], B: [done(12)]}, OutcomeUnknown, [A]),
         # A response that is not from hraftd is not trusted. A 200 could mean anything.
-        (read, {A: [Said(404, {"error": "there is no such key"})]}, None, [A]),
-        (read, {A: [Said(404, b"<html>")]}, Unavailable, None),
-        (read, {A: [Said(302, b"elsewhere")]}, Unavailable, None),
-        (read, {A: [Said(200, b"<html>")]}, Unavailable, None),
-        (read, {A: [Said(200, b"[" * 100_000)]}, Unavailable, None),
-        (read, {A: [Said(200, {"k": "v"})]}, Unavailable, None),
-        (read, {A: [Said(200, {"k": 1}, {"ETag": '"1"'})]}, Unavailable, None),
-        (write, {A: [Said(200, {})]}, OutcomeUnknown, None),
+        (read, {A: [FakeResponse(404, {"error": "there is no such key"})]}, None, [A]),
+        (read, {A: [FakeResponse(404, b"<html>")]}, Unavailable, None),
+        (read, {A: [FakeResponse(302, b"elsewhere")]}, Unavailable, None),
+        (read, {A: [FakeResponse(200, b"<html>")]}, Unavailable, None),
+        (read, {A: [FakeResponse(200, b"[" * 100_000)]}, Unavailable, None),
+        (read, {A: [FakeResponse(200, {"k": "v"})]}, Unavailable, None),
+        (read, {A: [FakeResponse(200, {"k": 1}, {"ETag": '"1"'})]}, Unavailable, None),
+        (write, {A: [FakeResponse(200, {})]}, OutcomeUnknown, None),
     ],
 )
 def test_client_retries_succeeds_or_fails_according_to_node_responses(
@@ -245,7 +250,7 @@ def test_client_uses_the_new_leader_after_a_transfer() -> None:
     """The node that responded is no longer the leader."""
     world = World(A, B)
     leader = {"id": "x", "http": B, "raft": "localhost:12001"}
-    world[A].otherwise = Said(200, {"leader": leader, "term": 3})
+    world[A].otherwise = FakeResponse(200, {"leader": leader, "term": 3})
     world[B].otherwise = done(1)
     assert world.result_of(world.client.transfer()).http == B
     assert world.result_of(world.client.set("k", "v"), 0.1) == 1
@@ -328,15 +333,15 @@ INDEX = b'{"index": 7}'
     [
         HEAD + chunk(INDEX[:5]) + chunk(INDEX[5:]) + chunk(b""),
         b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + done(7).encode(),
-        Said(200, INDEX, {"Connection": "close"}),
-        Said(200, gzip.compress(INDEX), {"Content-Encoding": "gzip"}),
-        Said(200, INDEX, {"Content-Length": str(len(INDEX))}),
+        FakeResponse(200, INDEX, {"Connection": "close"}),
+        FakeResponse(200, gzip.compress(INDEX), {"Content-Encoding": "gzip"}),
+        FakeResponse(200, INDEX, {"Content-Length": str(len(INDEX))}),
         done(7).encode().replace(b"\r\n", b"\n"),
     ],
     ids=["chunked", "1xx", "close", "gzip", "repeated length", "bare line feeds"],
 )
 def test_client_accepts_chunked_gzipped_and_other_proxied_responses(
-    response: Said | bytes,
+    response: FakeResponse | bytes,
 ) -> None:
     world = World(A)
     world[A].otherwise = response
@@ -383,7 +388,7 @@ def test_stale_reads_go_to_the_nearest_node_and_others_to_the_leader() -> None:
     world.result_of(world.client.set("k", "v"))
     world[A].asked.clear()
     world[B].asked.clear()
-    world.client._session.endpoints.has_answered(A)
+    world.client._session.endpoints.record_success(A)
     for level in ("none", None, "linearizable"):
         world.result_of(world.client.get("k", level=level))
     assert [(asked.address, asked.target) for asked in world.asked] == [
@@ -395,7 +400,7 @@ def test_stale_reads_go_to_the_nearest_node_and_others_to_the_leader() -> None:
 
 def test_explicit_endpoint_is_tried_once_with_no_failover() -> None:
     world = World(A, B)
-    world[B].script.append(Said(200, {"role": "follower"}))
+    world[B].script.append(FakeResponse(200, {"role": "follower"}))
     status = world.client.status("localhost:11001")
     assert world.result_of(status, 0.1) == {"role": "follower"}
     world[B].script.append(busy())
@@ -410,7 +415,7 @@ def test_conditions_and_ttls_are_sent_as_the_http_api_expects() -> None:
     world.result_of(world.client.set("a/b c", "", ttl=0.0015, if_index=7))
     world.result_of(world.client.set("k", "v", if_absent=True))
     world.result_of(world.client.set_all({"k": "\N{SNOWMAN}"}, ttl=60))
-    world[A].otherwise = Said(200, {"index": 9, "deleted": True})
+    world[A].otherwise = FakeResponse(200, {"index": 9, "deleted": True})
     answer = world.result_of(world.client.delete("k", if_index=3))
     assert answer == Deleted(9, True)
     first, second, third, fourth = world.asked
@@ -470,7 +475,7 @@ def test_final_timeout_does_not_hide_the_earlier_failure_reason() -> None:
 def test_a_load_balancers_cookie_is_ignored() -> None:
     world = World(A)
     headers = {"ETag": '"5"', "Set-Cookie": "SERVERID=node0; path=/"}
-    world[A].otherwise = Said(200, {"a": "1"}, headers)
+    world[A].otherwise = FakeResponse(200, {"a": "1"}, headers)
     for _ in range(2):
         assert world.result_of(world.client.get("a")).value == "1"
     assert "cookie" not in world.asked[1].headers

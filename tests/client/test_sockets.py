@@ -33,7 +33,7 @@ from hraftd.client import (
 )
 from hraftd.client.background import background
 from hraftd.client.sockets import MAX_BYTES_PER_WAIT, READ_BYTES, Connection
-from tests.client import Said, done, found
+from tests.client import FakeResponse, done, found
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -71,7 +71,7 @@ def read_head(connection: socket.socket) -> bytes:
     return head
 
 
-def answer(connection: socket.socket, response: Said) -> None:
+def answer(connection: socket.socket, response: FakeResponse) -> None:
     """Answer a request that has no body."""
     read_head(connection)
     connection.sendall(response.encode())
@@ -160,11 +160,11 @@ def test_error_response_is_read_while_the_request_body_is_still_being_sent(
 ) -> None:
     """The rest of that body must not precede the next request."""
     writing = caller.start("set", "k", "x" * LARGE)
-    answer(listener.accept(), Said(413, {"error": "too large"}))
+    answer(listener.accept(), FakeResponse(413, {"error": "too large"}))
     assert isinstance(writing.exception(DEADLINE), Refused)
     # With an endpoint there is no retry, which would hide the mistake.
     reading = caller.start("status", listener.address)
-    answer(listener.accept(), Said(200, {"a": 1}))
+    answer(listener.accept(), FakeResponse(200, {"a": 1}))
     assert reading.result(DEADLINE) == {"a": 1}
 
 
@@ -177,7 +177,7 @@ def test_request_to_an_unresponsive_node_times_out(caller: Caller) -> None:
 def test_a_huge_timeout_does_not_overflow(caller: Caller, listener: Listener) -> None:
     """``poll`` takes at most 2**31 milliseconds."""
     reading = caller.start("status", listener.address, timeout=1e9)
-    answer(listener.accept(), Said(200, {"a": 1}))
+    answer(listener.accept(), FakeResponse(200, {"a": 1}))
     assert reading.result(DEADLINE) == {"a": 1}
 
 
@@ -347,7 +347,9 @@ def test_response_received_while_the_event_loop_was_blocked_is_accepted(
             writing = asyncio.create_task(client.delete("k"))
             connection = await asyncio.to_thread(listener.accept)
             await asyncio.to_thread(read_head, connection)
-            connection.sendall(Said(200, {"index": 7, "deleted": True}).encode())
+            connection.sendall(
+                FakeResponse(200, {"index": 7, "deleted": True}).encode()
+            )
             clock.advance(3600)
             assert (await writing).index == 7
 

@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import gatherResults
 
 from hraftd.client import Closed, Unavailable, aio, blocking
-from tests.client import HEAD, A, Said, World
+from tests.client import HEAD, A, FakeResponse, World
 from tests.client.test_documents import run
 from tests.processes import DEADLINE, until
 
@@ -35,9 +35,9 @@ def client(address: str) -> Iterator[blocking.Client]:
         yield client
 
 
-def page(value: str) -> Said:
+def page(value: str) -> FakeResponse:
     keys = [{"key": "k", "value": value, "index": 5}]
-    return Said(200, {"index": 5, "keys": keys, "more": False})
+    return FakeResponse(200, {"index": 5, "keys": keys, "more": False})
 
 
 def in_child(work: Callable[[], object]) -> str:

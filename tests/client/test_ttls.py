@@ -46,7 +46,7 @@ def test_ttl_can_be_read_and_changed(world: RealWorld) -> None:
 def test_update_keeps_the_ttl(world: RealWorld, monkeypatch, has_old_member) -> None:
     client, result = world.client, world.result_of
     if has_old_member:
-        monkeypatch.setattr(VersionGate, "too_old_for", lambda *_: ["node1"])
+        monkeypatch.setattr(VersionGate, "outdated_members", lambda *_: ["node1"])
         with pytest.raises(Refused, match="upgrade or start node1"):
             result(client.set("a", "1", keep_ttl=True))
     result(client.set("a", "1", ttl=100))

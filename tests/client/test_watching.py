@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError
 from hraftd.client import Compacted, Event, Refused, Unavailable
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.sse import EventStreamParser
-from tests.client import HEAD, A, B, Said, World, busy, chunk
+from tests.client import HEAD, A, B, FakeResponse, World, busy, chunk
 
 if TYPE_CHECKING:
     from tests.client import FakeNode
@@ -68,7 +68,7 @@ def test_resumed_watch_sends_the_cluster_id_with_its_index() -> None:
     world = World(A)
     named = HEAD.replace(b"\r\n\r\n", b"\r\nHraftd-Cluster: one\r\n\r\n")
     world[A].script.extend([named, HEAD])
-    world[A].otherwise = Said(410, {"error": "of another cluster"})
+    world[A].otherwise = FakeResponse(410, {"error": "of another cluster"})
     watch, seen = watched(world, after=3)
     assert (watch.index, watch.cluster) == (3, None)
     for index in (4, 5):
@@ -137,7 +137,7 @@ def test_watch_raises_compacted_when_its_history_is_gone() -> None:
     """The node sends 410, or a ``compacted`` event; the program must read again."""
     world = World(A)
     gone = {"error": "not known here any more", "first": 90}
-    world[A].script.append(Said(410, gone))
+    world[A].script.append(FakeResponse(410, gone))
     with pytest.raises(Compacted) as raised:
         world.result_of(world.client.watch("p/", after=3).__anext__())
     assert raised.value.first == 90
@@ -162,12 +162,18 @@ def test_resync_lists_all_keys_and_then_continues_with_changes() -> None:
 
     def answer(asked: Any) -> Any:
         if asked.target.startswith("/watch"):
-            return Said(410, {"error": "gone"}) if "after=3" in asked.target else HEAD
+            return (
+                FakeResponse(410, {"error": "gone"})
+                if "after=3" in asked.target
+                else HEAD
+            )
         assert "level=linearizable" in asked.target
         first = "after=" not in asked.target
         key = "p/a" if first else "p/b"
         item = {"key": key, "value": "1", "index": 7}
-        return Said(200, {"index": 50 if first else 52, "keys": [item], "more": first})
+        return FakeResponse(
+            200, {"index": 50 if first else 52, "keys": [item], "more": first}
+        )
 
     world[A].otherwise = answer
     watch = world.client.watch("p/", after=3, resync=True)
@@ -198,8 +204,16 @@ def test_resync_keeps_retrying_until_a_leader_is_available() -> None:
 
     def answer(asked: Any) -> Any:
         if asked.target.startswith("/watch"):
-            return Said(410, {"error": "gone"}) if "after=3" in asked.target else HEAD
-        return Said(200, {"index": 9, "keys": [], "more": False}) if is_back else busy()
+            return (
+                FakeResponse(410, {"error": "gone"})
+                if "after=3" in asked.target
+                else HEAD
+            )
+        return (
+            FakeResponse(200, {"index": 9, "keys": [], "more": False})
+            if is_back
+            else busy()
+        )
 
     world[A].otherwise = answer
     # The watch has connected once; only then does it retry without limit.
@@ -266,7 +280,7 @@ def test_slow_watch_consumer_applies_backpressure() -> None:
 
 def test_node_without_watch_support_is_not_retried_forever() -> None:
     world = World(A)
-    world[A].otherwise = Said(404, {"error": "there is nothing at this path"})
+    world[A].otherwise = FakeResponse(404, {"error": "there is nothing at this path"})
     with pytest.raises(Refused):
         world.result_of(world.client.watch().__anext__(), 0.1)
 

@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 
-from hraftd.common.parsing import parse_duration, parse_truth, parse_whole
+from hraftd.common.parsing import parse_boolean, parse_duration, parse_whole_number
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_invalid_duration_error_quotes_the_input_and_gives_an_example(
 
 
 def test_long_input_is_truncated_in_the_error() -> None:
-    for function in (parse_duration, parse_truth, parse_whole):
+    for function in (parse_duration, parse_boolean, parse_whole_number):
         with pytest.raises(ValueError, match="999") as raised:
             function("9" * 10_000)
         assert len(str(raised.value)) < 200
@@ -68,18 +68,18 @@ def test_long_input_is_truncated_in_the_error() -> None:
 
 @pytest.mark.parametrize("text", ["1", "true", "True", "YES", "on", " yes\n"])
 def test_true_values_are_parsed_case_insensitively(text: str) -> None:
-    assert parse_truth(text) is True
+    assert parse_boolean(text) is True
 
 
 @pytest.mark.parametrize("text", ["0", "false", "FALSE", "no", "off"])
 def test_false_values_are_parsed_case_insensitively(text: str) -> None:
-    assert parse_truth(text) is False
+    assert parse_boolean(text) is False
 
 
 @pytest.mark.parametrize("text", ["", "2", "maybe", "tru"])
 def test_unknown_or_empty_boolean_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="not a valid boolean"):
-        parse_truth(text)
+        parse_boolean(text)
 
 
 @pytest.mark.parametrize(
@@ -96,10 +96,10 @@ def test_unknown_or_empty_boolean_is_refused(text: str) -> None:
 def test_integer_may_be_written_with_a_decimal_point_or_an_exponent(
     text: str, number: int | None
 ) -> None:
-    assert parse_whole(text) == (int(text) if number is None else number)
+    assert parse_whole_number(text) == (int(text) if number is None else number)
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1.5", "1e-1", "1k", "1_000", "\u00b2"])
 def test_negative_fractional_or_malformed_integer_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a whole number"):
-        parse_whole(text)
+        parse_whole_number(text)

@@ -19,7 +19,11 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
-from hraftd.common.reactor_patches import after_others, install_epoll_loop, send_at_once
+from hraftd.common.reactor_patches import (
+    defer_until_polled,
+    install_epoll_loop,
+    write_directly,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -113,7 +117,7 @@ def line() -> Iterator[Line]:
 
 
 def test_data_that_fits_the_socket_buffer_is_sent_immediately(line: Line) -> None:
-    send_at_once(line.transport, b"answer")
+    write_directly(line.transport, b"answer")
     assert line.read() == b"answer"
     assert not line.waits
 
@@ -122,21 +126,21 @@ def test_data_that_overflows_the_socket_buffer_is_sent_later_in_order(
     line: Line,
 ) -> None:
     much = b"".join(b"%08d" % number for number in range(1 << 16))
-    send_at_once(line.transport, much)
+    write_directly(line.transport, much)
     assert line.waits
     assert 0 < len(line.read()) < len(much)
     # The socket has space now, but the earlier bytes must go first.
-    send_at_once(line.transport, b"end")
+    write_directly(line.transport, b"end")
     assert not line.read()
     assert line.drain() == much + b"end"
-    send_at_once(line.transport, b"!")
+    write_directly(line.transport, b"!")
     assert line.read() == b"!"
 
 
 def test_very_large_write_is_buffered_instead_of_sent_directly(line: Line) -> None:
     """Copying it just to send a small part would be wasteful."""
     much = b"x" * (1 << 20) + b"y"
-    send_at_once(line.transport, much)
+    write_directly(line.transport, much)
     assert line.waits
     assert not line.read()
     assert line.drain() == much
@@ -144,7 +148,7 @@ def test_very_large_write_is_buffered_instead_of_sent_directly(line: Line) -> No
 
 def test_direct_send_does_not_overtake_buffered_data(line: Line) -> None:
     line.transport.write(b"1")
-    send_at_once(line.transport, b"2")
+    write_directly(line.transport, b"2")
     assert line.read() == b""
     assert line.drain() == b"12"
 
@@ -152,7 +156,7 @@ def test_direct_send_does_not_overtake_buffered_data(line: Line) -> None:
 def test_full_socket_buffer_is_not_an_error(line: Line) -> None:
     while line.transport.writeSomeData(b"x" * 1000):
         pass
-    send_at_once(line.transport, b"end")
+    write_directly(line.transport, b"end")
     assert line.waits
     assert line.drain().endswith(b"xend")
 
@@ -161,20 +165,20 @@ def test_direct_send_to_a_closed_peer_does_not_raise(line: Line) -> None:
     line.client.close()
     # On Windows this is a TCP connection, which still accepts the first bytes.
     while not line.waits:
-        send_at_once(line.transport, b"answer")
+        write_directly(line.transport, b"answer")
     assert isinstance(line.transport.doWrite(), Exception)
     line.transport.connected = False
-    send_at_once(line.transport, b"answer")
+    write_directly(line.transport, b"answer")
 
 
 def test_other_transports_such_as_tls_use_their_own_write(line: Line) -> None:
     other = StringTransport()
-    send_at_once(other, b"answer")
+    write_directly(other, b"answer")
     assert other.value() == b"answer"
     line.transport.TLS = True
     written = []
     line.transport.write = written.append
-    send_at_once(line.transport, b"answer")
+    write_directly(line.transport, b"answer")
     assert written == [b"answer"]
     assert line.read() == b""
 
@@ -263,7 +267,7 @@ def test_follow_up_work_is_deferred_only_if_several_sockets_are_ready(
     clients = [connect(reactor) for _ in range(2)]
     for receiver, client in clients:
         receiver.then = lambda: (
-            after_others(lambda: done.append("sent")),
+            defer_until_polled(lambda: done.append("sent")),
             done.append("served"),
         )
         client.send(b"x")

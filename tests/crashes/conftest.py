@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def all_of_it() -> bool:
+def exhaustive() -> bool:
     """Return whether to try every case, which takes hours, instead of a sample."""
     return os.environ.get("HRAFTD_CRASHES") == "all"
 

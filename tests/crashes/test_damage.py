@@ -108,9 +108,9 @@ def victim(
     return Victim(image, stored)
 
 
-def places(data: bytes, random: Random, all_of_it: bool) -> list[int]:
+def places(data: bytes, random: Random, exhaustive: bool) -> list[int]:
     """Return which bytes to change, preferring meaningful ones."""
-    if all_of_it:
+    if exhaustive:
         return [*range(len(data))]
     idle = [place for place, byte in enumerate(data) if byte in (0, 0xA5)]
     busy = [place for place, byte in enumerate(data) if byte not in (0, 0xA5)]
@@ -121,15 +121,15 @@ def places(data: bytes, random: Random, all_of_it: bool) -> list[int]:
 
 
 def test_flipped_bit_is_either_harmless_or_detected(
-    victim: Victim, all_of_it: bool
+    victim: Victim, exhaustive: bool
 ) -> None:
     """A flipped bit loses nothing, or is refused (unistore 567, redisraft)."""
     random = Random(SEED)
     refused = tried = 0
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
-        for place in places(data, random, all_of_it):
-            for bit in range(8) if all_of_it else [random.randrange(8)]:
+        for place in places(data, random, exhaustive):
+            for bit in range(8) if exhaustive else [random.randrange(8)]:
                 changed = bytearray(data)
                 changed[place] ^= 1 << bit
                 found = victim.changed(path.name, bytes(changed))
@@ -141,12 +141,12 @@ def test_flipped_bit_is_either_harmless_or_detected(
 
 
 def test_truncated_file_is_rejected_unless_no_data_was_lost(
-    victim: Victim, all_of_it: bool
+    victim: Victim, exhaustive: bool
 ) -> None:
     random = Random(SEED)
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
-        count = len(data) if all_of_it else min(len(data), SHARE // 4)
+        count = len(data) if exhaustive else min(len(data), SHARE // 4)
         lengths = {*random.sample(range(len(data)), count), 0, len(data) - 1}
         lengths |= {*range(32, len(data), 4120), *range(0, len(data), 4096)}
         for length in sorted(lengths):

@@ -102,8 +102,8 @@ def check_all(
                     check(moment, found, STATES)
 
 
-def chosen(faults: Sequence[Fault], random: Random, all_of_it: bool) -> list[Fault]:
-    if all_of_it:
+def chosen(faults: Sequence[Fault], random: Random, exhaustive: bool) -> list[Fault]:
+    if exhaustive:
         return list(faults)
     return random.sample(faults, min(len(faults), 16))
 
@@ -120,7 +120,7 @@ def counted(shim: Path, memory: Path, operation: str, path: str) -> int:
 
 @pytest.mark.parametrize("times", [1, -1], ids=["once", "for ever"])
 def test_a_failed_sync_is_fatal(
-    shim: Path, memory: Path, all_of_it: bool, times: int
+    shim: Path, memory: Path, exhaustive: bool, times: int
 ) -> None:
     """
     The first failed sync is fatal, even for a vote (rostam 94, RaftKeeper 287).
@@ -135,7 +135,7 @@ def test_a_failed_sync_is_fatal(
         Fault("sync", "", after, times, errno.EIO, is_closed=after % 2 == 0)
         for after in range(count)
     ]
-    lives = run_with(chosen(faults, random, all_of_it), shim, memory)
+    lives = run_with(chosen(faults, random, exhaustive), shim, memory)
     assert lives
     check_all(lives, memory, random)
 
@@ -177,7 +177,7 @@ def test_new_database_is_not_renamed_into_place_if_its_sync_fails(
 def test_full_disk_and_other_io_errors_lose_no_acknowledged_data(
     shim: Path,
     memory: Path,
-    all_of_it: bool,
+    exhaustive: bool,
     operation: str,
     path: str,
     error: int,
@@ -193,7 +193,7 @@ def test_full_disk_and_other_io_errors_lose_no_acknowledged_data(
         for after in range(counted(shim, memory, operation, path))
         for times in (1, -1)
     ]
-    lives = run_with(chosen(faults, random, all_of_it), shim, memory)
+    lives = run_with(chosen(faults, random, exhaustive), shim, memory)
     assert lives
     check_all(lives, memory, random)
     for name in lives:

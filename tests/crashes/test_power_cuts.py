@@ -46,7 +46,7 @@ def test_disk_model_matches_the_real_file_system(shim: Path, memory: Path) -> No
 
 
 def test_no_power_cut_loses_acknowledged_data(
-    shim: Path, memory: Path, all_of_it: bool
+    shim: Path, memory: Path, exhaustive: bool
 ) -> None:
     """
     No power cut loses acknowledged data, whatever was left unsynced.
@@ -58,7 +58,7 @@ def test_no_power_cut_loses_acknowledged_data(
     opener = Opener(memory / "copy")
     count = 0
     last = None
-    for moment in moments(calls, Random(SEED), 300 if all_of_it else 2):
+    for moment in moments(calls, Random(SEED), 300 if exhaustive else 2):
         check(moment, opener.open(moment.image), states)
         count += 1
         last = moment
@@ -69,7 +69,7 @@ def test_no_power_cut_loses_acknowledged_data(
 
 
 def test_second_power_cut_during_recovery_loses_nothing(
-    shim: Path, memory: Path, all_of_it: bool
+    shim: Path, memory: Path, exhaustive: bool
 ) -> None:
     """
     The power may also fail during the next start, or the saves after it.
@@ -85,7 +85,7 @@ def test_second_power_cut_during_recovery_loses_nothing(
     chosen = {
         f"{number:06}": moment.image
         for number, moment in enumerate(
-            random.sample(firsts, len(firsts) // 2 if all_of_it else 8)
+            random.sample(firsts, len(firsts) // 2 if exhaustive else 8)
         )
     }
     for name, image in chosen.items():
@@ -99,7 +99,7 @@ def test_second_power_cut_during_recovery_loses_nothing(
         states = workload.states_again(stored)
         disk = Disk.holding(chosen[name])
         last = None
-        for moment in moments(own, random, 10 if all_of_it else 1, disk):
+        for moment in moments(own, random, 10 if exhaustive else 1, disk):
             check(moment, opener.open(moment.image), states)
             count += 1
             last = moment

@@ -5,8 +5,8 @@ A storage workload with a bit of everything, including kills and clean closes.
 from :mod:`tests.crashes.recording`. The recording gets a note whenever a step is
 requested or acknowledged. :func:`states` returns what is stored after each step. With
 ``again`` instead of ``all``, each directory in ``ROOT`` holds a ``node0`` in which a
-few more steps are run (:func:`life_again`). With ``badly``, the whole workload is run
-once for each :class:`Fault` on the command line.
+few more steps are run (:func:`steps_after_crash`). With ``badly``, the whole workload
+is run once for each :class:`Fault` on the command line.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ WAL_GROWTH = 20_000
 
 
 @frozen
-class Life:
+class ProcessRun:
     """What one process does between loading its storage and exiting."""
 
     steps: tuple[Step, ...]
@@ -121,7 +121,7 @@ THIRD = pieces_of(b"the third", b"one")
 #: Along the way, the write-ahead log is reused from its start, with old frames still
 #: after the new ones, and is also emptied.
 LIVES = (
-    Life(
+    ProcessRun(
         (
             save(HardState(1, NODE), [Entry(1, 1, MEMBERS)], CLUSTER),
             save(None, [Entry(2, 1, NoOp()), *commands(3, 4)]),
@@ -132,7 +132,7 @@ LIVES = (
         ),
         is_closed=False,
     ),
-    Life(
+    ProcessRun(
         (
             save(None, commands(7, 1, term=4)),
             save(HardState(5, "node2"), commands(6, 4, term=5)),
@@ -141,7 +141,7 @@ LIVES = (
         ),
         is_closed=True,
     ),
-    Life(
+    ProcessRun(
         (
             take(FIRST[0]),
             save(HardState(6, NODE), commands(11, 2, term=6)),
@@ -156,7 +156,7 @@ LIVES = (
         is_closed=False,
         cached_pages=5,
     ),
-    Life(
+    ProcessRun(
         (
             save(None, (), pieces=SECOND[:1]),
             take(FIRST[0]),
@@ -171,7 +171,7 @@ LIVES = (
         ),
         is_closed=False,
     ),
-    Life(
+    ProcessRun(
         (
             *[save(None, commands(45 + n, 1, term=8)) for n in range(5)],
             save(HardState(9, NODE)),
@@ -187,7 +187,7 @@ LIVES = (
         is_closed=False,
         autocheckpoint=8,
     ),
-    Life(
+    ProcessRun(
         (
             *[save(HardState(11 + n), commands(54 + n, 1, term=11)) for n in range(4)],
             save(HardState(14, NODE), commands(55, 1, term=14)),
@@ -198,13 +198,13 @@ LIVES = (
 )
 
 
-def states(lives: Sequence[Life] = LIVES) -> tuple[PersistentState, ...]:
+def states(lives: Sequence[ProcessRun] = LIVES) -> tuple[PersistentState, ...]:
     """Return what is stored at first, and after each step of all these lives."""
     steps = sum(len(life.steps) for life in lives)
     return tuple(_state_after(count, lives) for count in range(steps + 1))
 
 
-def _state_after(count: int, lives: Sequence[Life]) -> PersistentState:
+def _state_after(count: int, lives: Sequence[ProcessRun]) -> PersistentState:
     storage = MemoryStorage()
     for life in lives:
         storage.load()
@@ -216,7 +216,7 @@ def _state_after(count: int, lives: Sequence[Life]) -> PersistentState:
     return storage.load()
 
 
-class Meeting:
+class LockstepReactor:
     """
     The part of a reactor that a storage needs, for two threads that take turns.
 
@@ -258,9 +258,9 @@ class Meeting:
         return results[0]
 
 
-def life_again(stored: PersistentState) -> Life:
+def steps_after_crash(stored: PersistentState) -> ProcessRun:
     """Return the steps to run after a crash that left this state."""
-    return Life(
+    return ProcessRun(
         tuple(save(state, entries) for state, entries in _saved_again(stored)),
         is_closed=False,
     )
@@ -280,15 +280,15 @@ def _saved_again(
 
 
 def states_again(stored: PersistentState) -> tuple[PersistentState, ...]:
-    """Return the state before :func:`life_again`, and after each of its steps."""
+    """Return the states before and after each of :func:`steps_after_crash`."""
     (hard_state, first), (_, second) = _saved_again(stored)
     entries = (*stored.entries, *first)
     after = evolve(stored, hard_state=hard_state, entries=entries)
     return stored, after, evolve(after, entries=(*entries[:-1], *second))
 
 
-def configure(storage: SqliteStorage, life: Life) -> None:
-    """Apply the limits of a :class:`Life` to a loaded storage."""
+def configure(storage: SqliteStorage, life: ProcessRun) -> None:
+    """Apply the limits of a :class:`ProcessRun` to a loaded storage."""
     database_file._WAL_LIMIT, database_file._WAL_GROWTH = life.wal_limit, WAL_GROWTH
     connection = storage._database._file.connection
     assert connection is not None
@@ -297,7 +297,7 @@ def configure(storage: SqliteStorage, life: Life) -> None:
 
 
 def live(
-    choose: Callable[[PersistentState], Life],
+    choose: Callable[[PersistentState], ProcessRun],
     data_dir: Path,
     note: Callable[[str], object],
 ) -> None:
@@ -307,7 +307,7 @@ def live(
     :param choose: given the loaded state, returns the steps to run.
     :param note: called when a step is requested, and when it is acknowledged.
     """
-    meeting = Meeting()
+    meeting = LockstepReactor()
     storage = SqliteStorage(data_dir, NODE, meeting)
     stored = storage.load()
     life = choose(evolve(stored, pieces=tuple(stored.pieces)))
@@ -321,7 +321,7 @@ def live(
 
 
 #: All the lives in one process.
-WHOLE = Life(
+WHOLE = ProcessRun(
     tuple(step for life in LIVES for step in life.steps),
     is_closed=True,
     autocheckpoint=8,
@@ -329,13 +329,13 @@ WHOLE = Life(
 )
 
 
-def live_badly(fault: Fault, data_dir: Path, shim: Shim) -> None:
+def run_with_fault(fault: Fault, data_dir: Path, shim: Shim) -> None:
     """
     Run the whole workload in one process, on a disk with one fault.
 
     The storage's error is recorded, and so are its responses to all later requests.
     """
-    meeting = Meeting()
+    meeting = LockstepReactor()
     storage = SqliteStorage(data_dir, NODE, meeting)
     shim.fail(fault.operation, fault.path, fault.after, fault.times, fault.error)
     try:
@@ -355,7 +355,7 @@ def live_badly(fault: Fault, data_dir: Path, shim: Shim) -> None:
 
 
 def _ask_again(
-    storage: SqliteStorage, step: Step, meeting: Meeting, shim: Shim
+    storage: SqliteStorage, step: Step, meeting: LockstepReactor, shim: Shim
 ) -> None:
     try:
         meeting.wait_for(step(storage), lambda: shim.record("done"))
@@ -388,7 +388,7 @@ def main(task: str, root: str, *faults: str) -> None:
         note(f"in {number:06}")
         (Path(root) / f"{number:06}").mkdir()
         directory = Path(root) / f"{number:06}" / NODE
-        fork(partial(live_badly, Fault.read(words), directory, shim))
+        fork(partial(run_with_fault, Fault.read(words), directory, shim))
     if task == "all":
         for life in LIVES:
             fork(partial(live, lambda _, life=life: life, Path(root) / NODE, note))  # type: ignore[misc]
@@ -396,7 +396,7 @@ def main(task: str, root: str, *faults: str) -> None:
         return
     for directory in sorted(Path(root).iterdir()):
         note(f"in {directory.name}")
-        fork(partial(live, life_again, directory / NODE, note))
+        fork(partial(live, steps_after_crash, directory / NODE, note))
 
 
 if __name__ == "__main__":

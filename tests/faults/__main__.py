@@ -13,7 +13,7 @@ from random import Random, SystemRandom
 from traceback import print_exc
 
 from .kinds import KINDS, why_not
-from .run import Plan, carry_out
+from .run import Plan, run_plan
 
 
 def _plan(seed: int, given: argparse.Namespace, kinds: list[str]) -> Plan:
@@ -59,7 +59,7 @@ def main() -> int:
         directory = Path(tempfile.mkdtemp(prefix="hraftd-faults-"))
         print(plan, flush=True)
         try:
-            print(f"    {carry_out(plan, directory)}", flush=True)
+            print(f"    {run_plan(plan, directory)}", flush=True)
         except BaseException:
             print_exc()
             print(f"what the nodes logged is in {directory}; to try again:\n{plan}")

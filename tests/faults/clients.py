@@ -113,11 +113,11 @@ class Clients:
         )
         return max(after - before for before, after in pairwise(moments))
 
-    def go_on(self, seconds: float) -> None:
+    def run_for(self, seconds: float) -> None:
         """Wait this long, or until something goes wrong."""
         self._wrong.wait(seconds)
 
-    def until_more(self, answers: int, seconds: float = DEADLINE) -> None:
+    def wait_for_more(self, answers: int, seconds: float = DEADLINE) -> None:
         """Wait until this many more requests have been answered with 200."""
         enough = self.statuses.count(200) + answers
         until(
@@ -136,7 +136,7 @@ class Clients:
         found: dict[str, str] = {}
         for key in (*self.keys, *self.once):
             began, outcome = until(
-                lambda key=key: end.read_well(key), f"{node.id} can read {key}"
+                lambda key=key: end.read_latest(key), f"{node.id} can read {key}"
             )
             if key not in self.once:
                 self.record("end", key, Read(), outcome, began)
@@ -147,7 +147,7 @@ class Clients:
 
     # Called in the client threads.
 
-    def blame(self, what: str) -> None:
+    def record_violation(self, what: str) -> None:
         """Record a response that no client may get."""
         self.impossible.append(what)
         self._wrong.set()
@@ -160,7 +160,7 @@ class Clients:
             while not self._stopping.wait(_pause(rng)):
                 client.act()
         except Exception:
-            self.blame(format_exc())
+            self.record_violation(format_exc())
         client.close()
 
     def record(
@@ -223,7 +223,7 @@ class _Client:
         self._clients.statuses.append(answer.status)
         return answer
 
-    def read_well(self, key: str) -> tuple[float, Ok] | None:
+    def read_latest(self, key: str) -> tuple[float, Ok] | None:
         """
         Read the latest value of a key. Return the start time and the result, or
         ``None`` if there was no leader.
@@ -292,13 +292,13 @@ class _Client:
         if answer.status in _DECLINED:
             return Failed(), None
         if answer.status != 504 or answer.content.get("outcome") != "unknown":
-            self._clients.blame(f"{action}: {answer}")
+            self._clients.record_violation(f"{action}: {answer}")
         return Unknown(), None
 
     def _read(self, key: str, answer: Answer | OSError) -> Outcome:
         outcome = _read(key, answer)
         if outcome == Unknown():
-            self._clients.blame(f"read of {key}: {answer}")
+            self._clients.record_violation(f"read of {key}: {answer}")
         return outcome
 
 

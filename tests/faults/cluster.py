@@ -164,7 +164,7 @@ class Cluster(Processes):
         body = {"id": node.id, "addr": address, "http": node.http}
         return leader.ask("POST", "/join", body)
 
-    def has_removed(self, node: Node) -> bool:
+    def try_remove(self, node: Node) -> bool:
         """Remove a node; return whether the leader confirms that it is gone."""
         if (leader := self.leader()) is None:
             return False

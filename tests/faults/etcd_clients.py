@@ -70,11 +70,11 @@ class EtcdClients:
             thread.join()
         assert not self.impossible, self.impossible[0]
 
-    def go_on(self, seconds: float) -> None:
+    def run_for(self, seconds: float) -> None:
         """Let the clients work for some time, unless one of them has failed."""
         self._failed.wait(seconds)
 
-    def until_more(self, responses: int) -> None:
+    def wait_for_more(self, responses: int) -> None:
         """Wait for this many more responses with a revision."""
 
         def answered() -> int:

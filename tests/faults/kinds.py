@@ -55,7 +55,7 @@ def frozen(cluster: Cluster, rng: Random) -> Iterator[None]:
     with ExitStack() as still:
         nodes = still.enter_context(cluster.taking(rng, 2))
         for node in nodes:
-            still.enter_context(node.standing_still())
+            still.enter_context(node.suspended())
         yield
 
 
@@ -225,7 +225,7 @@ def removed(cluster: Cluster, rng: Random) -> Iterator[None]:
         if answer.status == 200 and rng.random() < 0.5:
             leaving.kill()
             # It may have joined again by itself after a restart.
-            if not cluster.has_removed(leaving):
+            if not cluster.try_remove(leaving):
                 leaving.start()
                 return
             # Not before now: its promises count until it is certain to have been

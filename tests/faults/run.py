@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 
 from tests.linearizability import Failed, Ok, check
-from tests.nodes import Connection, until_level
+from tests.nodes import Connection, until_caught_up
 from tests.processes import DEADLINE
 
 from .clients import Clients
@@ -76,7 +76,7 @@ class Report:
         )
 
 
-def carry_out(plan: Plan, directory: Path) -> Report:
+def run_plan(plan: Plan, directory: Path) -> Report:
     """
     Run a plan, and return what happened.
 
@@ -95,7 +95,7 @@ def carry_out(plan: Plan, directory: Path) -> Report:
         with Clients(nodes, plan.seed) as clients:
             faults = inject_faults(plan, cluster, clients)
             cluster.heal()
-            clients.until_more(50, DEADLINE)
+            clients.wait_for_more(50, DEADLINE)
         found = judge(clients, nodes)
         for node in nodes:
             check_log(node)
@@ -126,9 +126,9 @@ def inject_faults(
             for kind in rng.sample(plan.kinds, min(len(plan.kinds), rng.randint(1, 2))):
                 faulty.enter_context(KINDS[kind](cluster, rng))
                 faults.append(kind)
-                clients.go_on(rng.uniform(0.1, 0.8))
-            clients.go_on(rng.uniform(0.3, 2.0))
-        clients.go_on(rng.uniform(0.0, 1.0))
+                clients.run_for(rng.uniform(0.1, 0.8))
+            clients.run_for(rng.uniform(0.3, 2.0))
+        clients.run_for(rng.uniform(0.0, 1.0))
     return faults
 
 
@@ -137,7 +137,7 @@ def judge(clients: Clients, nodes: Sequence[Node]) -> dict[str, str]:
     Check that the nodes converge and that all responses were truthful. Return all keys
     and values.
     """
-    index = until_level(nodes)
+    index = until_caught_up(nodes)
     found = clients.read_all(nodes[0])
     for node in nodes:
         with closing(Connection(node.http_port)) as connection:

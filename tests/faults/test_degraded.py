@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from tests.nodes import leader_among, until_level, write
+from tests.nodes import leader_among, until_caught_up, write
 from tests.processes import DEADLINE, until
 from tests.seeds import SEED
 
@@ -44,7 +44,7 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
     """Provide three healthy nodes, and check that they recover after the test."""
     nodes = shared_cluster.nodes
-    until_level(nodes)
+    until_caught_up(nodes)
     offsets = {node.id: len(node.log) for node in nodes}
     yield shared_cluster
     for node in nodes:
@@ -53,7 +53,7 @@ def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
             shared_cluster.sync_delays[node.id].clear()
             node.start()
     shared_cluster.heal()
-    until_level(nodes)
+    until_caught_up(nodes)
     leader = leader_among(nodes)
     until(lambda: failures_tolerated(leader) == 1, "all nodes count again")
     for node in nodes:
@@ -169,7 +169,7 @@ def test_follower_catches_up_after_its_disk_is_rolled_back(
     follower.start()
     for number in range(20):
         write(cluster.nodes, counter=str(number))
-    until_level(cluster.nodes)
+    until_caught_up(cluster.nodes)
     follower.stop()
     shutil.rmtree(follower.data_dir)
     shutil.copytree(old_copy, follower.data_dir)
@@ -199,7 +199,7 @@ def test_large_values_on_a_10_mbit_link_do_not_trigger_an_election(
         value = rng.randbytes(1 << 19).hex().encode()
         answer = leader.ask("PUT", "/key/large", value, timeout=DEADLINE)
         assert answer.status == 200, answer
-    until_level(cluster.nodes)
+    until_caught_up(cluster.nodes)
     assert terms(cluster) == before
     # Keep it out of the snapshots of other tests.
     leader.ask("DELETE", "/key/large")

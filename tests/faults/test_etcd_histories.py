@@ -55,10 +55,10 @@ def test_history_is_linearizable_despite_kills_and_pauses(tmp_path: Path) -> Non
         clients = EtcdClients(nodes, plan.seed)
         history = clients.history
         with clients:
-            clients.until_more(300)
+            clients.wait_for_more(300)
             faults = inject_faults(plan, cluster, clients)
             cluster.heal()
-            clients.until_more(300)
+            clients.wait_for_more(300)
         until(
             lambda: (
                 not until_answered(

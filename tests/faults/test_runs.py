@@ -11,7 +11,7 @@ import pytest
 from tests.seeds import SEED
 
 from .kinds import KINDS, why_not
-from .run import Plan, carry_out
+from .run import Plan, run_plan
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -54,7 +54,7 @@ def test_history_is_linearizable_and_nodes_converge_after_faults(
     plan = Plan(SEED + list(RUNS).index(name), can, nodes, SECONDS)
     # Shown if it fails.
     print(f"what the nodes log is in {tmp_path}; to try again: {plan}")
-    report = carry_out(plan, tmp_path)
+    report = run_plan(plan, tmp_path)
     print(report)
     assert report.faults
     # Otherwise too little happened during the faults to prove anything.

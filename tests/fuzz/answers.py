@@ -23,7 +23,14 @@ from hraftd.peers.client_commands import DECLINED
 from hraftd.peers.hello import Greeting, HelloRefused, Welcome
 from hraftd.peers.outbound import NotConnected, OutboundPeer
 from hraftd.raft.messages import TimeoutNow
-from tests.peers.network import CLUSTER, answer_of, answer_to, append, install, vote
+from tests.peers.network import (
+    CLUSTER,
+    append,
+    install,
+    response_box,
+    response_for,
+    vote,
+)
 from tests.peers.test_client_commands import REQUESTS
 
 from .frames import frame_of
@@ -89,7 +96,7 @@ class Answers(Attempts):
         asked: list[Deferred[Any]],
     ) -> Iterator[bytes]:
         """Respond to requests, and send more if the Hello succeeded."""
-        welcome = answer_of(_HELLO, Welcome(1, 1, CLUSTER, "n2"))
+        welcome = response_box(_HELLO, Welcome(1, 1, CLUSTER, "n2"))
         yield self._answer(rng, welcome, 0.1)
         if not peer.version:
             return
@@ -98,14 +105,14 @@ class Answers(Attempts):
             if rng.random() < 0.5:
                 request: Any = rng.choice(_CALLS)
                 asked.append(peer.call(request))
-                outcome: Any = answer_to(request)
+                outcome: Any = response_for(request)
             else:
                 request = rng.choice(_SMALL)
                 asked.append(peer.ask(request, 5.0))
                 is_write = isinstance(request, ClientRequest)
                 outcome = Applied(7, None) if is_write else 7
             for question in amp.parseString(transport.value()):
-                box = answer_of(request, outcome, question[b"_ask"])
+                box = response_box(request, outcome, question[b"_ask"])
                 yield self._answer(rng, box, 0.3)
 
     def _answer(self, rng: Random, box: dict[bytes, bytes], wrong: float) -> bytes:

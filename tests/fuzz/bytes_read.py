@@ -29,8 +29,8 @@ from hraftd.peers import arguments
 from hraftd.peers.client_commands import (
     ClientRequest,
     LeaderElsewhere,
-    read_declined,
-    written_declined,
+    decode_refusal,
+    encode_refusal,
 )
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.errors import NotLeader
@@ -86,11 +86,11 @@ _LEADER = Configuration(_MEMBERS.servers[:1])
 
 def _declined(data: bytes) -> Exception:
     # This is how AMP builds an exception from an error description.
-    return read_declined(LeaderElsewhere(data.decode("utf-8", "replace")))
+    return decode_refusal(LeaderElsewhere(data.decode("utf-8", "replace")))
 
 
-def _written_declined(error: Exception) -> bytes:
-    return str(written_declined(error)).encode()
+def _encoded_refusal(error: Exception) -> bytes:
+    return str(encode_refusal(error)).encode()
 
 
 def _result(applied: Applied) -> bytes:
@@ -140,7 +140,7 @@ READERS = [
         lambda data: ClientRequest.outcome(index=7, result=data),
         _result,
     ),
-    Reader("declined", [_written_declined(NotLeader(_LEADER.servers[0]))], _declined),
+    Reader("declined", [_encoded_refusal(NotLeader(_LEADER.servers[0]))], _declined),
     Reader(
         "members",
         [

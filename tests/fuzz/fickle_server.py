@@ -24,7 +24,7 @@ _ERRORS = [error for error, _, _ in REFUSED]
 _OF_KEYS = _ERRORS[:7]
 
 
-class FickleServer(ScriptedServer):
+class UnreliableServer(ScriptedServer):
     """Randomly succeeds, refuses, or never responds."""
 
     rng: Random

@@ -22,7 +22,7 @@ from hraftd.web.routes.keys import KeyAPI
 from hraftd.web.site import HttpSite
 from tests.web import OneNode, connect
 
-from .fickle_server import FickleServer
+from .fickle_server import UnreliableServer
 from .mutation import mutated, pieces
 from .request_texts import random_request
 from .watching import Attempts, attempt
@@ -54,7 +54,7 @@ class Requests(Attempts):
 
     def __init__(self, seed: int, first: int = 0) -> None:
         super().__init__(seed, first)
-        self._fickle = FickleServer()
+        self._fickle = UnreliableServer()
         scripted = Gateway(
             self._fickle,
             KeyValueStore(),

@@ -139,7 +139,7 @@ class TestPlantedBugs:
             Requests(1).send(500)
 
 
-class TestOnceFound:
+class TestRegressions:
     def test_head_request_with_an_invalid_path_logs_nothing(self) -> None:
         site = OneNode(Clock()).site
         transport = StringTransport()

@@ -12,7 +12,7 @@ from hraftd.gateway.client_requests import GAP_SECONDS, MANY_PARTS, Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
-from hraftd.kv.codec import all_at_once, decode_command, encode_command
+from hraftd.kv.codec import decode_command, encode_command, run_to_completion
 from hraftd.kv.commands import (
     BackupPiece,
     Delete,
@@ -41,9 +41,9 @@ class Scripted(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.server = ScriptedServer()
-        self.requests = self.door()
+        self.requests = self.new_gateway()
 
-    def door(self, **options: object) -> Gateway:
+    def new_gateway(self, **options: object) -> Gateway:
         return Gateway(self.server, KeyValueStore(), self.clock, **options)
 
     def refusal(self, pending: Deferred) -> Refusal:
@@ -72,7 +72,7 @@ class WriteTests(Scripted):
         assert decode_command(encoded) == command
 
     def test_write_timeout_is_configurable(self) -> None:
-        outcome = self.door(write_timeout=1.5).write(SET)
+        outcome = self.new_gateway(write_timeout=1.5).write(SET)
         self.clock.advance(1.5)
         assert "1.5 seconds" in self.refusal(outcome).message
 
@@ -82,7 +82,7 @@ class ForwardTests(Scripted):
 
     def setUp(self) -> None:
         super().setUp()
-        self.requests = self.door(on_follower=OnFollower.FORWARD)
+        self.requests = self.new_gateway(on_follower=OnFollower.FORWARD)
         self.server.outcome = NotLeader(LEADER)
 
     def test_write_is_forwarded_unchanged_with_its_remaining_timeout(self) -> None:
@@ -116,7 +116,7 @@ class ForwardTests(Scripted):
         Gateway(self.server, store, self.clock)
         pairs = tuple((str(number), "") for number in range(5 * MANY_KEYS))
         for index in (1, 2):
-            all_at_once(store.apply_in_steps(index, encode_command(Set(pairs))))
+            run_to_completion(store.apply_in_steps(index, encode_command(Set(pairs))))
         assert store.get("0") == Versioned("", 2)
         steps = 0
         while self.clock.getDelayedCalls():
@@ -300,7 +300,7 @@ class ClusterTests(SynchronousTestCase):
         for server_id in "bc":
             self.group.join(server_id)
 
-    def door(self, server_id: str, **options: object) -> Gateway:
+    def new_gateway(self, server_id: str, **options: object) -> Gateway:
         return Gateway(
             self.group.servers[server_id],
             self.group.stores[server_id],
@@ -317,45 +317,47 @@ class ClusterTests(SynchronousTestCase):
         return self.failureResultOf(pending, Refusal).value.code
 
     def test_forwarded_write_is_readable_on_the_follower_at_every_level(self) -> None:
-        door = self.door("b", on_follower=OnFollower.FORWARD)
-        applied = self.outcome(door.write(SET))
+        new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)
+        applied = self.outcome(new_gateway.write(SET))
         assert isinstance(applied, Applied)
-        read = self.outcome(door.read("foo", Consistency(ReadLevel.LINEARIZABLE)))
+        read = self.outcome(
+            new_gateway.read("foo", Consistency(ReadLevel.LINEARIZABLE))
+        )
         assert read.index == applied.index
         for level in ReadLevel:
-            read = self.outcome(door.read("foo", Consistency(level)))
+            read = self.outcome(new_gateway.read("foo", Consistency(level)))
             assert read.value == "bar"
-        deleted = self.outcome(door.write(Delete("foo")))
+        deleted = self.outcome(new_gateway.write(Delete("foo")))
         assert deleted.result is True
-        assert self.code(self.door("b").write(SET)) == 421
+        assert self.code(self.new_gateway("b").write(SET)) == 421
 
     def test_membership_can_be_changed_through_a_follower(self) -> None:
-        door = self.door("b", on_follower=OnFollower.FORWARD)
+        new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)
         newcomer = self.group.start("d")
         reader = evolve(member("d"), suffrage=Suffrage.NONVOTER)
-        assert self.outcome(door.join(reader)) > 0
+        assert self.outcome(new_gateway.join(reader)) > 0
         self.group.until(lambda: newcomer.status().role == "nonvoter")
-        assert self.code(door.transfer("d")) == 409
-        assert self.outcome(door.join(member("d"))) > 0
+        assert self.code(new_gateway.transfer("d")) == 409
+        assert self.outcome(new_gateway.join(member("d"))) > 0
         assert self.leader.status().configuration.is_voter("d")
         ghost = Server("e", "e:1")
-        assert self.code(door.join(ghost)) == 503
-        assert self.code(door.join(Server("e", "c:12000"))) == 409
+        assert self.code(new_gateway.join(ghost)) == 503
+        assert self.code(new_gateway.join(Server("e", "c:12000"))) == 409
         # Joining with the ID of the leader or of this node changes no address.
         for server_id in "ab":
-            assert self.code(door.join(Server(server_id, "nowhere:1"))) == 409
+            assert self.code(new_gateway.join(Server(server_id, "nowhere:1"))) == 409
             assert self.leader.status().configuration.get(server_id) == member(
                 server_id
             )
-        assert self.outcome(door.remove("d")) > 0
-        assert self.code(door.remove("d")) == 404
-        assert self.code(door.transfer("d")) == 404
+        assert self.outcome(new_gateway.remove("d")) > 0
+        assert self.code(new_gateway.remove("d")) == 404
+        assert self.code(new_gateway.transfer("d")) == 404
 
     def test_write_during_a_leader_change_waits_and_is_applied_once(self) -> None:
-        door = self.door("b", on_follower=OnFollower.FORWARD)
+        new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)
         self.group.cut("a")
-        pending = door.write(SET)
-        read = door.read("foo", Consistency(ReadLevel.LINEARIZABLE))
+        pending = new_gateway.write(SET)
+        read = new_gateway.read("foo", Consistency(ReadLevel.LINEARIZABLE))
         before = self.group.servers["b"].status().last_log_index
         assert isinstance(self.outcome(pending), Applied)
         self.outcome(read)

@@ -96,7 +96,7 @@ class Expiring:
         return lived
 
     @property
-    def looks(self) -> list[object]:
+    def polling_servers(self) -> list[object]:
         return [name for name, one in self.expiries.items() if one._poll_timer]
 
     @property
@@ -118,7 +118,7 @@ class Expiring:
         self.group.until(lambda: name not in self.group.servers)
 
 
-def told_by(server: RaftServer) -> list[Timestamped]:
+def timestamps_logged_by(server: RaftServer) -> list[Timestamped]:
     commands = (
         decode_command(entry.payload)
         for entry in server.consensus.log.between(1, server.status().last_log_index)
@@ -127,12 +127,12 @@ def told_by(server: RaftServer) -> list[Timestamped]:
     return [command for command in commands if isinstance(command, Timestamped)]
 
 
-def assert_never_back(server: RaftServer) -> None:
-    times = [told.now for told in told_by(server)]
+def assert_clock_is_monotonic(server: RaftServer) -> None:
+    times = [told.now for told in timestamps_logged_by(server)]
     assert times == sorted(times)
 
 
-class LifetimeTests(SynchronousTestCase):
+class TTLTests(SynchronousTestCase):
     """A key lives for its TTL, and only slightly longer."""
 
     def setUp(self) -> None:
@@ -158,7 +158,7 @@ class LifetimeTests(SynchronousTestCase):
         length = self.cluster.length
         self.cluster.pass_time(60)
         assert self.cluster.length == length
-        assert self.cluster.looks == []
+        assert self.cluster.polling_servers == []
 
     def test_leader_appends_one_timestamp_per_second_while_no_key_is_due(self) -> None:
         self.cluster.put("a", 1000)
@@ -169,7 +169,7 @@ class LifetimeTests(SynchronousTestCase):
         added = self.cluster.length - length
         assert added <= 20 / TELL_SECONDS + 1
         assert added >= 15
-        assert_never_back(self.group.leader())
+        assert_clock_is_monotonic(self.group.leader())
 
     def test_mass_expiry_is_split_across_consecutive_log_entries(self) -> None:
         pairs = tuple((f"{number:05}", "v") for number in range(3 * EXPIRED_AT_ONCE))
@@ -240,7 +240,7 @@ class ChangeTests(SynchronousTestCase):
         cluster.group.tell()
         assert leader.is_established_leader
         self.assert_lives(cluster, "a", cluster.now, 0.2)
-        assert_never_back(leader)
+        assert_clock_is_monotonic(leader)
 
     def test_clock_skew_between_servers_does_not_affect_expiry(self) -> None:
         cluster = Expiring()
@@ -364,11 +364,11 @@ class RefusalTests(SynchronousTestCase):
 
     def test_stopped_expiry_service_proposes_nothing_and_has_no_timer(self) -> None:
         asked = self.refuse()
-        before = self.cluster.looks
+        before = self.cluster.polling_servers
         for expiry in self.cluster.expiries.values():
             expiry.stopService()
         assert before != []
-        assert self.cluster.looks == []
+        assert self.cluster.polling_servers == []
         self.cluster.pass_time(10)
         assert asked == []
         assert self.cluster.has("a") == {True}

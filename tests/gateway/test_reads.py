@@ -31,7 +31,7 @@ class Turns:
             call()
 
 
-class ReadGroupTests(SynchronousTestCase):
+class ReadBatcherTests(SynchronousTestCase):
     """A read batcher whose confirmation requests are answered by the test."""
 
     def setUp(self) -> None:

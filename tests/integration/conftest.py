@@ -9,7 +9,7 @@ import pytest
 from tests.nodes import Processes, leader_among
 
 from .releases import released
-from .secure import secure_directory, speaking_tls
+from .secure import as_tls_admin, secure_directory
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node
 
-__all__ = ["released", "secure_directory", "speaking_tls"]
+__all__ = ["as_tls_admin", "released", "secure_directory"]
 
 _running: list[Processes] = []
 

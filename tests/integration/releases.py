@@ -77,7 +77,7 @@ def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:
     until(lambda: node.ask("GET", "/readyz").status == 200, f"{node.id} is ready")
 
 
-def let_lead(node: Node, nodes: Sequence[Node]) -> None:
+def transfer_leadership_to(node: Node, nodes: Sequence[Node]) -> None:
     """Hand leadership over to a node."""
 
     def leads() -> bool:

@@ -80,7 +80,7 @@ def secure_directory(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def speaking_tls(secure_directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def as_tls_admin(secure_directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """
     Make the test clients act as the administrator of a secure cluster.
 

@@ -112,7 +112,7 @@ class Terminal:
         elif _NEVER_ENDS.match(line):
             self._watch(line, command.shown)
         else:
-            self._until_level()
+            self._until_caught_up()
             status, printed = self._run(line)
             assert self._is_as_shown(printed, command.shown), f"{line}\n{printed}"
             assert status == command.status, line
@@ -192,10 +192,10 @@ class Terminal:
         cluster.launch()
         until(lambda: "Ctrl-C stops it" in cluster.log, "the cluster is there")
 
-    def _until_level(self) -> None:
+    def _until_caught_up(self) -> None:
         """Wait until all members have applied the same, as a reader does who types."""
 
-        def is_level() -> bool:
+        def is_caught_up() -> bool:
             found = [node.status() for node in self.nodes.values() if node.is_running]
             return (
                 len(
@@ -208,7 +208,7 @@ class Terminal:
                 < 2
             )
 
-        until(is_level, "all have applied the same")
+        until(is_caught_up, "all have applied the same")
 
     def was_disturbed(self) -> bool:
         """Whether a leader was so slow that the others have elected another one."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from tests.nodes import Processes
 
 
-@pytest.mark.usefixtures("speaking_tls")
+@pytest.mark.usefixtures("as_tls_admin")
 def test_user_commands_change_rights_on_a_running_node(
     processes: Processes, secure_directory: Path
 ) -> None:

@@ -33,7 +33,7 @@ def restart_all(nodes: Sequence[Node], *options: str) -> None:
         )
 
 
-@pytest.mark.usefixtures("speaking_tls")
+@pytest.mark.usefixtures("as_tls_admin")
 def test_security_can_be_turned_on_and_off_under_load(
     processes: Processes, secure_directory: Path
 ) -> None:
@@ -45,15 +45,15 @@ def test_security_can_be_turned_on_and_off_under_load(
     secure = ("--secure", str(secure_directory))
     with Clients(nodes, seed=21) as clients:
         for options in ((*secure, "--insecure-too"), secure):
-            clients.until_more(50, 60)
+            clients.wait_for_more(50, 60)
             restart_all(nodes, *options)
             answers = [plain(node) for node in nodes]
         assert all(b"TLS" in answer for answer in answers)
         assert "the client at 127.0.0.1 still connects without TLS" in nodes[0].log
         for options in ((*secure, "--insecure-too"), ()):
-            clients.until_more(50, 60)
+            clients.wait_for_more(50, 60)
             restart_all(nodes, *options)
-        clients.until_more(50, 60)
+        clients.wait_for_more(50, 60)
     judge(clients, nodes)
     assert clients.longest_gap() < ONE_ELECTION
 

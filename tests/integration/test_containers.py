@@ -164,7 +164,7 @@ def status(container: Container) -> dict[str, Any]:
     return found
 
 
-def until_together(containers: Sequence[Container]) -> str:
+def until_cluster_forms(containers: Sequence[Container]) -> str:
     """Wait until all are voters with one leader; return the id of their cluster."""
 
     def together() -> str | None:
@@ -201,14 +201,14 @@ def test_docker_cluster_is_healthy_and_survives_a_full_restart(
     for line in typed()["docker"]:
         runtime.type(line)
     containers = runtime.containers
-    cluster = until_together(containers)
+    cluster = until_cluster_forms(containers)
     first, *others = containers
     assert first.run("hraftd", "set", "greeting", "hello").returncode == 0
     for container in containers:
         container.stop()
     for container in reversed(containers):
         container.start()
-    assert until_together(containers) == cluster
+    assert until_cluster_forms(containers) == cluster
     for container in others:
         read = container.run("hraftd", "get", "greeting", "--level", "linearizable")
         assert read.stdout == "hello\n", read.stderr
@@ -222,9 +222,9 @@ def test_kubernetes_cluster_scales_down_from_five_nodes(runtime: Runtime) -> Non
     for line in typed()["kubernetes"]:
         if "scale" in line:
             runtime.type("kubectl scale statefulset/hraftd --replicas 5")
-            until_together(runtime.containers)
+            until_cluster_forms(runtime.containers)
         runtime.type(line)
-    until_together(runtime.containers[:4])
+    until_cluster_forms(runtime.containers[:4])
 
 
 def test_kubernetes_secret_makes_the_cluster_secure(runtime: Runtime) -> None:

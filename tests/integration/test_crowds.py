@@ -36,7 +36,7 @@ def test_quick_read_is_not_starved_by_a_burst_of_expensive_requests(
     processes: Processes, request: pytest.FixtureRequest, kind: str
 ) -> None:
     if kind == "handshakes":
-        request.getfixturevalue("speaking_tls")
+        request.getfixturevalue("as_tls_admin")
         directory = request.getfixturevalue("secure_directory")
         node = processes.start("node0", options=["--secure", str(directory)])
         asked = hello()
@@ -53,7 +53,7 @@ def test_quick_read_is_not_starved_by_a_burst_of_expensive_requests(
             )
             for _ in range(CROWD)
         ]
-        with node.standing_still():
+        with node.suspended():
             for client in crowd:
                 client.sendall(asked)
         assert quick.ask("GET", "/key/foo").status == 404

@@ -28,7 +28,7 @@ def few(processes: Processes, request: pytest.FixtureRequest) -> Node:
         pytest.skip("Windows has no such limit")
     secure = []
     if request.param == "secure":
-        request.getfixturevalue("speaking_tls")
+        request.getfixturevalue("as_tls_admin")
         secure = ["--secure", str(request.getfixturevalue("secure_directory"))]
     node = processes.prepare("node0")
     node.line = [
@@ -49,7 +49,7 @@ def connect(clients: ExitStack, port: int, count: int) -> None:
         clients.enter_context(client)
 
 
-def still_works(node: Node) -> None:
+def assert_still_serving(node: Node) -> None:
     """Check that the node serves a client and never ran out of descriptors."""
     value = "x" * 1_000_000
     assert node.set(large=value).status == 200
@@ -65,16 +65,16 @@ def test_idle_connections_leave_enough_descriptors_for_the_disk(few: Node) -> No
     with ExitStack() as clients:
         for port in (few.http_port, few.raft_port):
             connect(clients, port, 64)
-        still_works(few)
+        assert_still_serving(few)
 
 
 def test_burst_of_connections_leaves_enough_descriptors_for_the_disk(few: Node) -> None:
     """The node finds all the connections waiting in one reactor turn."""
     with ExitStack() as clients:
-        with few.standing_still():
+        with few.suspended():
             for port in (few.http_port, few.raft_port):
                 connect(clients, port, BURST)
-        still_works(few)
+        assert_still_serving(few)
 
 
 def test_node_survives_more_idle_clients_than_select_can_watch(
@@ -92,5 +92,5 @@ def test_node_survives_more_idle_clients_than_select_can_watch(
     until(node.leads, "it leads itself")
     with ExitStack() as clients:
         connect(clients, node.http_port, 1100)
-        still_works(node)
-    still_works(node)
+        assert_still_serving(node)
+    assert_still_serving(node)

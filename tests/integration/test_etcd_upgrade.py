@@ -19,7 +19,7 @@ from tests.faults.etcd_clients import record
 from tests.nodes import Connection
 from tests.processes import PAUSE, until
 
-from .releases import let_lead, upgrade
+from .releases import transfer_leadership_to, upgrade
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -59,7 +59,7 @@ class Holder:
         self._thread.join()
         assert not self._error, self._error
 
-    def until_more(self) -> None:
+    def wait_for_more(self) -> None:
         """Wait for some more rounds."""
         enough = len(self.rounds) + 10
         until(lambda: self._error or len(self.rounds) >= enough, "writes succeed")
@@ -130,12 +130,12 @@ def test_writes_and_leases_survive_upgrading_the_last_old_member(
         holders = [running.enter_context(Holder(first, lease))]
         upgrade(second)
         holders.append(running.enter_context(Holder(second, lease)))
-        let_lead(last if leading == "old" else first, nodes)
+        transfer_leadership_to(last if leading == "old" else first, nodes)
 
         def check_progress() -> None:
             until_abandoned_keys_are_gone([first, second])
             for holder in holders:
-                holder.until_more()
+                holder.wait_for_more()
 
         # The old member has received no etcd request, so it does not delete these keys.
         abandon_lease(first)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.faults.disks import SmallDisk, why_no_small_disk
-from tests.nodes import ask_leader, leader_among, until_level, write
+from tests.nodes import ask_leader, leader_among, until_caught_up, write
 from tests.processes import until
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
         ),
         "they are back",
     )
-    until_level(nodes)
+    until_caught_up(nodes)
 
 
 def test_deletes_and_a_snapshot_free_a_disk_full_of_keys(processes: Processes) -> None:

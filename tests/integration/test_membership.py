@@ -39,18 +39,18 @@ def test_cluster_grows_to_five_and_shrinks_to_three_under_load(
     ]
     nodes = [first]
     with Clients(everyone, seed=1) as clients:
-        clients.until_more(50)
+        clients.wait_for_more(50)
         for newcomer in everyone[1:]:
             newcomer.start()
             until(newcomer.is_voter, f"{newcomer.id} is a voter")
             nodes.append(newcomer)
-            clients.until_more(50)
+            clients.wait_for_more(50)
         leader = leader_among(nodes)
         follower = next(node for node in nodes if node is not leader)
         _remove(nodes, follower)
-        clients.until_more(50)
+        clients.wait_for_more(50)
         _remove(nodes, leader)
-        clients.until_more(100)
+        clients.wait_for_more(100)
     until(
         lambda: all(_members(node) == {one.id for one in nodes} for node in nodes),
         "three are left",
@@ -91,16 +91,16 @@ def test_rolling_restart_under_load_needs_no_election_timeout(
     """
     nodes = processes.cluster(3, options=("--on-follower", "forward"))
     with Clients(nodes, seed=2) as clients:
-        clients.until_more(100)
+        clients.wait_for_more(100)
         for node in nodes:
             leader_among(nodes)
             began = time.monotonic()
             node.stop()
             assert time.monotonic() - began < STOP_SECONDS
-            clients.until_more(50)
+            clients.wait_for_more(50)
             node.start()
             until(node.is_voter, f"{node.id} is back")
-            clients.until_more(50)
+            clients.wait_for_more(50)
     judge(clients, nodes)
     assert clients.longest_gap() < ONE_ELECTION
     # No response reported an unknown outcome. Requests without a response found the

@@ -193,7 +193,7 @@ def nodes(
     processes: Processes,
     secure_directory: Path,
     password: str,
-    speaking_tls: None,
+    as_tls_admin: None,
 ) -> list[Node]:
     """Return a cluster of this version, or of the release that the test asks for."""
     prefix = []
@@ -274,7 +274,7 @@ def test_failover_never_produces_two_primaries(
         # Without a majority, nobody may be the primary for longer than the lease.
         leader = leader_among(nodes)
         for node in (leader, nodes[nodes.index(leader) - 1]):
-            stack.enter_context(node.standing_still())
+            stack.enter_context(node.suspended())
         measured("demotion", lambda: primary_among(members) is None)
         assert times["demotion"] < LEASE
         stack.close()

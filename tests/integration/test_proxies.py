@@ -36,7 +36,7 @@ PUBLIC = Authority("public")
 #: The source address of clients. Proxies connect from a different one.
 CLIENT = ("127.0.0.2", 0)
 
-pytestmark = pytest.mark.usefixtures("speaking_tls")
+pytestmark = pytest.mark.usefixtures("as_tls_admin")
 
 
 #: What ``docs/security.rst`` says to write for a proxy that speaks HTTP.

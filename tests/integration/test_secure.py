@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from tests.nodes import Node, Processes
 
-pytestmark = pytest.mark.usefixtures("speaking_tls")
+pytestmark = pytest.mark.usefixtures("as_tls_admin")
 
 ISSUING = Authority("issuing", by=Authority())
 

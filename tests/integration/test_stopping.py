@@ -190,7 +190,7 @@ def test_leader_stops_in_time_when_no_follower_can_take_over(
     with ExitStack() as stack:
         for node in nodes:
             if node is not leader:
-                stack.enter_context(node.standing_still())
+                stack.enter_context(node.suspended())
         stops_in_time(leader)
 
 

@@ -15,7 +15,7 @@ from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
 from tests.faults.counters import Counters
 from tests.faults.run import judge
-from tests.integration.releases import let_lead, upgrade
+from tests.integration.releases import transfer_leadership_to, upgrade
 from tests.integration.test_starting import first_answers
 from tests.nodes import leader_among, write
 from tests.processes import DEADLINE, Program, until
@@ -155,12 +155,12 @@ def test_rolling_upgrade_under_load_loses_no_writes(
     ):
         writes.write("old")
         upgrade(first, VOTES_MOVE)
-        let_lead(first, nodes)
+        transfer_leadership_to(first, nodes)
         writes.write("new-leads-old")
         Writes([first]).check_new_kinds_are_refused()
         upgrade(second, VOTES_MOVE)
-        clients.until_more(50, 60)
-        let_lead(last, nodes)
+        clients.wait_for_more(50, 60)
+        transfer_leadership_to(last, nodes)
         writes.write("old-leads-new")
         assert counters.shared_indexes == 0
         upgrade(last, VOTES_MOVE)
@@ -168,7 +168,7 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         writes.write("new")
         writes.write_new_kinds()
         newcomer = replace(first, nodes, processes)
-        clients.until_more(50, 60)
+        clients.wait_for_more(50, 60)
         first.start()
         until(first.is_voter, "the old node has a vote again")
     nodes.append(newcomer)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.processes import until
 
-from .watching import Crowd
+from .watching import WatcherPool
 
 if TYPE_CHECKING:
     from tests.nodes import Node, Processes
@@ -24,7 +24,7 @@ def test_hundreds_of_watchers_are_notified_without_leaking_connections(
     node = processes.start("node0")
     until(lambda: node.ask("GET", "/readyz").status == 200, "it is ready")
     before = open_files(node)
-    with closing(Crowd(node.http_port, "a", 300)) as crowd:
+    with closing(WatcherPool(node.http_port, "a", 300)) as crowd:
         # The earlier count may have included the connection that asked for the leader.
         assert open_files(node) >= before - 1 + 300
         for number in range(3):

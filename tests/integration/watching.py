@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 _AT_ONCE = 40
 
 
-class Crowd:
+class WatcherPool:
     """Many watchers, which only check that something has arrived."""
 
     def __init__(self, port: int, prefix: str, count: int) -> None:
@@ -122,7 +122,7 @@ def _measure(node: Node, count: int) -> None:
         print(f"a write: {seconds * 1e3:.2f} ms, {cpu * 1e3:.2f} ms of CPU")
     before = _memory(node)
     began = time.monotonic()
-    crowd = Crowd(node.http_port, "other/{}/", count)
+    crowd = WatcherPool(node.http_port, "other/{}/", count)
     print(f"{count} watch after {time.monotonic() - began:.1f} s")
     print(f"memory of each: {(_memory(node) - before) / count / 1024:.1f} kB")
     for seconds, cpu in (_writes(node, 2000), _writes(node, 2000)):
@@ -134,7 +134,7 @@ def _measure(node: Node, count: int) -> None:
     print(f"idle: {(_cpu(node) - cpu) / passed:.1%} of a CPU")
     print(f"memory of each then: {(_memory(node) - before) / count / 1024:.1f} kB")
     crowd.close()
-    crowd = Crowd(node.http_port, "shared", count)
+    crowd = WatcherPool(node.http_port, "shared", count)
     for _ in range(3):
         cpu, began = _cpu(node), time.monotonic()
         assert node.ask("PUT", "/key/shared", b"x").status == 200

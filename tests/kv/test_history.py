@@ -21,7 +21,7 @@ def told(
     history: History, after: int = 0, prefix: str = ""
 ) -> list[tuple[int, str, str]]:
     """Return the changes after an index, as tuples of index, key and new value."""
-    position = history.position_behind(after)
+    position = history.position_after(after)
     found, end = history.read(position, prefix, after, *ALL)
     assert end is None
     return [(change[0], change[1], shown(change)) for change in by_change(found)]
@@ -203,7 +203,7 @@ class TestRead:
                 write()
             prefix = rng.choice(["", "a", "a/", "b/", "c"])
             after = rng.randint(history.complete_after(index), index + 3)
-            position: int | None = history.position_behind(after)
+            position: int | None = history.position_after(after)
             got: list[tuple[Change, bool]] = []
             for _ in range(60):
                 if position is None:

@@ -10,10 +10,10 @@ import pytest
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import (
-    all_at_once,
     decode_command,
     encode_command,
     is_delete_only,
+    run_to_completion,
     version_of,
 )
 from hraftd.kv.commands import (
@@ -91,11 +91,11 @@ def test_large_prefix_deletion_runs_incrementally_but_is_atomic() -> None:
     for _ in range(10):
         next(steps)
         assert (len(store), store.deadlines) == (30_002, 3000)
-    result = all_at_once(steps)
+    result = run_to_completion(steps)
     assert result == {"first": 3, "result": {"removed": 30_000}}
     assert [key for key, _ in store.page("", None, 9).items] == ["a", "c"]
     assert (store.deadlines, store.next_due, store.version) == (0, None, 4)
 
     store.apply(4, encode_command(Set(pairs)))
-    assert all_at_once(store.apply_in_steps(5, retried)) == result
+    assert run_to_completion(store.apply_in_steps(5, retried)) == result
     assert len(store) == 30_002

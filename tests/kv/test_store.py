@@ -148,20 +148,20 @@ class _Held:
         self.total += self._last - held
         self._last = held
 
-    def start_anew(self, store: KeyValueStore) -> None:
+    def reset_with(self, store: KeyValueStore) -> None:
         """Reset the measurements, and use another store from now on."""
         self.store = store
         self.most = self.total = 0
         self.poll()
         self.most = self.total = 0
 
-    def go_on(self) -> None:
+    def apply_more(self) -> None:
         for _ in range(100):
             self._index += 1
             self.store.apply(self._index, encode_command(Delete("none")))
             self.poll()
 
-    def assert_gone_bit_by_bit(self) -> None:
+    def assert_freed_incrementally(self) -> None:
         """Check that all of the memory was freed, and never much of it at once."""
         assert self.total > 0.9 * self.FULL
         assert self.most < self.MOST
@@ -182,8 +182,8 @@ def test_replaced_state_is_freed_incrementally_after_a_restore(held: _Held) -> N
     restore(held.store, KeyValueStore().snapshot())
     held.poll()
     assert held.most < held.MOST
-    held.go_on()
-    held.assert_gone_bit_by_bit()
+    held.apply_more()
+    held.assert_freed_incrementally()
 
 
 def test_old_state_is_freed_by_the_next_restore(held: _Held) -> None:
@@ -196,24 +196,24 @@ def test_old_state_is_freed_by_the_next_restore(held: _Held) -> None:
     for piece in pieces:
         restoration.add(piece)
         held.poll()
-    held.assert_gone_bit_by_bit()
+    held.assert_freed_incrementally()
 
 
 def test_state_held_by_a_closed_snapshot_is_freed_incrementally(held: _Held) -> None:
     pieces = held.store.snapshot()
     restore(held.store, KeyValueStore().snapshot())
-    held.go_on()
+    held.apply_more()
     pieces.close()
     held.poll()
-    held.go_on()
-    held.assert_gone_bit_by_bit()
+    held.apply_more()
+    held.assert_freed_incrementally()
 
 
 def test_snapshot_frees_records_as_they_are_read(held: _Held) -> None:
     """Only records that nothing else needs can be freed."""
     pieces = held.store.snapshot()
     restore(held.store, KeyValueStore().snapshot())
-    held.go_on()
+    held.apply_more()
     for _ in pieces:
         held.poll()
     held.poll()
@@ -228,13 +228,13 @@ def test_abandoned_restore_is_freed_incrementally(held: _Held) -> None:
     for piece in held.store.snapshot():
         given_up.add(piece)
     restore(held.store, KeyValueStore().snapshot())
-    held.go_on()
-    held.start_anew(other)
+    held.apply_more()
+    held.reset_with(other)
     del given_up
     restore(other, KeyValueStore().snapshot())
     held.poll()
-    held.go_on()
-    held.assert_gone_bit_by_bit()
+    held.apply_more()
+    held.assert_freed_incrementally()
     assert len(other) == 0
 
 
@@ -424,7 +424,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.model = state.copy()
 
     @invariant()
-    def holds_what_it_should(self) -> None:
+    def matches_model(self) -> None:
         self.model.check(self.store)
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @define
-class Told:
+class ClockedStore:
     store: KeyValueStore = field(factory=KeyValueStore)
     index: int = 0
     #: The store's clock at each notification.
@@ -38,7 +38,7 @@ class Told:
 
 
 def test_transaction_with_an_oversized_result_sets_no_ttl() -> None:
-    told = Told()
+    told = ClockedStore()
     large = "x" * (3 << 20)
     told.do(Set((("a", large),)))
     short = Set((("a", "1"), ("b", "1")), 1)
@@ -50,7 +50,7 @@ def test_transaction_with_an_oversized_result_sets_no_ttl() -> None:
 
 
 def test_keys_expire_in_deadline_order_and_in_limited_batches() -> None:
-    told = Told()
+    told = ClockedStore()
     total = EXPIRED_AT_ONCE + 10
     for number in reversed(range(total)):
         told.put(0, 100 + number, f"{(number * 7919) % total:05}")
@@ -65,7 +65,7 @@ def test_keys_expire_in_deadline_order_and_in_limited_batches() -> None:
 
 def test_listener_is_notified_of_every_clock_advance() -> None:
     """That includes the clock of a restored state."""
-    told = Told()
+    told = ClockedStore()
     told.do(Set((("x", "v"),)))
     assert told.times == []
     told.put(5, 10, "a")
@@ -82,7 +82,7 @@ def test_listener_is_notified_of_every_clock_advance() -> None:
 
 
 def test_renewing_a_ttl_does_not_use_more_memory() -> None:
-    told = Told()
+    told = ClockedStore()
 
     def renew(times: int) -> None:
         for now in range(times):
@@ -106,7 +106,7 @@ def test_finding_the_next_deadline_stays_fast_with_many_deadlines() -> None:
     """With fifty times as many deadlines, the next one is found about as soon."""
 
     def measured(count: int) -> float:
-        told = Told()
+        told = ClockedStore()
         for start in range(0, count, 500):
             keys = (f"{number:06}" for number in range(start, start + 500))
             told.put(0, 1000 + start, *keys)

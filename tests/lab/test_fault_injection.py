@@ -53,11 +53,11 @@ class TestWires(SynchronousTestCase):
         answer = self.carry()
         self.clock.advance(1.9)
         self.assertNoResult(answer)
-        assert self.wires.seems_open("b")
+        assert self.wires.appears_connected("b")
         self.clock.advance(0.2)
         self.failureResultOf(answer, ConnectionError)
         assert self.sent == 0
-        assert not self.wires.seems_open("b")
+        assert not self.wires.appears_connected("b")
 
     def test_cutting_a_link_drops_the_response_in_flight(self) -> None:
         """Once the link is restored, the sender may retry."""
@@ -80,7 +80,7 @@ def test_link_can_be_cut_before_the_node_has_finished_starting() -> None:
             change(*what)
 
     bench = Instrumentation(Reports(2))
-    parent = threading.Thread(target=bench.obey, args=["b", "cut"], daemon=True)
+    parent = threading.Thread(target=bench.apply_change, args=["b", "cut"], daemon=True)
     parent.start()
     wires = bench.connect(Reactor())
     parent.join(60)

@@ -4,7 +4,7 @@ import pytest
 
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set, Timestamped
-from hraftd.lab.node.labels import in_words
+from hraftd.lab.node.labels import entry_label
 from hraftd.raft.messages import Entry
 
 
@@ -17,4 +17,4 @@ from hraftd.raft.messages import Entry
     ],
 )
 def test_every_log_entry_type_has_a_label(command, label):
-    assert in_words(Entry(1, 1, encode_command(command))) == label
+    assert entry_label(Entry(1, 1, encode_command(command))) == label

@@ -17,7 +17,12 @@ from typing import TYPE_CHECKING
 
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.found import Found, read_found, write_found
-from tests.mutants.planting import check_goes_well, check_up_to_date, failing_test, hunt
+from tests.mutants.planting import (
+    check_passes_without_bug,
+    check_up_to_date,
+    failing_test,
+    hunt,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -75,7 +80,7 @@ def main(arguments: Sequence[str]) -> int:
     def poll(mutant: Mutant) -> Found | None:
         if options.kept and mutant.name in found:
             kept = found[mutant.name]
-            check_goes_well(mutant, kept.seed)
+            check_passes_without_bug(mutant, kept.seed)
             if hunt(mutant, kept.seed, 1).seed is not None:
                 return kept
         verdict = hunt(mutant, options.first_seed, options.schedules)

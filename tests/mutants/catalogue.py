@@ -97,7 +97,7 @@ MUTANTS = (
     Mutant(
         "a server that was removed and lost its data may vote",
         _CONSENSUS,
-        "        if not self._knows_to_be_member:\n            return refusal\n",
+        "        if not self._is_member_in_own_log:\n            return refusal\n",
         "",
         "hraftd; dissertation 4.1",
         ("replace", "remove", "isolate leader", "partition", "power"),
@@ -379,7 +379,7 @@ MUTANTS = (
         _LOG,
         "        while self.configuration_index >= index:\n"
         "            self._configurations.pop()\n"
-        "            self._put_latest_in_force()\n",
+        "            self._use_latest_configuration()\n",
         "",
         "camunda 57393",
     ),

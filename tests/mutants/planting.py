@@ -103,7 +103,7 @@ def hunt(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
     return Verdict(**json.loads(_run(mutant, "planted", first_seed, schedules)))
 
 
-def check_goes_well(mutant: Mutant, seed: int) -> None:
+def check_passes_without_bug(mutant: Mutant, seed: int) -> None:
     """
     Make sure that a schedule does not fail without the bug.
 
@@ -136,11 +136,11 @@ def _run(mutant: Mutant, how: str, first_seed: int = 0, schedules: int = 1) -> s
 
 def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
     """Run schedules in this process until one fails."""
-    from hraftd.simulator.runs import collect_rarely, silence
+    from hraftd.simulator.runs import reduce_gc_frequency, silence
     from hraftd.simulator.schedule import Schedule, ScheduleFailed
 
     silence()
-    collect_rarely()
+    reduce_gc_frequency()
     for seed in range(first_seed, first_seed + schedules):
         gc.collect()
         try:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.mutants.catalogue import MUTANTS, Mutant
 from tests.mutants.found import read_found
-from tests.mutants.planting import check_goes_well, check_up_to_date, hunt
+from tests.mutants.planting import check_passes_without_bug, check_up_to_date, hunt
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
@@ -28,7 +28,7 @@ def test_simulator_finds_the_mutant_and_reports_the_seed(mutant: Mutant) -> None
 
 
 def test_failing_schedule_passes_without_the_mutant() -> None:
-    check_goes_well(MUTANTS[0], hunt(MUTANTS[0], 0, 60).seed or 0)
+    check_passes_without_bug(MUTANTS[0], hunt(MUTANTS[0], 0, 60).seed or 0)
 
 
 def test_mutant_names_are_unique_and_documented_as_detected() -> None:

@@ -30,7 +30,7 @@ from hraftd.node.join_attempts import (
     JOIN_TIMEOUT,
     STATUS_TIMEOUT,
     is_on_another_machine,
-    looked_up,
+    resolve_targets,
 )
 from hraftd.node.joining import LONGEST_PAUSE, Joiner
 from hraftd.raft.configuration import (
@@ -79,7 +79,7 @@ class Fixed(Resource):
         return NOT_DONE_YET if self._body is None else self._body
 
 
-class Half(Resource):
+class TruncatedResponse(Resource):
     """Starts a response, and then goes silent or disconnects."""
 
     isLeaf = True
@@ -186,7 +186,7 @@ class Joining(SynchronousTestCase):
         return self.texts(LogLevel.info)
 
 
-class TogetherTests(SynchronousTestCase):
+class BootstrapTests(SynchronousTestCase):
     """Nodes without data that are all started with the same options."""
 
     def setUp(self) -> None:
@@ -484,7 +484,7 @@ class NotJoinedTests(Joining):
     def test_truncated_or_endless_response_is_rejected(self) -> None:
         """A truncated response is rejected even if its body could be parsed."""
         for site, words in (
-            (Half(breaks_off=True), "before the response was complete"),
+            (TruncatedResponse(breaks_off=True), "before the response was complete"),
             (Fixed(200, b"x" * (1 << 22)), "too long"),
         ):
             self.events.clear()
@@ -747,7 +747,7 @@ class StopTests(Joining):
         for site in (
             member.site,
             Site(Fixed(200, None), reactor=self.clock),
-            Site(Half(breaks_off=False), reactor=self.clock),
+            Site(TruncatedResponse(breaks_off=False), reactor=self.clock),
         ):
             self.network.sites[ME.http] = site
             joiner = self.joiner()
@@ -889,7 +889,7 @@ def test_host_name_with_several_addresses_expands_to_one_target_each(
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     targets = ["one:1", "gone:1", "localhost:1", "hraftd:1"]
-    assert Deferred.fromCoroutine(looked_up(Reactor(), targets)).result == (
+    assert Deferred.fromCoroutine(resolve_targets(Reactor(), targets)).result == (
         *targets,
         *("10.0.0.1:1", "10.0.0.2:1", "[fd00::3]:1"),
     )

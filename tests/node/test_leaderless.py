@@ -52,7 +52,7 @@ def test_diagnosis_explains_why_there_is_no_leader(
     assert told.others_lead == (told.is_removed or "is the leader, but" in reason)
 
 
-class InquiryTests(SynchronousTestCase):
+class DiagnosisTests(SynchronousTestCase):
     """A three-node cluster in memory, with one node partitioned."""
 
     def setUp(self) -> None:

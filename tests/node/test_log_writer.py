@@ -54,7 +54,7 @@ def test_writes_are_synchronous_before_the_reactor_runs() -> None:
 def test_blocked_output_does_not_block_callers_while_the_reactor_runs() -> None:
     """The oldest lines are dropped, and one line with their count replaces them."""
     output, writer = new()
-    writer.never_wait()
+    writer.set_nonblocking()
     output.is_free.clear()
     writer.add(line("first"))
     until(lambda: not writer._lines, "the thread is writing it")
@@ -74,7 +74,7 @@ def test_blocked_output_does_not_block_callers_while_the_reactor_runs() -> None:
 def test_shutdown_waits_only_briefly_for_a_blocked_output() -> None:
     """The time limit applies to the whole shutdown, not to each line."""
     output, writer = new()
-    writer.never_wait()
+    writer.set_nonblocking()
     output.is_free.clear()
     began = monotonic()
     writer.add(line("stuck"))
@@ -121,7 +121,7 @@ def test_very_long_line_is_shortened_in_the_middle() -> None:
 
 def test_lines_from_several_threads_are_all_written() -> None:
     output, writer = new()
-    writer.never_wait()
+    writer.set_nonblocking()
     threads = [
         Thread(target=lambda: [writer.add(line("x")) for _ in range(200)])
         for _ in range(4)

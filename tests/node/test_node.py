@@ -234,7 +234,7 @@ import os, socket, sys
 from threading import Thread
 
 import hraftd.__main__
-hraftd.__main__._leave_out_openssl()
+hraftd.__main__._skip_pyopenssl_import()
 from hraftd.cli import run_node as run
 from hraftd.cli import tap
 from hraftd.node import node as module

@@ -14,11 +14,11 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.node.listening import CannotStart
 from hraftd.node.secure_setup import (
-    behind_tls,
     open_security,
     remember_security,
     reminders,
     weaknesses,
+    wrap_in_tls,
 )
 from hraftd.security.directory import make_directory
 from tests.security.authority import CLIENT, SERVER, Authority
@@ -190,7 +190,7 @@ def test_client_without_tls_gets_advice_and_a_throttled_log_line(
     clock = MemoryReactorClock()
     site: Any = Factory.forProtocol(Protocol)
     site.answer_to_plain = b"ask with https://"
-    factory = behind_tls(site, opened(directory), clock)
+    factory = wrap_in_tls(site, opened(directory), clock)
     with capturedLogs() as events:
         for _ in range(100):
             layer = factory.buildProtocol(None)

@@ -59,7 +59,7 @@ _SMALLEST = """() => Math.min(...[...document.querySelectorAll(".stage *")]
     .map((one) => parseFloat(getComputedStyle(one).fontSize)), 99)"""
 
 
-def no_words_touch(page: Any) -> None:
+def check_no_text_overlaps(page: Any) -> None:
     """Check that no text overlaps."""
     page.evaluate(DRAWN)
     assert page.evaluate(_TOUCHING) == []

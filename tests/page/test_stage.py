@@ -10,7 +10,7 @@ from hraftd.simulator.page import write_page
 from hraftd.simulator.recording import Recording
 from hraftd.simulator.schedule import Schedule
 
-from .conftest import check_appearance, no_words_touch
+from .conftest import check_appearance, check_no_text_overlaps
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,7 +78,7 @@ def test_message_labels_never_overlap_anything(
     assert size[0] < 500 or box["y"] + box["height"] <= size[1]
     film.press("Home")
     while page.get_by_role("button", name="End").is_enabled():
-        no_words_touch(page)
+        check_no_text_overlaps(page)
         seen += page.locator(".flights text").count()
         film.press("PageDown")
     assert seen > 9

@@ -76,7 +76,7 @@ def pieces(packed: bytes) -> dict[bytes, bytes]:
     return strings
 
 
-def unite(strings: dict[bytes, bytes]) -> bytes:
+def reassemble(strings: dict[bytes, bytes]) -> bytes:
     """Return the bytes that are in these keys and values."""
     return Carrying.answer.read(strings).entries
 
@@ -92,7 +92,7 @@ def test_long_byte_strings_are_split_across_as_few_amp_keys_as_possible(
     strings = pieces(packed)
     assert len(strings) == keys
     [box] = amp.parseString(amp.AmpBox(strings).serialize())
-    assert unite(box) == packed
+    assert reassemble(box) == packed
 
 
 def test_largest_entries_fit_in_one_amp_box() -> None:
@@ -123,7 +123,7 @@ def test_argument_exceeding_its_size_limit_is_rejected() -> None:
 @example({b"entries": FULL, b"entries.1": b""})
 def test_only_the_canonical_encoding_is_accepted(strings: dict[bytes, bytes]) -> None:
     try:
-        packed = unite(strings)
+        packed = reassemble(strings)
     except (KeyError, ValueError):
         return
     assert pieces(packed) == strings

@@ -39,7 +39,7 @@ WRITE = ClientRequest(b"set")
 NEWCOMER = Server("n4", "127.0.0.1:12004", "127.0.0.1:11004", Suffrage.NONVOTER)
 
 
-class AskingTestCase(PeersTestCase):
+class ForwardingTestCase(PeersTestCase):
     """A server ``n1`` with a link to the leader ``n2``."""
 
     def setUp(self) -> None:
@@ -75,7 +75,7 @@ class AskingTestCase(PeersTestCase):
         return len(self.network.reactor.getDelayedCalls())
 
 
-class OutcomeTests(AskingTestCase):
+class OutcomeTests(ForwardingTestCase):
     def test_every_kind_of_request_and_its_outcome_arrive_unchanged(self) -> None:
         for request, outcome in (
             (WRITE, Applied(8, {"index": 8, "was": "ñ"})),
@@ -139,7 +139,7 @@ class OutcomeTests(AskingTestCase):
             self.logged()
 
 
-class NotReachedTests(AskingTestCase):
+class LeaderUnreachableTests(ForwardingTestCase):
     """A request that was never sent says so, and can safely be retried elsewhere."""
 
     def test_request_fails_immediately_without_an_open_link(self) -> None:
@@ -174,7 +174,7 @@ class NotReachedTests(AskingTestCase):
         assert self.logged() == []
 
 
-class WaitingTests(AskingTestCase):
+class WaitingTests(ForwardingTestCase):
     """Timeouts, cancellation and late responses."""
 
     def test_timeout_fails_only_that_request_and_drops_its_late_response(self) -> None:
@@ -216,7 +216,7 @@ class WaitingTests(AskingTestCase):
         assert len(self.logged()) == 2
 
 
-class LimitTests(AskingTestCase):
+class LimitTests(ForwardingTestCase):
     """Limits on unanswered requests."""
 
     def overloaded(self, request: LeaderRequest = WRITE) -> None:
@@ -267,7 +267,7 @@ class LimitTests(AskingTestCase):
         assert self.logged() == []
 
 
-class BesideRaftTests(AskingTestCase):
+class RaftTrafficTests(ForwardingTestCase):
     def test_raft_rpcs_succeed_while_forwarded_writes_are_at_their_limit(self) -> None:
         for size in (MAX_ASKED_BYTES // MAX_ASKED, MAX_COMMAND):
             request = ClientRequest(bytes(size))

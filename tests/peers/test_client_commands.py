@@ -19,8 +19,8 @@ from hraftd.peers.client_commands import (
     ClientRequest,
     LeaderElsewhere,
     ReadIndex,
-    read_declined,
-    written_declined,
+    decode_refusal,
+    encode_refusal,
 )
 from hraftd.peers.outbound import MAX_ASKED, MAX_ASKED_BYTES
 from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
@@ -31,7 +31,7 @@ from hraftd.raft.errors import (
     TransferInProgress,
 )
 
-from .network import answer_of, question_of
+from .network import request_box, response_box
 
 LEADER = Server("n3", "127.0.0.1:12003", "127.0.0.1:11003")
 
@@ -54,7 +54,7 @@ REQUESTS = [
 @pytest.mark.parametrize("request_", REQUESTS)
 def test_every_request_round_trips(request_: interfaces.LeaderRequest) -> None:
     command = CLIENT_COMMANDS[type(request_)]
-    assert command.question.read(question_of(request_)) == request_
+    assert command.question.read(request_box(request_)) == request_
     assert command.__name__ == type(request_).__name__
 
 
@@ -74,7 +74,7 @@ def test_any_json_outcome_round_trips_whatever_its_length(
     request_: interfaces.LeaderRequest, outcome: Applied | int
 ) -> None:
     answer = CLIENT_COMMANDS[type(request_)].answer
-    assert answer.read(answer_of(request_, outcome)) == outcome
+    assert answer.read(response_box(request_, outcome)) == outcome
 
 
 def test_oversized_outcome_is_reported_as_unknown() -> None:
@@ -87,13 +87,13 @@ def test_largest_transaction_result_fits_in_a_response() -> None:
     """JSON needs six bytes for each of these characters."""
     values = ["\x00" * (1 << 20)] * 8
     outcome = Applied(7, {"succeeded": True, "results": [[each, 1] for each in values]})
-    assert ClientRequest.answer.read(answer_of(REQUESTS[0], outcome)) == outcome
+    assert ClientRequest.answer.read(response_box(REQUESTS[0], outcome)) == outcome
 
 
 @pytest.mark.parametrize("result", [None, True, False])
 def test_simple_outcomes_keep_the_encoding_of_the_first_release(result: object) -> None:
     """During an upgrade, old and new servers forward writes to each other."""
-    box = answer_of(REQUESTS[0], Applied(7, result))
+    box = response_box(REQUESTS[0], Applied(7, result))
     assert box[b"result"] == json.dumps(result).encode()
     assert ClientRequest.answer.read(box) == Applied(7, result)
 
@@ -138,8 +138,8 @@ def test_refusal_round_trips_with_its_class_and_message_or_leader(
     error: Exception,
 ) -> None:
     assert isinstance(error, DECLINED)
-    written = written_declined(error)
-    read = read_declined(type(written)(str(written)))
+    written = encode_refusal(error)
+    read = decode_refusal(type(written)(str(written)))
     assert type(read) is type(error)
     assert str(read) == str(error)
     assert getattr(read, "leader", None) == getattr(error, "leader", None)
@@ -171,7 +171,7 @@ def test_error_codes_never_change() -> None:
 def test_error_message_is_sanitised_and_truncated() -> None:
     """A message must not be able to forge a log line or overflow a box."""
     wild = errors.NoSuchServer("no such\n[critical] \x1b[2J" + "x" * 100_000)
-    for convert in (written_declined, read_declined):
+    for convert in (encode_refusal, decode_refusal):
         text = str(convert(wild))
         assert text.startswith("no such?[critical] ?[2Jx")
         assert len(text) == 1000
@@ -193,7 +193,7 @@ def test_error_message_is_sanitised_and_truncated() -> None:
 def test_malformed_leader_in_a_refusal_is_rejected(text: str) -> None:
     """Only the canonical encoding of one leader, or of none, is accepted."""
     with pytest.raises(CodecError):
-        read_declined(LeaderElsewhere(text))
+        decode_refusal(LeaderElsewhere(text))
 
 
 def test_forwarded_requests_cannot_exhaust_a_peers_read_limit() -> None:

@@ -19,7 +19,7 @@ from hraftd.raft import messages
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.raft.messages import Entry, NoOp
 
-from .network import answer_of, question_of
+from .network import request_box, response_box
 
 ENTRIES = (
     Entry(8, 3, b"x" * (1 << 20)),
@@ -63,7 +63,7 @@ def install(
     ],
 )
 def test_every_rpc_request_round_trips(request_: messages.Request) -> None:
-    assert RPCS[type(request_)].question.read(question_of(request_)) == request_
+    assert RPCS[type(request_)].question.read(request_box(request_)) == request_
 
 
 @pytest.mark.parametrize(
@@ -86,13 +86,13 @@ def test_every_rpc_request_round_trips(request_: messages.Request) -> None:
 def test_every_rpc_response_round_trips(
     request_: messages.Request, response: messages.Response
 ) -> None:
-    box = answer_of(request_, response)
+    box = response_box(request_, response)
     assert RPCS[type(request_)].answer.read(box) == response
 
 
 def test_largest_snapshot_piece_fits_in_one_amp_box() -> None:
     """The largest piece and the largest configuration fit in one box together."""
-    box = question_of(install(bytes(MAX_PACKED)))
+    box = request_box(install(bytes(MAX_PACKED)))
     used = sum(len(key) + len(value) + PAIR_COST for key, value in box.items())
     parts = MAX_CONFIGURATION // amp.MAX_VALUE_LENGTH + 1
     used += MAX_CONFIGURATION + parts * (255 + PAIR_COST)
@@ -113,13 +113,13 @@ def test_largest_snapshot_piece_fits_in_one_amp_box() -> None:
 def test_impossible_snapshot_metadata_is_refused(change: dict[bytes, bytes]) -> None:
     """A snapshot needs a non-zero size, index and term, and a valid configuration."""
     with pytest.raises(ValueError, match=r"configuration|invalid snapshot"):
-        InstallSnapshot.question.read(question_of(install()) | change)
+        InstallSnapshot.question.read(request_box(install()) | change)
 
 
 def test_entries_beyond_the_largest_storable_index_are_refused() -> None:
     request = messages.AppendEntries(3, "n1", MAX_COUNT, 3, ENTRIES, 0)
     with pytest.raises(CodecError):
-        AppendEntries.question.read(question_of(request))
+        AppendEntries.question.read(request_box(request))
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.tls import TlsLayer
 from tests.security.authority import CLIENT, SERVER, Authority
 
-from .network import CLUSTER, PeersTestCase, answer_to, servers, vote
+from .network import CLUSTER, PeersTestCase, response_for, servers, vote
 
 CA, KEY = new_authority()
 CERTIFICATE = new_certificate(CA, KEY, []).pem
@@ -41,12 +41,12 @@ class Security:
     @property
     def peers_in(self) -> Any:
         """Return a new context for incoming connections."""
-        return contexts.for_peers_in(self.pem, self.ca)
+        return contexts.for_inbound_peers(self.pem, self.ca)
 
     @property
     def peers_out(self) -> Any:
         """Return a new context for outgoing connections."""
-        return contexts.for_peers_out(self.pem, self.ca)
+        return contexts.for_outbound_peers(self.pem, self.ca)
 
 
 class EncryptionTests(PeersTestCase):
@@ -59,7 +59,7 @@ class EncryptionTests(PeersTestCase):
         if self.is_linked:
             answer = links.call(Call("n2", vote()))
             self.network.settle()
-            assert self.successResultOf(answer) == answer_to(vote())
+            assert self.successResultOf(answer) == response_for(vote())
         assert bool(raft_server.requests) == self.is_linked
         self.encrypted = [
             isinstance(peer.transport, TlsLayer) for peer in factory._peers

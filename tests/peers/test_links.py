@@ -29,9 +29,9 @@ from .network import (
     CLUSTER,
     PeersTestCase,
     Wire,
-    answer_to,
     append,
     install,
+    response_for,
     servers,
     vote,
 )
@@ -143,7 +143,7 @@ class CallTests(LinksTestCase):
         for request in (vote(), append(), append(large), append(*[large] * 8)):
             answer = self.ask(links, request)
             assert self.raft_server.requests.pop() == request
-            assert self.successResultOf(answer) == answer_to(request)
+            assert self.successResultOf(answer) == response_for(request)
 
     def test_out_of_order_responses_are_matched_to_their_calls(self) -> None:
         links = self.linked()
@@ -190,7 +190,7 @@ class CallTests(LinksTestCase):
         self.failureResultOf(answer, ZeroDivisionError)
         self.raft_server.hold = True
         answer = self.ask(links, vote()).addCallback(lambda _: 1 // 0)
-        self.raft_server.held[0].callback(answer_to(vote()))
+        self.raft_server.held[0].callback(response_for(vote()))
         self.network.settle()
         self.failureResultOf(answer, ZeroDivisionError)
         self.raft_server.hold = False
@@ -238,7 +238,7 @@ class TimeLimitTests(LinksTestCase):
         calls = [self.ask(self.peer_links, append(b"x")) for _ in range(3)]
         for call, held in zip(calls, list(self.raft_server.held), strict=True):
             self.network.advance(9)
-            held.callback(answer_to(append()))
+            held.callback(response_for(append()))
             self.network.settle()
             self.successResultOf(call)
 
@@ -256,7 +256,7 @@ class TimeLimitTests(LinksTestCase):
 
     def test_completed_large_call_does_not_extend_the_next_calls_timeout(self) -> None:
         answer = self.ask(self.peer_links, append(bytes(1 << 20)))
-        self.raft_server.held[0].callback(answer_to(append()))
+        self.raft_server.held[0].callback(response_for(append()))
         self.network.settle()
         self.successResultOf(answer)
         answer = self.ask(self.peer_links, vote())
@@ -269,14 +269,14 @@ class TimeLimitTests(LinksTestCase):
         answers = [self.ask(self.peer_links, vote()) for _ in range(3)]
         [timer] = self.network.reactor.getDelayedCalls()
         for held in self.raft_server.held:
-            held.callback(answer_to(vote()))
+            held.callback(response_for(vote()))
         self.network.settle()
         assert self.network.reactor.getDelayedCalls() == [timer]
         self.network.advance(2.1)
         assert self.network.reactor.getDelayedCalls() == []
         self.raft_server.held.clear()
         answers += [self.ask(self.peer_links, vote()) for _ in range(3)]
-        self.raft_server.held[0].callback(answer_to(vote()))
+        self.raft_server.held[0].callback(response_for(vote()))
         self.network.settle()
         self.end(self.peer_links)
         for answer in answers[:4]:

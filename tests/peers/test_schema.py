@@ -15,7 +15,7 @@ from hraftd.peers import client_commands
 from hraftd.peers.arguments import Count, Name
 from hraftd.peers.schema import PeerCommand
 
-from .network import question_of
+from .network import request_box
 
 QUESTION = client_commands.ClientRequest.question
 
@@ -68,7 +68,7 @@ def test_long_values_are_not_cached() -> None:
     """A long value is one that exceeds AMP's limit and has to be split."""
     long = bytes(65_536)
     held = sys.getrefcount(long)
-    box = question_of(ClientRequest(long))
+    box = request_box(ClientRequest(long))
     assert sys.getrefcount(long) == held
     read = QUESTION.read(box).command
     assert read == long

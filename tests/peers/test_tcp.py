@@ -19,7 +19,7 @@ from hraftd.peers.links import PeerLinks
 from hraftd.raft.configuration import Server
 from hraftd.raft.messages import Call
 
-from .network import CLUSTER, StandIn, answer_to, append, vote
+from .network import CLUSTER, FakeServer, append, response_for, vote
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -40,7 +40,7 @@ async def until(condition: Callable[[], object]) -> None:
 class Pair:
     """A server ``n2`` that listens, and the links of ``n1``."""
 
-    raft_server: StandIn
+    raft_server: FakeServer
     factory: PeerFactory
     port: Any
     links: PeerLinks
@@ -60,7 +60,7 @@ class Pair:
 @pytest_twisted.async_yield_fixture
 async def pair() -> AsyncIterator[Pair]:
     """Create both sides, and check that both shut down."""
-    raft_server = StandIn("n2")
+    raft_server = FakeServer("n2")
     factory = PeerFactory(raft_server, reactor)
     port = await TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1").listen(factory)
     links = PeerLinks("n1", reactor)
@@ -84,7 +84,7 @@ async def test_large_batch_and_following_heartbeats_are_answered(pair: Pair) -> 
     batch = append(*[b"x" * (1 << 20)] * 8)
     answers = [pair.call(batch), pair.call(append()), pair.call(vote())]
     for answer, request in zip(answers, (batch, append(), vote()), strict=True):
-        assert await answer == answer_to(request)
+        assert await answer == response_for(request)
     assert pair.raft_server.requests == [batch, append(), vote()]
 
 

@@ -172,7 +172,7 @@ BAD = {
 }
 
 
-class TestByHand:
+class TestHandWrittenHistories:
     """Histories whose verdict is obvious."""
 
     @pytest.mark.parametrize("told", GOOD.values(), ids=GOOD)
@@ -361,7 +361,7 @@ def with_values(plans: Sequence[tuple[Any, ...]], values: int) -> list[Planned]:
     return planned
 
 
-class TestOfRegisters:
+class TestRegisterHistories:
     """Histories of a register that really is a single copy."""
 
     @settings(max_examples=200, deadline=None)
@@ -450,7 +450,7 @@ def few_values(rng: random.Random, number: int) -> Action:
     )
 
 
-class TestOfLoads:
+class TestLongHistories:
     """
     Histories as long as those of a real test, within a budget.
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hraftd.raft.ready import Timing
 
 
-def consent(request: Request) -> Response:
+def accepting_response(request: Request) -> Response:
     """Return the response of a follower that accepts a request."""
     match request:
         case AppendEntries():
@@ -45,7 +45,7 @@ def consent(request: Request) -> Response:
 def accept(core: ConsensusModule, *calls: Call) -> None:
     """Answer each of these calls as a follower that accepts it."""
     for call in calls:
-        core.response_received(call, consent(call.request))
+        core.response_received(call, accepting_response(call.request))
 
 
 def fail(core: ConsensusModule, *calls: Call) -> None:
@@ -60,7 +60,7 @@ def only(server_id: str, calls: Iterable[Call]) -> Call:
     return call
 
 
-def converse(core: ConsensusModule, *, silent: str = "") -> None:
+def respond_until_idle(core: ConsensusModule, *, silent: str = "") -> None:
     """
     Answer the leader's calls until it sends no more.
 
@@ -86,7 +86,7 @@ def lapse(core: ConsensusModule, *, silent: str = "") -> None:
     """Let an election timeout pass, and answer the leader's calls."""
     for _ in range(core.timing.election_timeout):
         core.tick()
-        converse(core, silent=silent)
+        respond_until_idle(core, silent=silent)
 
 
 def leading(
@@ -100,7 +100,7 @@ def leading(
     core = server("a", voters=voters, timing=timing)
     for call in lead(core):
         (fail if call.to in silent else accept)(core, call)
-    converse(core, silent=silent)
+    respond_until_idle(core, silent=silent)
     assert core.led_term == 2
     assert core.commit_index == core.log.last_index == 2
     return core
@@ -111,7 +111,7 @@ def settled(core: ConsensusModule, configuration: Configuration) -> ConsensusMod
     for one in configuration.servers:
         if core.configuration.get(one.id) != one:
             core.add_server(one)
-            converse(core)
+            respond_until_idle(core)
     assert core.configuration == configuration
     assert core.commit_index == core.log.last_index
     return core

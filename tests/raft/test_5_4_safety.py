@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.raft.messages import AppendEntriesResponse, RequestVote, RequestVoteResponse
-from tests.raft.answers import converse, leading
+from tests.raft.answers import leading, respond_until_idle
 from tests.raft.one_server import lead, member, save, server
 
 
@@ -61,7 +61,7 @@ def test_ccf_only_entries_that_a_voter_accepted_count_towards_a_commit() -> None
     # Members without a vote do not count towards a majority.
     core = leading()
     core.add_server(member("x"))
-    converse(core, silent="bc")
+    respond_until_idle(core, silent="bc")
     assert core.match_index("x") == 3
     assert core.commit_index == 2
 

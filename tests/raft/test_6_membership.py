@@ -24,7 +24,7 @@ from hraftd.raft.messages import (
     RequestVote,
 )
 from hraftd.raft.ready import Timing
-from tests.raft.answers import accept, beat, converse, lapse, leading
+from tests.raft.answers import accept, beat, lapse, leading, respond_until_idle
 from tests.raft.one_server import lead, member, save, server
 
 
@@ -133,7 +133,7 @@ def test_learner_is_promoted_only_after_catching_up() -> None:
     core.add_server(member("d"))
     for _ in range(5):
         core.propose(b"x")
-    converse(core, silent="d")
+    respond_until_idle(core, silent="d")
     last_index = core.log.last_index
     [call] = [call for call in beat(core) if call.to == "d"]
     core.response_received(call, AppendEntriesResponse(2, False, 0, 1))
@@ -156,7 +156,7 @@ def test_leader_can_demote_a_voter_to_a_learner() -> None:
     assert (progress.match_index, progress.caught_up) == (0, False)
     with pytest.raises(ChangeInProgress):
         core.take_vote("c")
-    converse(core)
+    respond_until_idle(core)
     assert core.configuration.is_voter("d")
 
 

@@ -19,7 +19,7 @@ from hraftd.raft.messages import (
     Snapshot,
 )
 from hraftd.raft.ready import FetchEntries, FetchPiece, Timing
-from tests.raft.answers import beat, converse, leading, only
+from tests.raft.answers import beat, leading, only, respond_until_idle
 from tests.raft.one_server import save
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def behind(*, compacted: bool) -> tuple[ConsensusModule, Fetch]:
     core = leading(silent="c", timing=timing)
     for _ in range(3):
         core.propose(b"x")
-        converse(core, silent="c")
+        respond_until_idle(core, silent="c")
     assert core.log.memory_index == 5
     if compacted:
         core.compact(snapshot(core, 4), 5)

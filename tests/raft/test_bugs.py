@@ -16,7 +16,7 @@ ROW = re.compile(
 
 
 @cache
-def what_is_proven(file: str) -> dict[str, str]:
+def descriptions_of(file: str) -> dict[str, str]:
     """Return the docstring of each test of a file, or the text of a transcript."""
     text = (TESTS / file).read_text(encoding="utf-8")
     if file.endswith(".txt"):
@@ -35,7 +35,7 @@ def test_each_listed_bug_has_a_test_that_cites_its_source() -> None:
     rows = ROW.findall(table)
     assert len(rows) == len(re.findall(r"^\d", table, re.MULTILINE)) > 40
     for source, file, test in rows:
-        assert test in what_is_proven(file), f"bugs.rst names {test} in {file}"
+        assert test in descriptions_of(file), f"bugs.rst names {test} in {file}"
         for word in source.replace(",", "").split():
-            assert word.lower() in what_is_proven(file)[test].lower(), (test, word)
+            assert word.lower() in descriptions_of(file)[test].lower(), (test, word)
     assert len({row[1:] for row in rows}) == len(rows)

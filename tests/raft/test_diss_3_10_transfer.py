@@ -34,7 +34,7 @@ from hraftd.raft.messages import (
     TimeoutNowResponse,
 )
 from hraftd.raft.roles import Candidate, Follower
-from tests.raft.answers import accept, beat, converse, fail, lapse, leading
+from tests.raft.answers import accept, beat, fail, lapse, leading, respond_until_idle
 from tests.raft.one_server import member, save, server
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ def test_lagging_target_receives_a_snapshot_before_the_transfer() -> None:
     core = leading("abc", silent="c")
     core.propose(b"x")
     core.propose(b"y")
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     snapshot = Snapshot(4, 2, core.configuration, 4, bytes(32))
     core.compact(snapshot, 5)
     core.transfer_leadership("c")
@@ -120,11 +120,11 @@ def test_learner_is_not_promoted_during_a_transfer() -> None:
     """Promotion is an entry, too; it waits until the transfer is over."""
     core = leading()
     core.add_server(member("d"))
-    converse(core, silent="d")
+    respond_until_idle(core, silent="d")
     core.transfer_leadership("b")
     last_index = core.log.last_index
     accept(core, *beat(core))
-    converse(core)
+    respond_until_idle(core)
     assert core.match_index("d") == last_index, "it has caught up"
     assert core.log.last_index == last_index
     lapse(core)
@@ -141,7 +141,7 @@ def test_timeout_now_is_not_sent_to_a_target_that_never_catches_up() -> None:
     for _ in range(core.timing.election_timeout):
         assert told(core) == []
         core.tick()
-        converse(core, silent="c")
+        respond_until_idle(core, silent="c")
     assert core.transferring_to is None
     assert told(core) == []
 
@@ -153,7 +153,7 @@ def test_failed_timeout_now_ends_the_transfer_immediately() -> None:
     fail(core, call)
     assert core.transferring_to is None
     core.propose(b"x")
-    converse(core)
+    respond_until_idle(core)
     assert core.commit_index == 3
 
 
@@ -190,7 +190,7 @@ def test_target_must_be_another_voter(
     """The leader itself, non-members, learners and nonvoters are refused (etcd)."""
     core = leading()
     core.add_server(evolve(member("d"), suffrage=suffrage))
-    converse(core, silent="d")
+    respond_until_idle(core, silent="d")
     with pytest.raises(CannotTransfer, match=f"^{target} .*{sentence}"):
         core.transfer_leadership(target)
     assert core.transferring_to is None
@@ -226,7 +226,7 @@ def test_removed_server_cannot_be_the_target() -> None:
     """It is refused even while the leader still sends requests to it."""
     core = leading()
     core.remove_server("c")
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     assert any(call.to == "c" for call in beat(core)), "it is being told"
     with pytest.raises(CannotTransfer):
         core.transfer_leadership("c")

@@ -28,7 +28,7 @@ from hraftd.raft.messages import (
     TimeoutNow,
 )
 from hraftd.raft.roles import Candidate, Follower, PreCandidate
-from tests.raft.answers import accept, beat, converse, fail, leading
+from tests.raft.answers import accept, beat, fail, leading, respond_until_idle
 from tests.raft.one_server import campaign, member, save, server
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def to(calls: tuple[Call, ...], server_id: str) -> Call:
 def test_removing_a_non_member_is_an_error_that_changes_nothing() -> None:
     core = leading("abcd")
     core.remove_server("d")
-    converse(core)
+    respond_until_idle(core)
     for stranger in ("d", "x", ""):
         with pytest.raises(KeyError):
             core.remove_server(stranger)
@@ -75,7 +75,7 @@ def test_the_only_voter_cannot_leave(how: str) -> None:
     """Nothing could ever be committed again, even if learners remain."""
     core = leading("ab")
     core.add_server(evolve(member("b"), suffrage=Suffrage.NONVOTER))
-    converse(core)
+    respond_until_idle(core)
     leave = {
         "remove": lambda: core.remove_server("a"),
         "demote": lambda: core.add_server(
@@ -92,9 +92,9 @@ def test_the_only_voter_cannot_leave(how: str) -> None:
 def test_learner_can_be_removed_even_if_it_never_responded() -> None:
     core = leading("abc")
     core.add_server(member("d"))
-    converse(core, silent="d")
+    respond_until_idle(core, silent="d")
     core.remove_server("d")
-    converse(core, silent="d")
+    respond_until_idle(core, silent="d")
     assert core.configuration == configuration("abc")
     assert core.commit_index == 4
 
@@ -114,7 +114,7 @@ def test_only_one_membership_change_runs_at_a_time(first: str, second: str) -> N
     core = leading("abcde")
     if first == "promote":
         core.add_server(member("n"))
-        converse(core, silent="n")
+        respond_until_idle(core, silent="n")
         accept(core, *beat(core))
         assert core.configuration.is_voter("n")
     else:
@@ -131,7 +131,7 @@ def test_only_one_membership_change_runs_at_a_time(first: str, second: str) -> N
     with pytest.raises(ChangeInProgress):
         changes[second]()
     assert core.log.last_index == last_index
-    converse(core, silent="nxy")
+    respond_until_idle(core, silent="nxy")
     assert core.commit_index == last_index
     changes[second]()
     assert core.log.last_index == last_index + 1
@@ -228,7 +228,7 @@ def test_leader_eventually_stops_tracking_an_unreachable_removed_server() -> Non
     """After ten election timeouts the leader stops sending to a removed server."""
     core = leading()
     core.remove_server("c")
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     for _ in range(FAREWELL_TIMEOUTS * core.timing.election_timeout - 1):
         core.tick()
         ready = save(core)
@@ -248,7 +248,7 @@ def test_leader_keeps_notifying_a_removed_server_after_a_stale_response() -> Non
     core = leading()
     before = beat(core)
     core.remove_server("c")
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     accept(core, to(before, "c"))
     assert core.match_index("c") is not None
     # c has the entry, from a request that did not say that it is committed.
@@ -261,7 +261,7 @@ def test_leader_keeps_notifying_a_removed_server_after_a_stale_response() -> Non
     # c knows that its whole log is committed, but that log ends before the entry.
     core = leading()
     core.remove_server("c")
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     news = to(beat(core), "c")
     assert news.request.leader_commit == 3
     core.response_received(news, AppendEntriesResponse(2, True))
@@ -282,11 +282,11 @@ def test_response_from_before_the_removal_is_ignored() -> None:
     core.propose(b"x")
     to_b, late = save(core).early_calls
     accept(core, to_b)
-    converse(core)
+    respond_until_idle(core)
     core.remove_server("c")
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     core.add_server(member("c"))
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     accept(core, late)
     assert core.match_index("c") == 0
     assert not core.configuration.is_voter("c")
@@ -308,7 +308,7 @@ def test_new_leader_notifies_a_server_removed_by_its_predecessor() -> None:
     assert ready.servers == configuration("abcd").servers
     assert {call.to for call in ready.early_calls} == set("bcd")
     accept(core, *ready.early_calls)
-    converse(core)
+    respond_until_idle(core)
     assert core.commit_index == 3
     assert {call.to for call in beat(core)} == {"b", "c"}, "it knows, and is let go"
 
@@ -342,7 +342,7 @@ def test_cowsql_150_server_campaigns_while_its_removal_is_uncommitted() -> None:
     assert isinstance(core.role, Candidate)
     core.response_received(votes[2], RequestVoteResponse(2, True))
     assert core.led_term == 2
-    converse(core)
+    respond_until_idle(core)
     assert core.role == Follower(None), "the removal is committed with its no-op"
     assert core.commit_index == 3
 
@@ -383,7 +383,7 @@ def test_logcabin_56_removed_server_does_not_disrupt_the_cluster() -> None:
     """While their leader is alive the others refuse it (4.2.3; LogCabin 56)."""
     core = leading()
     core.remove_server("c")
-    converse(core, silent="c")
+    respond_until_idle(core, silent="c")
     for pre_vote in (True, False):
         answer = core.handle(RequestVote(9, "c", 9, 9, pre_vote))
         assert answer == RequestVoteResponse(2, False)

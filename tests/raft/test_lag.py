@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hraftd.raft.lag import MAX_MARKS, Lag
 from hraftd.raft.messages import AppendEntries, AppendEntriesResponse
-from tests.raft.answers import accept, beat, converse, fail, leading, only
+from tests.raft.answers import accept, beat, fail, leading, only, respond_until_idle
 from tests.raft.one_server import save, server
 
 
@@ -37,7 +37,7 @@ def test_follower_that_acknowledges_only_heartbeats_is_flagged_as_stuck() -> Non
     fail(core, to_c)
     assert leader.progress["c"].is_stuck
     accept(core, *beat(core))
-    converse(core)
+    respond_until_idle(core)
     assert not leader.progress["c"].is_stuck
     assert not leader.is_behind("c")
 
@@ -50,7 +50,7 @@ def test_leader_resends_entries_that_a_follower_lost() -> None:
     assert (core.match_index("c"), core.ticks_behind("c")) == (0, None)
     probe = only("c", save(core).early_calls)
     core.response_received(probe, AppendEntriesResponse(2, False, 0, 2))
-    converse(core)
+    respond_until_idle(core)
     assert (core.match_index("c"), core.ticks_behind("c")) == (2, 0)
 
 

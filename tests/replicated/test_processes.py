@@ -16,13 +16,13 @@ import pytest
 from attrs import define, field
 
 from tests.integration.releases import released
-from tests.integration.secure import run, speaking_tls
+from tests.integration.secure import as_tls_admin, run
 from tests.nodes import Node, leader_among
 from tests.ports import free_port
 from tests.processes import DEADLINE, PAUSE, until
 from tests.replicated.clusters import processes, until_voters
 
-__all__ = ["processes", "released", "speaking_tls"]
+__all__ = ["as_tls_admin", "processes", "released"]
 
 pytestmark = pytest.mark.slow
 
@@ -146,7 +146,7 @@ class Traffic:
             if outcome == "answered":
                 self._highest = max(self._highest, length)
 
-    def until_more(self, members, outcome="answered", times=10):
+    def wait_for_more(self, members, outcome="answered", times=10):
         """Wait for so many further calls and reads with an outcome at each member."""
         keys = [(m.id, kind, outcome) for m in members for kind in ("call", "read")]
         goals = {key: self.counts[key] + times for key in keys}
@@ -195,7 +195,7 @@ def restart(killed):
 def test_calls_run_exactly_once_despite_crashes(processes, request, is_secure):
     settings = {"timeout": 1.5, "snapshot_threshold": 100, "snapshot_trailing": 10}
     if is_secure:
-        request.getfixturevalue("speaking_tls")
+        request.getfixturevalue("as_tls_admin")
         settings["secure"] = str(request.getfixturevalue("secure_directory"))
     members = start_members(processes, "abc", **settings)
     until_voters(members)
@@ -204,30 +204,30 @@ def test_calls_run_exactly_once_despite_crashes(processes, request, is_secure):
     with Traffic.running() as traffic:
         for member in members:
             traffic.add(member)
-        traffic.until_more(members)
+        traffic.wait_for_more(members)
         for _ in range(2):
             restart([leader_among(members)])
-            traffic.until_more(members)
+            traffic.wait_for_more(members)
 
         # The third leader dies with a follower, so that some calls are certain to fail.
         leader = leader_among(members)
         follower, survivor = (member for member in members if member is not leader)
         leader.kill()
         follower.kill()
-        traffic.until_more([survivor], "failed", times=1)
+        traffic.wait_for_more([survivor], "failed", times=1)
         restart([leader, follower])
-        traffic.until_more(members)
+        traffic.wait_for_more(members)
 
         take_snapshots(members)
         [fourth] = start_members(processes, "d", **settings)
         members.append(fourth)
         traffic.add(fourth)
-        traffic.until_more(members)
+        traffic.wait_for_more(members)
         until_voters(members)
         assert "restored the leader's snapshot" in fourth.log
 
         restart(members)
-        traffic.until_more(members)
+        traffic.wait_for_more(members)
     traffic.verify(members)
 
 

@@ -71,8 +71,8 @@ class Cluster(Group):
         cluster.lapse()
         return cluster
 
-    def _happened(self, process: Process) -> None:
-        super()._happened(process)
+    def _after_event(self, process: Process) -> None:
+        super()._after_event(process)
         if process.name in self.servers:
             self.chronicle.poll(self[process.name])
 

@@ -101,7 +101,7 @@ def is_request(message: Message) -> bool:
     return message.response is None and isinstance(message.request, AppendEntries)
 
 
-def brings_entry_of(term: int) -> Callable[[Message], bool]:
+def carries_entry_of(term: int) -> Callable[[Message], bool]:
     """Return a predicate for requests that carry an entry of that term."""
 
     def brings(message: Message) -> bool:
@@ -195,7 +195,7 @@ class Script:
             case ["elect", name, "holding", "back", "requests"]:
                 cluster.elect(name, is_request)
             case ["elect", name, "holding", "back", "entries", "of", "term", term]:
-                cluster.elect(name, brings_entry_of(int(term)))
+                cluster.elect(name, carries_entry_of(int(term)))
             case [
                 "propose"
                 | "read"

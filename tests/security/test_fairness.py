@@ -10,7 +10,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import LogLevel, capturedLogs
 
 from hraftd.security import contexts
-from hraftd.security.fairness import TimeSlicer, close_at_once
+from hraftd.security.fairness import TimeSlicer, abort_connection
 from tests.security.test_tls import CA, Server, pause
 
 
@@ -113,7 +113,7 @@ async def test_forced_close_frees_the_file_descriptor_immediately(
     await server.made[0].hear(1)
     transport = server.made[0].transport
     handle = transport.getHandle()
-    close_at_once(transport)
+    abort_connection(transport)
     assert handle.fileno() == -1
     assert server.made[0].over.called
     await pause()

@@ -61,7 +61,7 @@ class Server:
         factory.buildProtocol = self.build
         mutual = options.get("owner") is not None
         context = (
-            contexts.for_peers_in(CERTIFICATE, CA)
+            contexts.for_inbound_peers(CERTIFICATE, CA)
             if mutual
             else contexts.for_http(CERTIFICATE)
         )
@@ -174,15 +174,15 @@ async def test_batched_responses_are_sent_before_later_writes_and_the_close(
     client.transport.write(b"x")
     await server.made[0].hear(1)
     transport = server.made[0].transport
-    transport.send_at_once(b"1")
+    transport.write_directly(b"1")
     transport.write(b"2")
-    transport.send_at_once(b"3")
-    transport.send_at_once(b"4" * 20_000)
-    transport.send_at_once(b"5")
+    transport.write_directly(b"3")
+    transport.write_directly(b"4" * 20_000)
+    transport.write_directly(b"5")
     for send in waiting:
         send()
     assert await client.hear(20_004) == b"123" + b"4" * 20_000 + b"5"
-    transport.send_at_once(b"6")
+    transport.write_directly(b"6")
     transport.loseConnection()
     await client.over.addTimeout(10, reactor)
     assert client.heard.endswith(b"56")
@@ -234,14 +234,16 @@ async def test_plaintext_client_is_refused_or_served_as_configured() -> None:
 async def test_peer_needs_a_node_certificate_signed_by_the_cluster_ca() -> None:
     server = Server(owner=NODE_NAME)
     await server.listen()
-    node = await server.connect(contexts.for_peers_out(CERTIFICATE, CA), NODE_NAME)
+    node = await server.connect(contexts.for_outbound_peers(CERTIFICATE, CA), NODE_NAME)
     node.transport.write(b"x")
     await server.made[0].hear(1)
     # Without a certificate. In TLS 1.3 the client only notices afterwards.
     nobody = await server.connect(contexts.for_clients(CA), NODE_NAME)
     await nobody.over.addTimeout(10, reactor)
     other_ca, other_key = new_authority()
-    other = contexts.for_peers_out(new_certificate(other_ca, other_key, []).pem, CA)
+    other = contexts.for_outbound_peers(
+        new_certificate(other_ca, other_key, []).pem, CA
+    )
     stranger = await server.connect(other, NODE_NAME)
     await stranger.over.addTimeout(10, reactor)
     assert [one.heard for one in server.made] == [b"x", b"", b""]

@@ -41,7 +41,7 @@ def test_node_picks_the_bootstrap_node_based_on_its_peers_choices(
     assert next_promise("b/1", mine, seen, 3) == next_one
 
 
-class FoundingTests(SynchronousTestCase):
+class PromiseTests(SynchronousTestCase):
     """Servers without data that see each other's promises."""
 
     def setUp(self) -> None:

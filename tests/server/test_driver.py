@@ -11,7 +11,7 @@ from hraftd.raft.consensus import ConsensusModule
 from tests.servers import Group, set_command
 
 
-class AloneTests(SynchronousTestCase):
+class SingleServerTests(SynchronousTestCase):
     """A cluster of one."""
 
     def setUp(self) -> None:

@@ -48,12 +48,12 @@ def nonvoter(server_id: str) -> Server:
     return evolve(member(server_id), suffrage=Suffrage.NONVOTER)
 
 
-class WishTests(SynchronousTestCase):
+class RequestedChangeTests(SynchronousTestCase):
     """Whether a configuration satisfies a requested change."""
 
     def test_adding_a_server_completes_when_its_role_and_addresses_match(self) -> None:
         learner = evolve(member("d"), suffrage=Suffrage.LEARNER)
-        for wanted, there, is_so in (
+        for wanted, there, is_satisfied in (
             (member("d"), member("d"), True),
             (member("d"), member("e"), False),
             (member("d"), learner, False),
@@ -65,7 +65,10 @@ class WishTests(SynchronousTestCase):
             (nonvoter("d"), member("d"), False),
         ):
             configuration = Configuration((member("a"), there))
-            assert Change("d", wanted).is_done(configuration) is is_so, (wanted, there)
+            assert Change("d", wanted).is_done(configuration) is is_satisfied, (
+                wanted,
+                there,
+            )
 
     def test_removal_completes_once_the_server_leaves_the_configuration(self) -> None:
         configuration = Configuration((member("a"), nonvoter("d")))
@@ -229,7 +232,7 @@ class TransferTests(ChangesTestCase):
             self.successResultOf(write)
 
 
-class HandingOverTests(ChangesTestCase):
+class ShutdownTransferTests(ChangesTestCase):
     """A leader that is about to stop hands its leadership over."""
 
     def test_handover_completes_when_another_server_becomes_leader(self) -> None:
@@ -261,7 +264,7 @@ class HandingOverTests(ChangesTestCase):
         self.write(self.a)
 
 
-class AskingTests(ChangesTestCase):
+class ForwardedRequestTests(ChangesTestCase):
     """Requests that a server forwards to the leader, over one hop."""
 
     def requests(self) -> list[object]:
@@ -315,7 +318,7 @@ class AskingTests(ChangesTestCase):
         self.failureResultOf(self.b.ask_leader(request, 5.0), Stopped)
 
 
-class FoundPeersTests(SynchronousTestCase):
+class AddressBookTests(SynchronousTestCase):
     """Members are dialled at their discovered addresses, as when all of them move."""
 
     def setUp(self) -> None:

@@ -74,7 +74,7 @@ class AnswerTests(SynchronousTestCase):
         second.append(self.proposals.postpone(1))
         self.proposals.resume()
         self.failureResultOf(second[0], CancelledError)
-        self.proposals.check_room(MAX_PENDING_BYTES)
+        self.proposals.check_capacity(MAX_PENDING_BYTES)
 
     def test_when_empty_fires_once_all_proposals_are_answered(self) -> None:
         """Postponed proposals count too. It fires at once if none are pending."""
@@ -107,7 +107,7 @@ class AnswerTests(SynchronousTestCase):
         self.successResultOf(empty)
 
 
-class RoomTests(SynchronousTestCase):
+class CapacityTests(SynchronousTestCase):
     """Pending commands are limited in number and in bytes."""
 
     def setUp(self) -> None:
@@ -115,20 +115,20 @@ class RoomTests(SynchronousTestCase):
 
     def test_pending_bytes_are_limited_exactly(self) -> None:
         wait(self.proposals, entry(1), HALF)
-        self.proposals.check_room(HALF)
+        self.proposals.check_capacity(HALF)
         self.proposals.postpone(HALF)
-        self.proposals.check_room(0)
+        self.proposals.check_capacity(0)
         with pytest.raises(Overloaded):
-            self.proposals.check_room(1)
+            self.proposals.check_capacity(1)
 
     def test_number_of_pending_commands_is_limited(self) -> None:
         """Postponed and proposed commands both count, however small they are."""
         for index in range(1, MAX_PENDING // 2 + 1):
             wait(self.proposals, entry(index), 0)
-            self.proposals.check_room(0)
+            self.proposals.check_capacity(0)
             self.proposals.postpone(0)
         with pytest.raises(Overloaded):
-            self.proposals.check_room(0)
+            self.proposals.check_capacity(0)
 
     def test_etcd_a370b6f_finished_proposals_release_their_bytes(self) -> None:
         """
@@ -189,9 +189,9 @@ class RoomTests(SynchronousTestCase):
         ]
         for way in ways:
             for _ in range(3):
-                self.proposals.check_room(HALF)
+                self.proposals.check_capacity(HALF)
                 outcome: list[object] = []
                 way().addBoth(outcome.append)
                 assert len(outcome) == 1, way
             # This fits only if the count is zero.
-            self.proposals.check_room(MAX_PENDING_BYTES)
+            self.proposals.check_capacity(MAX_PENDING_BYTES)

@@ -67,15 +67,15 @@ class SnapshotsTestCase(SynchronousTestCase):
         taken = self.group.servers[server_id].take_snapshot()
         return self.successResultOf(self.group.settled(taken))
 
-    def be_level(self, ticks: int = 400) -> None:
+    def catch_up(self, ticks: int = 400) -> None:
         """Tick until all servers have applied the same entries; compare the states."""
         servers = self.group.servers.values()
 
-        def is_level() -> bool:
+        def is_caught_up() -> bool:
             last = {server.status().last_applied for server in servers}
             return last == {self.group.leader().status().last_log_index}
 
-        self.group.until(is_level, ticks)
+        self.group.until(is_caught_up, ticks)
         journal = self.group.stores[self.group.leader().server_id].applied
         for server_id, store in self.group.stores.items():
             assert store.applied == journal, server_id
@@ -83,13 +83,13 @@ class SnapshotsTestCase(SynchronousTestCase):
         assert indexes == sorted(set(indexes))
 
 
-class AloneTestCase(SnapshotsTestCase):
+class SingleServerTestCase(SnapshotsTestCase):
     """A cluster of one."""
 
     names = "a"
 
 
-class EntryThresholdTests(AloneTestCase):
+class EntryThresholdTests(SingleServerTestCase):
     """A snapshot is due after a number of entries."""
 
     policy = SnapshotPolicy(10, 1 << 40, 3, 1 << 40)
@@ -153,7 +153,7 @@ class EntryThresholdTests(AloneTestCase):
         assert self.take().last_index + 1 == self.a.status().first_log_index
 
 
-class ByteThresholdTests(AloneTestCase):
+class ByteThresholdTests(SingleServerTestCase):
     """A snapshot is due after a number of bytes."""
 
     policy = SnapshotPolicy(1 << 30, 10_000, 1 << 30, 5_000, expansion_factor=0)
@@ -171,7 +171,7 @@ class ByteThresholdTests(AloneTestCase):
         assert len(self.disk.compacted) == 2
 
 
-class LargeStateTests(AloneTestCase):
+class LargeStateTests(SingleServerTestCase):
     """A large state is not written again for a few changes."""
 
     policy = SnapshotPolicy(10, 1 << 40, 3, 1 << 40, expansion_factor=2.0)
@@ -192,7 +192,7 @@ class LargeStateTests(AloneTestCase):
         assert len(self.disk.compacted) == 2
 
 
-class OnDemandTests(AloneTestCase):
+class OnDemandTests(SingleServerTestCase):
     """A snapshot is taken on request."""
 
     def test_snapshot_holds_all_applied_entries_and_replaces_the_log(self) -> None:
@@ -380,7 +380,7 @@ def one_piece_and_no_more() -> Generator[bytes, None, None]:
     raise RuntimeError("no state")
 
 
-class RestartTests(AloneTestCase):
+class RestartTests(SingleServerTestCase):
     policy = SnapshotPolicy(10, 1 << 40, 3, 1 << 40)
 
     def test_restart_restores_the_same_state_and_configuration(self) -> None:
@@ -439,7 +439,7 @@ class BehindTestCase(SnapshotsTestCase):
         """Hold the leader's pieces in transit until the test delivers them."""
         self.group.holds = lambda message: isinstance(message.request, InstallSnapshot)
 
-    def let_pieces_go(self) -> None:
+    def release_pieces(self) -> None:
         self.group.holds = lambda _: False
         self.group.deliver()
 
@@ -472,7 +472,7 @@ class FollowerTests(BehindTestCase):
         self.group.heal()
         for _ in range(20):
             self.write()
-        self.be_level()
+        self.catch_up()
         status = self.group.servers["c"].status()
         assert status.snapshot_index == snapshot.last_index
         assert self.group.disk("c").load().snapshot == snapshot
@@ -501,7 +501,7 @@ class FollowerTests(BehindTestCase):
         self.propose(4_000)
         self.leave_behind()
         self.group.heal()
-        self.be_level()
+        self.catch_up()
         self.propose(4_000)
         assert disk.compacted == []
         self.propose(1_000)
@@ -522,7 +522,7 @@ class FollowerTests(BehindTestCase):
         self.group.ticks(3)
         assert self.group.failures == []
         disk.release()
-        self.be_level()
+        self.catch_up()
 
     def test_piece_that_cannot_be_restored_stops_the_server(self) -> None:
         """The error is reported once."""
@@ -539,7 +539,7 @@ class FollowerTests(BehindTestCase):
         self.write()
 
 
-class OvertakenTests(BehindTestCase):
+class SupersededTests(BehindTestCase):
     """A snapshot from the leader arrives while this server is taking its own."""
 
     def take_at_c(self, pieces: int) -> None:
@@ -561,7 +561,7 @@ class OvertakenTests(BehindTestCase):
         self.group.ticks(5)
         return snapshot
 
-    def let_c_go_on(self) -> None:
+    def release_disk_of_c(self) -> None:
         self.group.disk("c").release()
         self.group.turn()
 
@@ -570,7 +570,7 @@ class OvertakenTests(BehindTestCase):
         assert self.group.failures == []
         assert "a newer one arrived" in str(failure.value)
         assert self.group.stores["c"].being_read == 0
-        self.be_level()
+        self.catch_up()
         assert self.group.servers["c"].status().snapshot_index == snapshot.last_index
         self.write()
         assert self.take("c").last_index > snapshot.last_index
@@ -583,7 +583,7 @@ class OvertakenTests(BehindTestCase):
             self.setUp()
             self.take_at_c(pieces)
             snapshot = self.install_at_c()
-            self.let_c_go_on()
+            self.release_disk_of_c()
             self.check(snapshot)
 
 
@@ -610,8 +610,8 @@ class PostponementTests(BehindTestCase):
         self.propose(1000)
         self.propose(1000)
         assert len(self.disk.compacted) == count + 1
-        self.let_pieces_go()
-        self.be_level()
+        self.release_pieces()
+        self.catch_up()
 
 
 class SlowFollowerTests(BehindTestCase):
@@ -628,7 +628,7 @@ class SlowFollowerTests(BehindTestCase):
         self.write(30)
         self.group.ticks(25)
         self.group.heal()
-        self.be_level()
+        self.catch_up()
         firsts, _, sizes = zip(*self.disk.read, strict=True)
         assert min(firsts) == behind + 1
         assert set(sizes) == {self.timing.max_append_bytes}
@@ -645,7 +645,7 @@ class SlowFollowerTests(BehindTestCase):
         assert self.disk.waits("read") == 1
         snapshot = self.take()
         self.disk.release()
-        self.be_level()
+        self.catch_up()
         assert self.group.failures == []
         assert self.group.servers["c"].status().snapshot_index == snapshot.last_index
 

@@ -144,7 +144,7 @@ def test_buckets_are_cumulative() -> None:
     assert all(one < other for one, other in pairwise(bounds))
 
 
-class CountsTests(SynchronousTestCase):
+class StatisticsTests(SynchronousTestCase):
     """The statistics and backlog of running servers."""
 
     def setUp(self) -> None:

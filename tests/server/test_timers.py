@@ -34,13 +34,13 @@ class Ticked:
     def slept(self) -> None:
         self.sleeps.append(self.clock.seconds() / TICK)
 
-    def stand_still(self, ticks: float) -> None:
+    def suspend(self, ticks: float) -> None:
         """Pause the process for ``ticks`` ticks."""
         self.clock.advance(TICK * ticks)
 
     def run(self, ticks: float) -> None:
         for _ in range(round(ticks / STEP)):
-            self.stand_still(STEP)
+            self.suspend(STEP)
 
 
 def at(*ticks: float) -> object:
@@ -52,7 +52,7 @@ def test_a_late_tick_does_not_delay_the_next() -> None:
     """Later ticks come when they would have come anyway."""
     ticked = Ticked()
     ticked.run(1.5)
-    ticked.stand_still(1)
+    ticked.suspend(1)
     ticked.run(2)
     assert ticked.ticks == at(1, 2.5, 3, 4)
 
@@ -61,7 +61,7 @@ def test_ticks_missed_during_a_short_pause_are_skipped() -> None:
     """After a short pause of the process the ticks go on as usual, without extras."""
     ticked = Ticked()
     ticked.run(1.5)
-    ticked.stand_still(10)
+    ticked.suspend(10)
     ticked.run(2)
     assert ticked.ticks == at(1, 11.5, 12, 13)
     assert not ticked.sleeps
@@ -70,7 +70,7 @@ def test_ticks_missed_during_a_short_pause_are_skipped() -> None:
 def test_long_pause_is_reported_instead_of_a_tick() -> None:
     ticked = Ticked()
     ticked.run(1.5)
-    ticked.stand_still(LONGEST)
+    ticked.suspend(LONGEST)
     ticked.run(1)
     assert ticked.sleeps == at(LONGEST + 1.5)
     assert ticked.ticks == at(1, LONGEST + 2)

@@ -32,7 +32,7 @@ def test_too_short_dead_after_setting_is_rejected(seconds: float) -> None:
     assert VotePolicy() == VotePolicy(0, 0)
 
 
-class VoteCase(SynchronousTestCase):
+class VoterTestCase(SynchronousTestCase):
     """Three voters; a leads."""
 
     policy = VotePolicy(DEAD, GONE)
@@ -64,7 +64,7 @@ class VoteCase(SynchronousTestCase):
         return "".join(voter.id for voter in configuration.voters)
 
 
-class VoteTests(VoteCase):
+class VoteTests(VoterTestCase):
     def test_dead_members_are_replaced_one_after_the_other(self) -> None:
         """Members repeatedly die and others join, and the cluster keeps working."""
         self.die("c")
@@ -154,7 +154,7 @@ class VoteTests(VoteCase):
         assert self.a.counts.members_forgotten == 1
 
 
-class LogTests(VoteCase):
+class LogTests(VoterTestCase):
     def test_log_reports_missing_members_and_the_failures_tolerated(self) -> None:
         self.seconds(1)
         with capturedLogs() as events:
@@ -174,7 +174,7 @@ class LogTests(VoteCase):
         ]
 
 
-class SwitchedOffTests(SynchronousTestCase):
+class DisabledTests(SynchronousTestCase):
     """Without a policy, as in programs that do not ask for one."""
 
     def test_voters_are_never_replaced_automatically_without_a_policy(self) -> None:

@@ -120,5 +120,5 @@ def test_non_raft_messages_are_never_lost_duplicated_or_reordered() -> None:
         there.send(0, seen.append, number)
     one.world.run_until(5.0)
     assert seen == list(range(20))
-    path.calm()
+    path.make_reliable()
     assert (path.loss, path.duplication, path.overtaking) == (0.0, 0.0, 0.0)

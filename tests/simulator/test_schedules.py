@@ -162,7 +162,7 @@ def test_no_exception_is_lost_in_a_deferred() -> None:
     schedule = Schedule(1, seconds=1.0, servers=3)
     for time, word in ((0.7, "first"), (0.8, "second")):
         error = InvariantViolated(word)
-        schedule.world.at(time, None, schedule.monitor.object_to, error)
+        schedule.world.at(time, None, schedule.monitor.record_error, error)
     with pytest.raises(ScheduleFailed, match=r"seed 1, after 0\.7.* s: .*: first"):
         schedule.run()
 
@@ -199,10 +199,10 @@ def test_schedule_fails_if_an_uncommitted_membership_change_is_confirmed(
 
 def test_schedule_fails_if_the_extra_check_raises() -> None:
 
-    def dislike(operations: Sequence[object]) -> None:
+    def reject(operations: Sequence[object]) -> None:
         raise ValueError("not like this")
 
-    _run_until_one_fails("not like this", [1], seconds=1.0, check=dislike)
+    _run_until_one_fails("not like this", [1], seconds=1.0, check=reject)
 
 
 @pytest.mark.slow

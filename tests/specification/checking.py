@@ -60,17 +60,17 @@ def record(
 
 
 def _ignore_objections(monitor: Monitor) -> None:
-    object_to = monitor.object_to
+    record_error = monitor.record_error
 
     def show(tell: Callable[..., object], *arguments: object) -> None:
         with suppress(InvariantViolated):
             tell(*arguments)
 
-    def object_to_others(error: Exception) -> None:
+    def record_other_errors(error: Exception) -> None:
         if not isinstance(error, InvariantViolated):
-            object_to(error)
+            record_error(error)
 
-    vars(monitor).update(_show=show, object_to=object_to_others)
+    vars(monitor).update(_show=show, record_error=record_other_errors)
 
 
 def _run(traces: Sequence[Trace], explained: int = 0) -> str:

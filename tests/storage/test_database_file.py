@@ -25,7 +25,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 POSIX = pytest.mark.skipif(os.name == "nt", reason="POSIX has modes and directories")
 
 
-class TestMaking:
+class TestCreation:
     def test_new_database_has_no_cluster_term_vote_or_entries(
         self, tmp_path: Path
     ) -> None:

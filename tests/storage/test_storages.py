@@ -98,7 +98,7 @@ class TestLog:
         assert disk.restart() == PersistentState()
 
 
-class TestTaking:
+class TestLocalSnapshots:
     """A snapshot of what this server has applied itself."""
 
     def test_snapshot_replaces_the_log_up_to_its_last_index(self, disk: Disk) -> None:

@@ -216,7 +216,7 @@ class TestTornTail:
         assert reload(image) == stored
 
 
-class TestRoom:
+class TestPreallocation:
     """The file is preallocated beyond what has been written."""
 
     GROWTH = 40 * FRAME

@@ -90,7 +90,7 @@ class Cluster:
         self.group.ticks(40)
         return self.group.leader()
 
-    def be_level(self) -> None:
+    def catch_up(self) -> None:
         """Wait until all nodes have applied the same entries."""
 
         def places() -> set[tuple[int, int]]:
@@ -159,7 +159,7 @@ BRIEF: list[tuple[object, ...]] = [
 ]
 
 
-class AnywhereTests(SynchronousTestCase):
+class AnyNodeTests(SynchronousTestCase):
     def test_key_with_a_ttl_exists_on_all_nodes_until_it_expires(self) -> None:
         cluster = Cluster()
         for number, request in enumerate(BRIEF):
@@ -170,7 +170,7 @@ class AnywhereTests(SynchronousTestCase):
             assert 5 - 1e-6 <= lived < 5 + POLL_SECONDS + 20 * TICK
             assert cluster.found("t") == {404}
             assert cluster.ask("b", "GET", "/key?level=linearizable").json["keys"] == []
-        cluster.be_level()
+        cluster.catch_up()
 
     def test_forwarded_writes_get_the_same_responses_as_on_the_leader(self) -> None:
         leader, follower = Cluster(), Cluster()
@@ -182,8 +182,8 @@ class AnywhereTests(SynchronousTestCase):
             assert passed_on.headers.get("ETag") == direct.headers.get("ETag")
             codes.append(direct.code)
         assert set(codes) == {200, 422, 412}
-        leader.be_level()
-        follower.be_level()
+        leader.catch_up()
+        follower.catch_up()
 
     def test_client_reads_its_own_write_on_the_forwarding_follower(self) -> None:
         cluster = Cluster()
@@ -280,7 +280,7 @@ class ExactlyOnceTests(SynchronousTestCase):
         answer = self.cluster.wait(pending)
         assert (answer.code, answer.json["outcome"]) == (504, "unknown")
         self.group.holds = lambda _: False
-        self.cluster.be_level()
+        self.cluster.catch_up()
         [index] = self.counted()
         self.group.kill("a")
         self.cluster.elect()
@@ -305,7 +305,7 @@ class ExactlyOnceTests(SynchronousTestCase):
         first = self.cluster.ask("b", *request)
         assert first.code == 200
         self.group.heal()
-        self.cluster.be_level()
+        self.cluster.catch_up()
         for name in "abc":
             again = self.cluster.ask(name, *request)
             assert (again.code, again.body) == (200, first.body)
@@ -333,7 +333,7 @@ class ExactlyOnceTests(SynchronousTestCase):
         assert self.counted() == {index}
         answer = self.cluster.wait(pending)
         self.group.heal()
-        self.cluster.be_level()
+        self.cluster.catch_up()
         again = self.cluster.ask("a", "PUT", "/key/counter?forward", b"1", headers)
         assert (again.code, again.json) == (200, {"index": index})
         # The old leader may have learned the result in time, but never another index.

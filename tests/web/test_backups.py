@@ -158,7 +158,7 @@ class RestoreTests(SynchronousTestCase):
         assert answer.json["index"] == index
         for name in "abc":
             assert self.restored(name)
-        self.cluster.be_level()
+        self.cluster.catch_up()
         # Keys that had a TTL in the source cluster expire in this one too.
         self.cluster.group.ticks(10)
         assert self.cluster.group.stores["b"].deadlines == 1

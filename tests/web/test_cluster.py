@@ -17,7 +17,7 @@ JOIN = {"id": OTHER.id, "addr": OTHER.raft, "http": OTHER.http}
 NAMED = {"id": LEADER.id, "http": LEADER.http, "raft": LEADER.raft}
 
 
-class AgainstScript(SynchronousTestCase):
+class ScriptedServerTestCase(SynchronousTestCase):
     """Base class for tests against a server with scripted responses."""
 
     def setUp(self) -> None:
@@ -29,7 +29,7 @@ class AgainstScript(SynchronousTestCase):
         return ask(self.server, (method, path, content))
 
 
-class StatusTests(AgainstScript):
+class StatusTests(ScriptedServerTestCase):
     def test_status_describes_the_node_its_leader_and_the_members(self) -> None:
         self.server.leader = LEADER
         learner = evolve(OTHER, suffrage=Suffrage.LEARNER)
@@ -104,7 +104,7 @@ class StatusTests(AgainstScript):
         assert status["followers"] == status["members"] == []
 
 
-class JoinTests(AgainstScript):
+class JoinTests(ScriptedServerTestCase):
     def test_join_adds_the_node_and_returns_the_index(self) -> None:
         self.server.outcome = 12
         answer = self.ask("POST", "/join", JOIN)
@@ -167,7 +167,7 @@ class JoinTests(AgainstScript):
             assert self.ask("POST", "/join", joining | more).code == 200
 
 
-class NodesTests(AgainstScript):
+class NodesTests(ScriptedServerTestCase):
     def test_nodes_route_lists_the_members_and_the_leader(self) -> None:
         self.server.leader = LEADER
         nonvoter = evolve(OTHER, suffrage=Suffrage.NONVOTER)
@@ -204,7 +204,7 @@ class NodesTests(AgainstScript):
         }
 
 
-class RemovalTests(AgainstScript):
+class RemovalTests(ScriptedServerTestCase):
     def test_removing_a_node_returns_its_id_and_the_index(self) -> None:
         self.server.outcome = 15
         for server_id, path in (
@@ -228,7 +228,7 @@ class RemovalTests(AgainstScript):
             assert asked == (("node2", "force") if forced else ("node2",))
 
 
-class LeaderTests(AgainstScript):
+class LeaderTests(ScriptedServerTestCase):
     def test_leader_route_returns_the_leader_and_its_term(self) -> None:
         self.server.leader = LEADER
         answer = self.ask("GET", "/leader")
@@ -259,7 +259,7 @@ class LeaderTests(AgainstScript):
         assert self.ask("POST", "/leader").json == {"leader": None, "term": 4}
 
 
-class SnapshotTests(AgainstScript):
+class SnapshotTests(ScriptedServerTestCase):
     def test_snapshot_route_returns_the_index_term_and_size(self) -> None:
         configuration = self.server.configuration
         self.server.outcome = Snapshot(9, 3, configuration, 1234, b"digest")
@@ -269,7 +269,7 @@ class SnapshotTests(AgainstScript):
             assert answer.json == {"index": 9, "term": 3, "bytes": 1234}
 
 
-class RoutingTests(AgainstScript):
+class RoutingTests(ScriptedServerTestCase):
     def test_unknown_path_returns_404_for_any_method(self) -> None:
         for path in (
             *("//", "/favicon.ico", "/keys", "/status/x", "/join/x", "/Key"),

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.kv.records import Versioned
-from tests.web.test_keys import AgainstOneNode
+from tests.web.test_keys import OneNodeTestCase
 
 if TYPE_CHECKING:
     from tests.web import Answer
 
 
-class PutTests(AgainstOneNode):
+class PutTests(OneNodeTestCase):
     def put(self, path: str, body: bytes, **headers: str) -> Answer:
         """PUT a value. Underscores in header names become dashes."""
         named = {name.replace("_", "-"): value for name, value in headers.items()}
@@ -119,7 +119,7 @@ class PutTests(AgainstOneNode):
         assert self.node.server.status().last_log_index == before
 
 
-class TokenTests(AgainstOneNode):
+class TokenTests(OneNodeTestCase):
     def once(self, method: str, path: str, body: bytes | None, token: str) -> Answer:
         return self.ask(method, path, body, {"Idempotency-Key": token})
 
@@ -157,7 +157,7 @@ class TokenTests(AgainstOneNode):
         assert self.node.store.get("a") is None
 
 
-class ListingTests(AgainstOneNode):
+class ListingTests(OneNodeTestCase):
     def listed(self, query: str = "") -> tuple[list[str], bool]:
         answer = self.ask("GET", "/key" + query)
         assert answer.code == 200

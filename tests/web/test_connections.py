@@ -18,7 +18,7 @@ STATUS = b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n"
 WATCH = b"GET /watch HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-class Crowd:
+class ClientPool:
     """Clients of a node that accepts few connections."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class Crowd:
 
 def test_longest_idle_connection_is_evicted_first() -> None:
     """A recently used connection is kept, whichever lane served it."""
-    crowd = Crowd()
+    crowd = ClientPool()
     clients = [crowd.connect() for _ in range(LIMIT)]
     crowd.clock.advance(1)
     clients[0].channel.dataReceived(GET)
@@ -64,7 +64,7 @@ def test_longest_idle_connection_is_evicted_first() -> None:
 def test_new_clients_are_refused_while_all_connections_are_busy() -> None:
     """A single log line reports how many were refused."""
     events: list[dict[str, object]] = []
-    crowd = Crowd()
+    crowd = ClientPool()
     clients = [crowd.connect() for _ in range(LIMIT)]
     for client in clients:
         client.channel.dataReceived(STATUS[:-2])
@@ -84,7 +84,7 @@ def test_new_clients_are_refused_while_all_connections_are_busy() -> None:
 
 
 def test_connection_count_never_exceeds_the_limit() -> None:
-    crowd = Crowd()
+    crowd = ClientPool()
     clients = [crowd.connect() for _ in range(100)]
     assert len(crowd.site.channels) == LIMIT
     assert [client.disconnecting for client in clients] == (
@@ -93,7 +93,7 @@ def test_connection_count_never_exceeds_the_limit() -> None:
 
 
 def test_watchers_may_use_at_most_three_quarters_of_the_connections() -> None:
-    crowd = Crowd()
+    crowd = ClientPool()
     clients = [crowd.connect() for _ in range(LIMIT)]
     for client in clients:
         client.channel.dataReceived(WATCH)

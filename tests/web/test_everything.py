@@ -51,7 +51,7 @@ def installed_snapshot(cluster: Cluster) -> None:
     for name in "ab":
         cluster.snapshot(name)
     cluster.group.heal()
-    cluster.be_level()
+    cluster.catch_up()
     assert cluster.group.servers["c"].status().snapshot_index > 0
     assert cluster.ask("a", "POST", "/leader", b'{"id": "c"}').code == 200
 
@@ -78,7 +78,7 @@ class Node:
         return self.cluster.ask(self.name, method, path, body, headers)
 
 
-def see_what_was(node: Node, first: Answer) -> None:
+def check_earlier_write(node: Node, first: Answer) -> None:
     """Check that an earlier write kept its version, and that a retry has no effect."""
     index = first.json["index"]
     answer = node.get("/key/kept")
@@ -89,7 +89,7 @@ def see_what_was(node: Node, first: Answer) -> None:
     assert node.write("PUT", "/key/kept", b"2", TOKEN).code == 422
 
 
-def see_reads_and_writes(node: Node) -> None:
+def check_reads_and_writes(node: Node) -> None:
     answer = node.write("POST", "/key", b'{"r/1": "x", "r/2": "y"}')
     assert answer.code == 200
     for level in ("none", "weak", "lease", "linearizable", "strong", "auto"):
@@ -110,7 +110,7 @@ def see_reads_and_writes(node: Node) -> None:
         )
 
 
-def see_conditions(node: Node) -> None:
+def check_conditions(node: Node) -> None:
     absent = {"If-None-Match": "*"}
     tag = node.write("PUT", "/key/c", b"1", absent).headers["ETag"]
     refused = node.write("PUT", "/key/c", b"2", absent)
@@ -134,14 +134,14 @@ def see_conditions(node: Node) -> None:
     assert (deleted.code, deleted.json["deleted"]) == (200, True)
 
 
-def see_expiry(node: Node) -> None:
+def check_expiry(node: Node) -> None:
     began = node.cluster.group.clock.seconds()
     assert node.write("PUT", "/key/t?ttl=2", b"1").code == 200
     assert node.cluster.found("t") == {200}
     assert node.cluster.ends("t", began) >= 2 - 1e-6
 
 
-def see_the_cluster(node: Node) -> None:
+def check_cluster_routes(node: Node) -> None:
     assert node.get("/leader").json["leader"]["id"] == node.leader
     assert node.get("/status").json["leader"]["id"] == node.leader
     members = node.get("/nodes").json
@@ -170,9 +170,9 @@ def test_all_operations_work_on_every_node_after_any_disruption(
     assert 30 - 1e-6 <= cluster.ends("brief", began) < 35
     for name in list(cluster.group.servers):
         node = Node(cluster, name)
-        see_what_was(node, first)
-        see_reads_and_writes(node)
-        see_conditions(node)
-        see_expiry(node)
-        see_the_cluster(node)
-    cluster.be_level()
+        check_earlier_write(node, first)
+        check_reads_and_writes(node)
+        check_conditions(node)
+        check_expiry(node)
+        check_cluster_routes(node)
+    cluster.catch_up()

@@ -353,7 +353,7 @@ class TimeoutTests(Wire):
         assert self.codes == [404]
 
 
-class UnforeseenTests(Wire):
+class UnexpectedErrorTests(Wire):
     def test_unexpected_error_returns_500_and_keeps_the_connection(self) -> None:
         """The traceback is logged."""
         self.server.outcome = ZeroDivisionError()
@@ -378,7 +378,7 @@ class UnforeseenTests(Wire):
         assert len(self.flushLoggedErrors(ZeroDivisionError)) == 1
 
 
-class GoneTests(Wire):
+class DisconnectedClientTests(Wire):
     def test_abandoned_requests_are_cancelled_and_counted_as_unanswered(self) -> None:
         self.server.outcome = None
         with_token = post(b'{"foo": "bar"}', b"Idempotency-Key: 0a1b")

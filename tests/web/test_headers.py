@@ -12,7 +12,7 @@ from twisted.web.http_headers import Headers
 from hraftd.kv.conditions import Absent, ChangedAt, Condition, Exists, NotChangedAt
 from hraftd.kv.records import Versioned
 from hraftd.web.parsing.headers import (
-    are_met,
+    are_satisfied,
     idempotency_key,
     no_preconditions,
     preconditions,
@@ -122,9 +122,9 @@ def test_random_if_match_header_is_either_parsed_or_refused(value: bytes) -> Non
 def test_preconditions_mean_the_same_for_reads_as_for_writes(
     condition: Condition, of_7: bool, of_nothing: bool
 ) -> None:
-    assert are_met((condition,), Versioned("v", 7)) == of_7
-    assert are_met((condition,), None) == of_nothing
-    assert are_met((), None)
+    assert are_satisfied((condition,), Versioned("v", 7)) == of_7
+    assert are_satisfied((condition,), None) == of_nothing
+    assert are_satisfied((), None)
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from tests.timers import assert_quiet
 from tests.web import LEADER, ME, Answer, Browser, OneNode, ScriptedServer, ask
 
 
-class AgainstOneNode(SynchronousTestCase):
+class OneNodeTestCase(SynchronousTestCase):
     """An HTTP client and a real single-node cluster."""
 
     limits = Limits()
@@ -49,7 +49,7 @@ class AgainstOneNode(SynchronousTestCase):
         return answer
 
 
-class KeyTests(AgainstOneNode):
+class KeyTests(OneNodeTestCase):
     def test_post_responds_with_the_index_once_the_write_is_applied(self) -> None:
         pending = self.browser.start("POST", "/key", b'{"foo": "bar"}')
         self.assertNoResult(pending)
@@ -84,7 +84,7 @@ class KeyTests(AgainstOneNode):
         assert self.ask("POST", "/key?", b'{"a": "1"}').code == 200
 
 
-class SmallLimitsTests(AgainstOneNode):
+class SmallLimitsTests(OneNodeTestCase):
     limits = Limits(max_key_bytes=4, max_value_bytes=8, max_body_bytes=64)
 
     def test_configured_key_value_and_body_limits_are_enforced(self) -> None:
@@ -98,7 +98,7 @@ class SmallLimitsTests(AgainstOneNode):
         assert self.ask("POST", "/key", b'{"a": ""}' + b" " * 56).code == 413
 
 
-class LongKeyTests(AgainstOneNode):
+class LongKeyTests(OneNodeTestCase):
     limits = Limits(max_key_bytes=64 * 1024)
 
     def test_longest_allowed_key_fits_in_a_percent_encoded_path(self) -> None:
@@ -202,7 +202,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert_quiet(self.clock)
 
 
-class FullDiskTests(AgainstOneNode):
+class FullDiskTests(OneNodeTestCase):
     def test_large_delete_is_refused_when_the_disk_is_nearly_full(self) -> None:
         server = self.node.server
         server.free_disk_bytes = 5000

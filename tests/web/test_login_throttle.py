@@ -12,15 +12,15 @@ def test_failed_logins_are_throttled_after_an_initial_burst() -> None:
     guesses = LoginThrottle(clock)
     for _ in range(FIRST):
         assert guesses.wait("a") == 0
-        assert not guesses.are_many
+        assert not guesses.is_throttling
         guesses.add("a")
-    assert guesses.are_many
+    assert guesses.is_throttling
     assert (guesses.wait("a"), guesses.wait("b")) == (PAUSE_SECONDS, 0)
     clock.advance(PAUSE_SECONDS - 0.5)
     assert guesses.wait("a") == 1
     clock.advance(0.5)
     assert guesses.wait("a") == 0
-    assert not guesses.are_many
+    assert not guesses.is_throttling
     guesses.add("a")
     assert guesses.wait("a") == PAUSE_SECONDS
     clock.advance(FIRST * PAUSE_SECONDS)

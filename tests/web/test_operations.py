@@ -302,7 +302,7 @@ def test_every_route_has_its_own_metric_label() -> None:
     """Unknown paths share one label."""
     rules = [rule for api in APIS for rule in api.app.url_map.iter_rules()]
     traffic = HttpMetrics()
-    traffic.know(rules)
+    traffic.register_routes(rules)
     for rule in rules:
         path = rule.rule.replace("<segment>", "a").encode()
         assert traffic.route_of(path) == route_template(rule.rule)
@@ -315,7 +315,7 @@ def test_streaming_routes_are_counted_but_not_timed() -> None:
     """Backups and watches are counted, but their duration is not measured."""
     rules = [rule for api in APIS for rule in api.app.url_map.iter_rules()]
     traffic = HttpMetrics()
-    traffic.know(rules)
+    traffic.register_routes(rules)
     for path in (b"/watch", b"/backup", b"/restore", b"/status"):
         traffic.record(b"GET", path, 200, 3.0)
     counted, timed = (

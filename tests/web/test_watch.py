@@ -21,13 +21,13 @@ from tests.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream
 from tests.web.test_anywhere import Cluster
-from tests.web.test_keys import AgainstOneNode
+from tests.web.test_keys import OneNodeTestCase
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Watched(AgainstOneNode):
+class Watched(OneNodeTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.history = self.node.store.history
@@ -122,7 +122,7 @@ class EventTests(Watched):
         assert stream.changes[2:] == [("delete", "a2", None), ("delete", "a1", None)]
 
 
-class PlaceTests(Watched):
+class ResumeTests(Watched):
     def test_after_parameter_replays_past_changes_and_then_streams_new_ones(
         self,
     ) -> None:
@@ -432,7 +432,7 @@ class SlowTests(Watched):
         assert told == [2, 4, 6, 8, 10]
 
 
-class AliveTests(Watched):
+class KeepaliveTests(Watched):
     def test_current_index_is_sent_every_15_seconds(self) -> None:
         stream = self.watch("/watch?prefix=a")
         index = self.put(b="1")

@@ -36,7 +36,7 @@ def main() -> None:
     """Run an instrumented node until the parent closes the standard input."""
     instrumentation = Instrumentation(Reports(os.dup(2)))
     os.dup2(1, 2)
-    instrumentation.furnish()
+    instrumentation.instrument()
     pipe_ended = threading.Event()
     threading.Thread(
         target=_read_commands, args=[instrumentation, pipe_ended], daemon=True
@@ -61,7 +61,7 @@ def _read_commands(instrumentation: Instrumentation, ended: threading.Event) -> 
     while read := os.read(0, 1024):
         *lines, text = (text + read).split(b"\n")
         for line in lines:
-            instrumentation.obey(**json.loads(line))
+            instrumentation.apply_change(**json.loads(line))
     ended.set()
     stop_node()
     threading.Event().wait(_EXIT_TIMEOUT)

@@ -76,7 +76,7 @@ class Wires:
         length = 0.75 + crc32(other.encode()) % 11 / 20
         return self.times * (slow + _USUAL_SECONDS * length)
 
-    def seems_open(self, other: str) -> bool:
+    def appears_connected(self, other: str) -> bool:
         """Return whether a connection is intact, or was cut too recently to notice."""
         since = self.clock.seconds() - self._cut_at.get(other, 0.0)
         return self[other] is not Wire.CUT or since < ANSWER_SECONDS

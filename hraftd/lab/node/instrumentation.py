@@ -2,7 +2,7 @@
 Node components that report their activity and use a simulated network.
 
 They are thin subclasses of the ordinary components, so the page shows what a real node
-does. :meth:`Instrumentation.furnish` substitutes them before the node is created.
+does. :meth:`Instrumentation.instrument` substitutes them before the node is created.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from hraftd.errors import LeaderUnreachable, Stopped
 from hraftd.lab.node.disk import Disk, DiskState
 from hraftd.lab.node.fault_injection import Wire, Wires
 from hraftd.lab.node.labels import (
-    answer_in_words,
-    in_words,
-    request_in_words,
+    entry_label,
+    request_label,
+    response_label,
     seen,
 )
 from hraftd.node import node
@@ -68,7 +68,7 @@ class Instrumentation:
         self._is_poll_scheduled = False
         self._state_reported_at = 0.0
 
-    def furnish(self) -> None:
+    def instrument(self) -> None:
         """Patch the node's modules to use the instrumented classes below."""
         node_module: Any = cast("Any", node)
         node_module.PeerLinks = partial(_Links, self)
@@ -76,7 +76,7 @@ class Instrumentation:
         node_module.SqliteStorage = partial(_Storage, self)
         cast("Any", raft_server).Distances = partial(_Distances, self)
 
-    def obey(
+    def apply_change(
         self, other: str = "", state: str = "", times: int | None = None, disk: str = ""
     ) -> None:
         """
@@ -155,7 +155,7 @@ class Instrumentation:
             fields = {
                 "index": entry.index,
                 "term": entry.term,
-                "entry": in_words(entry),
+                "entry": entry_label(entry),
             }
             self.reports.detail("asked", node=core.server_id, **fields)
 
@@ -223,17 +223,17 @@ class _Links(PeerLinks):
         return super().stopService()
 
     def is_linked(self, server_id: str) -> bool:
-        return self._wires.seems_open(server_id) and super().is_linked(server_id)
+        return self._wires.appears_connected(server_id) and super().is_linked(server_id)
 
     def call(self, call: Call) -> Deferred[Response]:
         request, me, other = call.request, self._server_id, call.to
         is_lost = self._wires[other] is Wire.CUT or not self.is_linked(other)
         kind = "lost" if is_lost else "sent"
         self._lab.appended(getattr(request, "entries", ()))
-        self._lab.message(kind, me, other, request.term, request_in_words(request))
+        self._lab.message(kind, me, other, request.term, request_label(request))
 
         def answered(response: Response) -> Response:
-            words = answer_in_words(request, response)
+            words = response_label(request, response)
             self._lab.message("arrived", other, me, response.term, words)
             self._lab.poll_soon()
             return response
@@ -249,7 +249,7 @@ class _Links(PeerLinks):
     def ask(
         self, server_id: str, request: LeaderRequest, seconds: float
     ) -> Deferred[Applied | int]:
-        if not self._wires.seems_open(server_id):
+        if not self._wires.appears_connected(server_id):
             error: Exception = LeaderUnreachable(f"not connected to {server_id}")
             return self._wires.lose(server_id, 0, error)
         send = partial(super().ask, server_id, request, seconds)
@@ -359,14 +359,14 @@ class _Server(RaftServer):
             # The message was sent before the wire was cut, or before the sender knew.
             error = Stopped(f"the simulated connection to {sender} is cut")
             return lab.wires.lose(sender, ANSWER_SECONDS, error)
-        shown = request_in_words(request)
+        shown = request_label(request)
         lab.message("arrived", sender, me, request.term, shown)
         why = {}
         if isinstance(request, RequestVote):
             why["why"] = self.consensus.why_no_vote(request)
 
         def answer(response: Response) -> Response:
-            words = answer_in_words(request, response)
+            words = response_label(request, response)
             lab.message("sent", me, sender, response.term, words, **why)
             return response
 

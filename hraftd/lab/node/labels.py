@@ -38,7 +38,7 @@ def seen(core: ConsensusModule) -> dict[str, Any]:
     first = max(log.first_index, log.last_index - _TAIL + 1)
     # Older entries are only on the disk.
     known = log.between(max(first, log.memory_index + 1), log.last_index)
-    texts = [in_words(entry) for entry in known]
+    texts = [entry_label(entry) for entry in known]
     role = core.role
     progress = role.progress if isinstance(role, Leader) else {}
     votes = role.votes if isinstance(role, PreCandidate | Candidate) else ()
@@ -57,7 +57,7 @@ def seen(core: ConsensusModule) -> dict[str, Any]:
     }
 
 
-def in_words(entry: Entry) -> str:
+def entry_label(entry: Entry) -> str:
     """Return a short label for an entry."""
     if isinstance(entry.payload, NoOp):
         return "no-op"
@@ -83,7 +83,7 @@ def _pairs(command: Command | None) -> Iterator[tuple[str, str]]:
                 yield from one.pairs
 
 
-def request_in_words(request: Request) -> tuple[str, str]:
+def request_label(request: Request) -> tuple[str, str]:
     """Return a request's arrow style and label; a heartbeat's label is empty."""
     match request:
         case RequestVote(pre_vote=True):
@@ -103,7 +103,7 @@ def request_in_words(request: Request) -> tuple[str, str]:
             assert_never(request)
 
 
-def answer_in_words(request: Request, response: Response) -> tuple[str, str]:
+def response_label(request: Request, response: Response) -> tuple[str, str]:
     """Return a response's arrow style and label; empty for a successful heartbeat."""
     match response:
         case RequestVoteResponse(vote_granted=granted):

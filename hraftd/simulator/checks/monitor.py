@@ -123,7 +123,7 @@ class Monitor:
         #: The last index and digest of each snapshot that has already been checked.
         self._compared: set[tuple[int, bytes]] = set()
 
-    def object_to(self, error: BaseException) -> None:
+    def record_error(self, error: BaseException) -> None:
         """Record an error, unless one has already been recorded."""
         if self.violation is None:
             self.violation = error
@@ -131,13 +131,13 @@ class Monitor:
 
     def failed(self, failure: Failure) -> None:
         assert failure.value is not None
-        self.object_to(failure.value)
+        self.record_error(failure.value)
 
     def _show(self, check: Callable[..., object], *arguments: Any) -> None:
         try:
             check(*arguments)
         except InvariantViolated as error:
-            self.object_to(error)
+            self.record_error(error)
             raise
 
     # Servers starting and stopping.

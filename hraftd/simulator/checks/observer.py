@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 @define
-class _Life:
+class _ServerRun:
     """A server from start to exit, and its state when it was last checked."""
 
     server: ConsensusModule
@@ -88,7 +88,7 @@ class Observer(ObservedDisks):
         self._committed_in: dict[int, int] = {}
         #: Each entry's payload and its predecessor's term, keyed by index and term.
         self._entries: dict[tuple[int, int], tuple[Payload, int | None]] = {}
-        self._lives: dict[str, _Life] = {}
+        self._lives: dict[str, _ServerRun] = {}
         #: For each wiped server, the latest term that had a leader when it was wiped.
         self._wiped_in: dict[str, int] = {}
 
@@ -123,7 +123,7 @@ class Observer(ObservedDisks):
         life.last_index = server.log.last_index
         life.led_term = server.led_term
 
-    def _life(self, server: ConsensusModule) -> _Life:
+    def _life(self, server: ConsensusModule) -> _ServerRun:
         life = self._lives.get(server.server_id)
         if life is not None and life.server is server:
             return life
@@ -160,7 +160,7 @@ class Observer(ObservedDisks):
             f"the state that {server.server_id} started with differs from the state "
             "on its disk",
         )
-        life = self._lives[server.server_id] = _Life(
+        life = self._lives[server.server_id] = _ServerRun(
             server=server,
             hard_state=disk.hard_state,
             configuration=server.configuration,
@@ -171,7 +171,7 @@ class Observer(ObservedDisks):
         disk.applied = disk.compared = log.snapshot_index
         return life
 
-    def _check_own_snapshot(self, life: _Life) -> None:
+    def _check_own_snapshot(self, life: _ServerRun) -> None:
         """Check that the log begins after a snapshot of committed entries (Raft 7)."""
         snapshot = life.server.log.snapshot
         if snapshot is not None and snapshot is not life.snapshot:
@@ -184,7 +184,7 @@ class Observer(ObservedDisks):
             )
         life.snapshot = snapshot
 
-    def _check_entries(self, life: _Life) -> int:
+    def _check_entries(self, life: _ServerRun) -> int:
         """
         Check Log Matching, by induction.
 
@@ -219,7 +219,7 @@ class Observer(ObservedDisks):
         return kept
 
     @staticmethod
-    def _check_configuration(life: _Life) -> None:
+    def _check_configuration(life: _ServerRun) -> None:
         """
         Check that the configuration matches the log, and changes one step at a time.
 
@@ -257,7 +257,7 @@ class Observer(ObservedDisks):
             f"{server.commit_index} were committed",
         )
 
-    def _check_leadership(self, life: _Life, kept: int) -> None:
+    def _check_leadership(self, life: _ServerRun, kept: int) -> None:
         """Check Election Safety, Leader Append-Only and Leader Completeness."""
         server = life.server
         term = server.led_term
@@ -280,7 +280,7 @@ class Observer(ObservedDisks):
             if self._committed_in[index] < term:
                 _require_in_log(server, entry)
 
-    def _check_committed(self, life: _Life, kept: int) -> None:
+    def _check_committed(self, life: _ServerRun, kept: int) -> None:
         """Check State Machine Safety, and that the commit index never decreases."""
         server, log = life.server, life.server.log
         commit_index = server.commit_index
@@ -314,7 +314,7 @@ class Observer(ObservedDisks):
             )
         life.commit_index = commit_index
 
-    def _check_commitment(self, life: _Life, entry: Entry) -> None:
+    def _check_commitment(self, life: _ServerRun, entry: Entry) -> None:
         """Check that an entry is first committed by a leader, and is on a majority."""
         server = life.server
         require(
@@ -342,7 +342,7 @@ class Observer(ObservedDisks):
             if (other.server.led_term or 0) > server.current_term:
                 _require_in_log(other.server, entry)
 
-    def _check_stable(self, life: _Life, kept: int) -> None:
+    def _check_stable(self, life: _ServerRun, kept: int) -> None:
         """Check that the entries a server considers durable are on its disk."""
         server, log = life.server, life.server.log
         disk = self._disks[server.server_id]
@@ -363,7 +363,7 @@ class Observer(ObservedDisks):
         )
         disk.compared = server.stable_index
 
-    def _check_followers(self, life: _Life) -> None:
+    def _check_followers(self, life: _ServerRun) -> None:
         """
         Check that entries up to each match index are on that member's disk.
 

@@ -68,7 +68,7 @@ class VoteRules:
             if core.led_term is not None and core.configuration is not before:
                 self._check_given(before, core.configuration)
 
-        def watched_take_vote(server_id: str) -> Entry:
+        def watched_demote_voter(server_id: str) -> Entry:
             configuration = core.configuration
             require(
                 len(configuration.voters) % 2 == 0
@@ -93,7 +93,7 @@ class VoteRules:
             return entry
 
         vars(core).update(
-            response_received=watched_received, take_vote=watched_take_vote
+            response_received=watched_received, take_vote=watched_demote_voter
         )
 
     def _poll(self) -> None:

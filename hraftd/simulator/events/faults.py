@@ -115,7 +115,7 @@ class Faults:
         else:
             end_now()
 
-    def black_out(self) -> bool:
+    def power_outage(self) -> bool:
         """Cut the power to all running machines, and restart them later."""
         for machine in self.cluster.running:
             machine.cut_power()
@@ -156,7 +156,7 @@ class Faults:
     def _rate(self) -> float:
         return self.rng.choice((SLOWEST, 0.8, 1.0, 1.0, 1.25, FASTEST))
 
-    def leave_leader_behind(self, followers: int = 0) -> bool:
+    def make_leader_stale(self, followers: int = 0) -> bool:
         """
         Pause the leader, and resume it while it is cut off from its successor.
 
@@ -234,7 +234,7 @@ class Faults:
             if not self._blocked[pair]:
                 self.cluster.network.unblock(*pair)
 
-    def part(self) -> bool:
+    def partition(self) -> bool:
         """Split the cluster into two groups that cannot reach each other."""
         names = self._names()
         if len(names) < 2:
@@ -242,7 +242,7 @@ class Faults:
         size = self.rng.randint(1, len(names) - 1)
         return self._block_for_a_while(_both_ways(names[:size], names[size:]))
 
-    def part_one_way(self) -> bool:
+    def partition_one_way(self) -> bool:
         """Block one direction between a server and either one peer or all peers."""
         one, *others = self._names()
         if self.rng.random() < 0.5:
@@ -252,7 +252,7 @@ class Faults:
             pairs = [pair[::-1] for pair in pairs]
         return self._block_for_a_while(pairs)
 
-    def leave_bridges(self) -> bool:
+    def partition_with_bridges(self) -> bool:
         """Restrict the network to a ring, or to a star around one server."""
         names = self._names()
         if self.rng.random() < 0.5:
@@ -277,26 +277,26 @@ class Faults:
         others = [other for other in self.cluster.machines if other not in names]
         return _both_ways(names, others)
 
-    def mistreat(self, how: str) -> bool:
+    def make_unreliable(self, how: str) -> bool:
         """Make some network paths lose, duplicate or reorder some messages."""
         network = self.cluster.network
-        some, part = self.rng.choice((0.3, 1.0)), self.rng.choice((0.03, 0.2, 0.5))
+        some, rate = self.rng.choice((0.3, 1.0)), self.rng.choice((0.03, 0.2, 0.5))
         paths = [
             network.path(*pair)
             for pair in permutations(self.cluster.machines, 2)
             if self.rng.random() < some
         ]
         for path in paths:
-            setattr(path, how, part)
-        self._later(4.0, self._calm, paths)
+            setattr(path, how, rate)
+        self._later(4.0, self._make_reliable, paths)
         return bool(paths)
 
     @staticmethod
-    def _calm(paths: Sequence[Path]) -> None:
+    def _make_reliable(paths: Sequence[Path]) -> None:
         for path in paths:
-            path.calm()
+            path.make_reliable()
 
-    def clog(self) -> bool:
+    def delay_path(self) -> bool:
         """Add latency to the network path from one server to another."""
         names, network = self._names(), self.cluster.network
         if len(names) < 2:
@@ -356,23 +356,23 @@ KINDS: dict[str, tuple[float, Callable[[Faults], bool]]] = {
         3.0,
         _on_one_server(lambda faults, one: faults.end(one, Machine.cut_power)),
     ),
-    "blackout": (8.0, Faults.black_out),
+    "blackout": (8.0, Faults.power_outage),
     "stop": (4.0, _on_one_server(Faults.stop)),
     "pause": (2.0, _on_one_server(Faults.pause)),
     "skew": (4.0, _on_one_server(Faults.skew)),
-    "partition": (3.0, Faults.part),
-    "one-way": (3.0, Faults.part_one_way),
-    "bridge": (4.0, Faults.leave_bridges),
+    "partition": (3.0, Faults.partition),
+    "one-way": (3.0, Faults.partition_one_way),
+    "bridge": (4.0, Faults.partition_with_bridges),
     "isolate leader": (3.0, Faults.isolate_leader),
-    "stale leader": (3.0, Faults.leave_leader_behind),
-    "stale minority": (3.0, lambda faults: faults.leave_leader_behind(followers=1)),
-    "clog": (2.0, Faults.clog),
+    "stale leader": (3.0, Faults.make_leader_stale),
+    "stale minority": (3.0, lambda faults: faults.make_leader_stale(followers=1)),
+    "clog": (2.0, Faults.delay_path),
     "thin link": (3.0, Faults.throttle),
     "distance": (3.0, Faults.move_apart),
-    "lose": (3.0, lambda faults: faults.mistreat("loss")),
-    "duplicate": (3.0, lambda faults: faults.mistreat("duplication")),
-    "reorder": (3.0, lambda faults: faults.mistreat("overtaking")),
-    "reset": (0.5, lambda faults: faults.cluster.network.break_one()),
+    "lose": (3.0, lambda faults: faults.make_unreliable("loss")),
+    "duplicate": (3.0, lambda faults: faults.make_unreliable("duplication")),
+    "reorder": (3.0, lambda faults: faults.make_unreliable("overtaking")),
+    "reset": (0.5, lambda faults: faults.cluster.network.reset_random_connection()),
     "slow disk": (3.0, _on_one_server(Faults.slow_disk)),
     "hung disk": (5.0, _on_one_server(Faults.hang_disk)),
     "disk error": (4.0, _on_one_server(Faults.break_disk)),

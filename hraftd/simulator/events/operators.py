@@ -256,7 +256,7 @@ class Operators:
     def take_snapshot(self) -> None:
         self._ask("take snapshot", lambda running: running.requests.take_snapshot())
 
-    def let_die(self) -> None:
+    def take_down_member(self) -> None:
         """Take a member down for a long time, and usually add a replacement."""
         members = self._members()
         alive = [one for one in self.cluster.running if one.server_id in members]
@@ -360,6 +360,6 @@ ACTIONS: dict[str, tuple[float, Callable[[Operators], None]]] = {
     "suffrage": (5.0, Operators.change_suffrage),
     "transfer": (2.0, Operators.transfer),
     "take snapshot": (2.0, Operators.take_snapshot),
-    LET_DIE: (3.0, Operators.let_die),
+    LET_DIE: (3.0, Operators.take_down_member),
     MOVE_ALL: (5.0, Operators.move_all),
 }

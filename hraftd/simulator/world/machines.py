@@ -30,7 +30,7 @@ from hraftd.simulator.checks.vote_rules import VoteRules
 from hraftd.simulator.world.clock import Process, ProcessClock
 from hraftd.simulator.world.network import Network
 from hraftd.simulator.world.peers import SimulatedPeers
-from hraftd.simulator.world.storage import Disk, DiskTrouble
+from hraftd.simulator.world.storage import Disk, InjectedDiskError
 from hraftd.storage.memory_storage import MemoryStorage
 
 if TYPE_CHECKING:
@@ -278,7 +278,7 @@ class Machine:
 
     def failed(self, failure: Failure) -> None:
         """Exit after the current event, as a real node does when its disk fails."""
-        if failure.check(DiskTrouble) is None:
+        if failure.check(InjectedDiskError) is None:
             self.cluster.monitor.failed(failure)
         self._end_soon(self.running, "failed", "exits because its disk failed")
 

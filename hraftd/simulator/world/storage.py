@@ -43,7 +43,7 @@ FAST = 0.002
 _RETRY_SECONDS = 0.1
 
 
-class DiskTrouble(StorageError):
+class InjectedDiskError(StorageError):
     """A disk error injected by the simulator."""
 
 
@@ -89,7 +89,7 @@ class _Operation:
     witness: Callable[[Any], object] | None
     done: Deferred[Any] = field(factory=Deferred)
 
-    def carry_out(self) -> Any:
+    def execute(self) -> Any:
         """Run the operation; return its result, or a Failure."""
         results: list[Any] = []
         self.work().addBoth(results.append)
@@ -113,7 +113,7 @@ class SimulatedStorage:
         self._urgent: deque[_Operation] = deque()
         self._others: deque[_Operation] = deque()
         #: If set, the error with which all further operations fail.
-        self._refusal: DiskTrouble | None = None
+        self._refusal: InjectedDiskError | None = None
         #: Called once, during the next write.
         self.on_write: Callable[[], object] | None = None
         #: The pieces written so far of this server's own snapshot.
@@ -137,7 +137,7 @@ class SimulatedStorage:
         if self._must_fail:
             return 0
         for operation in written:
-            operation.carry_out()
+            operation.execute()
         return len(written)
 
     def _take_all(self) -> list[_Operation]:
@@ -189,20 +189,20 @@ class SimulatedStorage:
             self._world.after(_RETRY_SECONDS, self._process, self._end)
             return
         if operation.witness is not None and self._must_fail:
-            self._break_down(operation)
+            self._fail_permanently(operation)
             return
         self._current = None
-        result = operation.carry_out()
+        result = operation.execute()
         self._begin()
         operation.done.callback(result)
 
-    def _break_down(self, operation: _Operation) -> None:
+    def _fail_permanently(self, operation: _Operation) -> None:
         """Fail this write and all others; its data may still reach the disk."""
         disk = self._disk
         what = "is full" if disk.is_full else "failed to write"
-        self._refusal = DiskTrouble(f"the disk of {disk.server_id} {what}")
+        self._refusal = InjectedDiskError(f"the disk of {disk.server_id} {what}")
         if not disk.is_full and disk.rng.random() < 0.5:
-            operation.carry_out()
+            operation.execute()
         disk.breaks = False
         for one in self._take_all():
             one.done.errback(self._refusal)
@@ -273,5 +273,5 @@ class SimulatedStorage:
             # The storage is already closed or broken, so there is nothing to wait for.
             return succeed(None)
         closing = self._do(self._platter.close)
-        self._refusal = DiskTrouble("this storage is closed")
+        self._refusal = InjectedDiskError("this storage is closed")
         return closing

@@ -206,7 +206,7 @@ class Upload:
                     self._restoring.continue_after(self._reader.header.index)
                     is_begun = True
                 await self._restoring.put(self._pieces.popleft())
-                self._request.channel.go_on(len(self._pieces) <= MAX_WAITING)
+                self._request.channel.restart_timeout(len(self._pieces) <= MAX_WAITING)
             elif self._damage is None:
                 self._more = Deferred()
                 await self._more

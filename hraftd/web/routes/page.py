@@ -87,7 +87,7 @@ class PageAPI:
     def events(self, request: Request) -> Deferred[bytes] | bytes:
         """Stream past cluster events, followed by new ones as they happen."""
         query(request)
-        self._events.watchers.check_room()
+        self._events.watchers.check_capacity()
         begin_events(request)
         if request.method == b"HEAD":
             return b""

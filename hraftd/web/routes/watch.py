@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.common.parsing import ReadLevel, parse_whole
-from hraftd.gateway.reads import Consistency, check_caught_up, no_member
+from hraftd.common.parsing import ReadLevel, parse_whole_number
+from hraftd.gateway.reads import Consistency, check_caught_up, not_a_member
 from hraftd.server.refusals import Refusal
 from hraftd.web.app import new_app
 from hraftd.web.parsing.target import query, quote_briefly, size_of
@@ -69,8 +69,8 @@ class WatchAPI:
             from_query = _index("after", parameters["after"])
             after = from_query if after is None else after
         if not self._server.is_member:
-            raise no_member(self._server)
-        self.watchers.check_room()
+            raise not_a_member(self._server)
+        self.watchers.check_capacity()
         if request.getHeader(_CLUSTER) not in (None, self._cluster):
             raise self._gone(_UNKNOWN_INDEX)
         if after is None:
@@ -118,7 +118,7 @@ def _last_event_id(request: Request) -> int | None:
 def _index(name: str, number: str) -> int:
     """Parse an index; ``name`` identifies its source in the error."""
     try:
-        index = parse_whole(number)
+        index = parse_whole_number(number)
     except ValueError:
         index = _MAX_INDEX
     if index >= _MAX_INDEX:

@@ -160,7 +160,7 @@ def test_wrapped_command_reads_the_terminal_and_receives_ctrl_c_once(
         os.write(keyboard, b"typed\n")
         assert job.wait_for("read") == ["typed"]
         # Paused, so that a forwarded copy could not merge with the terminal's signal.
-        with holder.standing_still():
+        with holder.suspended():
             os.write(keyboard, b"\x03")
             job.wait_for("signal")
         holder.send(signal.SIGTERM)

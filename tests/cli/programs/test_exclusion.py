@@ -138,7 +138,7 @@ def test_jobs_do_not_overlap_when_the_lock_holder_is_paused(
     contest: Contest, job: Job
 ) -> None:
     holder = contest.begin()
-    with holder.standing_still():
+    with holder.suspended():
         contest.assert_clean_handover()
     assert (holder.ended(), job.events("signal")) == (123, ["SIGTERM"])
 

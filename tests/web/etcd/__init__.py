@@ -47,7 +47,7 @@ class WithNode(SynchronousTestCase):
         self.browser.network.settle(0.0, 0.025, 0.025)
         return self.successResultOf(pending)
 
-    def told(self, method: str, **fields: object) -> Any:
+    def response_to(self, method: str, **fields: object) -> Any:
         """Return the content of a successful response, without its header."""
         answer = self.ask(method, **fields)
         assert answer.code == 200, answer.body

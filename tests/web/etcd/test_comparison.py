@@ -31,11 +31,13 @@ class ComparisonTests(WithNode):
             assert answer == theirs, request
 
 
-class AmongOldMembersTests(ComparisonTests):
+class MixedVersionTests(ComparisonTests):
     """The same comparison, using only the commands that hraftd 0.3.0 supports."""
 
     def setUp(self) -> None:
-        self.patch(VersionGate, "too_old_for", lambda _, version: ["c"] * (version > 3))
+        self.patch(
+            VersionGate, "outdated_members", lambda _, version: ["c"] * (version > 3)
+        )
         super().setUp()
 
     def tearDown(self) -> None:

@@ -21,13 +21,13 @@ class CompatibilityTests(WithNode):
 
     def test_base64_with_line_breaks_is_accepted(self) -> None:
         value = bytes(range(256))
-        self.told("kv/put", key=f"{A}\r\n", value=encodebytes(value).decode())
-        [found] = self.told("kv/range", key=A, rangeEnd=b64("b") + "\n")["kvs"]
+        self.response_to("kv/put", key=f"{A}\r\n", value=encodebytes(value).decode())
+        [found] = self.response_to("kv/range", key=A, rangeEnd=b64("b") + "\n")["kvs"]
         assert (found["key"], found["value"]) == (A, b64(value))
 
     def test_watch_accepts_the_fragment_flag_and_only_watch_id_zero(self) -> None:
         stream = self.watch(key=A, fragment=True, watch_id="0")
-        self.told("kv/put", **kv("a"))
+        self.response_to("kv/put", **kv("a"))
         _, line = stream.text.splitlines()
         assert len(json.loads(line)["result"]["events"]) == 1
         answer = self.ask("watch", create_request={"key": A, "watch_id": 1})
@@ -39,5 +39,5 @@ class CompatibilityTests(WithNode):
 
     def test_earlier_revision_can_be_read_before_any_key_was_written(self) -> None:
         revision = self.ask("kv/range", key=A).json["header"]["revision"]
-        self.told("lease/grant", TTL=10)
-        assert "kvs" not in self.told("kv/range", key=A, revision=revision)
+        self.response_to("lease/grant", TTL=10)
+        assert "kvs" not in self.response_to("kv/range", key=A, revision=revision)

@@ -24,12 +24,12 @@ class CostTests(WithNode):
         assert "etcd" not in vars(root)
         assert not prefixes.lengths
         assert len(self.clock.getDelayedCalls()) == timers
-        self.told("kv/put", **kv("a"))
+        self.response_to("kv/put", **kv("a"))
         assert "etcd" in vars(root)
 
     def test_request_metrics_are_labelled_only_with_known_paths(self) -> None:
         for _ in range(3):
-            self.told("kv/put", **kv("a"))
+            self.response_to("kv/put", **kv("a"))
         self.ask("kv/none")
         counted = {
             sample.labels["route"]: sample.value

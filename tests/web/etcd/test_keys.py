@@ -44,20 +44,20 @@ class KeyTests(WithNode):
         found = [self.successResultOf(answer).json for answer in answers]
         revisions = [int(answer["header"]["revision"]) for answer in found]
         assert revisions == [*range(before + 1, before + 51)]
-        [a] = self.told("kv/range", key=A)["kvs"]
+        [a] = self.response_to("kv/range", key=A)["kvs"]
         assert (a["version"], a["value"]) == ("50", b64("49"))
 
     def test_put_observes_an_earlier_delete_that_is_not_yet_applied(self) -> None:
-        self.told("kv/put", **kv("a", "1"))
+        self.response_to("kv/put", **kv("a", "1"))
         self.propose(Delete("etcd/key/a"))
-        assert self.told("kv/put", **kv("a", "2", prev_kv=True)) == {}
+        assert self.response_to("kv/put", **kv("a", "2", prev_kv=True)) == {}
 
     def test_range_delete_removes_a_key_created_concurrently(self) -> None:
-        self.told("kv/put", **kv("a", "1"))
+        self.response_to("kv/put", **kv("a", "1"))
         self.propose(Set((("etcd/key/b", "0 1 0 text\nx"), ("etcd/created", ""))))
-        deleted = self.told("kv/deleterange", key=A, range_end=Z)
+        deleted = self.response_to("kv/deleterange", key=A, range_end=Z)
         assert deleted == {"deleted": "2"}
-        assert self.told("kv/range", key=A, range_end=Z) == {}
+        assert self.response_to("kv/range", key=A, range_end=Z) == {}
 
     def fill(self, count: int) -> list[str]:
         names = [f"etcd/key/k{number:05}" for number in range(count)]
@@ -95,7 +95,7 @@ class KeyTests(WithNode):
         assert len(counts) > 10
 
     def test_size_limit_applies_to_the_whole_nested_transaction(self) -> None:
-        self.told("kv/put", **kv("a", "x" * (1 << 20)))
+        self.response_to("kv/put", **kv("a", "x" * (1 << 20)))
         reads = [{"request_range": {"key": A}}] * 9
         for more in ([], [{"request_put": kv("b")}]):
             answer = self.ask(
@@ -107,22 +107,24 @@ class KeyTests(WithNode):
         count = {"request_range": {"key": A, "range_end": Z, "count_only": True}}
         answer = self.ask("kv/txn", success=[{"request_put": kv("b")}, *[count] * 200])
         assert f"more than {view.MAX_EXAMINED_BY_WRITE} keys" in answer.json["error"]
-        assert self.told("kv/range", key=B) == {}
+        assert self.response_to("kv/range", key=B) == {}
 
     def test_read_at_an_old_revision_works_until_a_key_changes(self) -> None:
         revision = int(self.ask("kv/put", **kv("a")).json["header"]["revision"])
         self.propose(Set((("other", ""),)))
-        self.told("lease/grant", TTL=60)
-        assert self.told("kv/range", key=A, revision=revision)["count"] == "1"
-        self.told("kv/deleterange", key=A)
+        self.response_to("lease/grant", TTL=60)
+        assert self.response_to("kv/range", key=A, revision=revision)["count"] == "1"
+        self.response_to("kv/deleterange", key=A)
         assert self.ask("kv/range", key=A, revision=revision).json["code"] == 11
 
     def test_camel_case_names_and_null_fields_are_accepted(self) -> None:
-        self.told("kv/put", **kv("a", "1", prevKv=None))
-        self.told("kv/put", key=A, ignoreValue=True)
+        self.response_to("kv/put", **kv("a", "1", prevKv=None))
+        self.response_to("kv/put", key=A, ignoreValue=True)
         fields = {"key": A, "rangeEnd": Z, "limit": -1, "sortOrder": None}
-        told = self.told("kv/txn", compare=None, success=[{"requestRange": fields}])
-        [found] = told["responses"][0]["response_range"]["kvs"]
+        response_to = self.response_to(
+            "kv/txn", compare=None, success=[{"requestRange": fields}]
+        )
+        [found] = response_to["responses"][0]["response_range"]["kvs"]
         assert (found["value"], found["version"]) == (b64("1"), "2")
 
     def test_transaction_that_puts_and_deletes_the_same_key_is_refused(self) -> None:
@@ -137,7 +139,7 @@ class KeyTests(WithNode):
         ):
             answer = self.ask("kv/txn", failure=operations)
             assert "duplicate key" in answer.json["error"]
-        self.told("kv/txn", success=[either], failure=[delete, delete])
+        self.response_to("kv/txn", success=[either], failure=[delete, delete])
 
     def test_malformed_stored_values_do_not_crash_a_node(self) -> None:
         """The native API can write arbitrary values to these keys."""
@@ -150,18 +152,18 @@ class KeyTests(WithNode):
             "etcd/paused": "-1",
         }
         self.propose(Set(tuple(junk.items())))
-        self.told("lease/keepalive", ID=5)
-        self.told("lease/revoke", ID=5)
-        deleted = self.told("kv/deleterange", key=A, range_end=Z, prev_kv=True)
+        self.response_to("lease/keepalive", ID=5)
+        self.response_to("lease/revoke", ID=5)
+        deleted = self.response_to("kv/deleterange", key=A, range_end=Z, prev_kv=True)
         assert deleted["deleted"] == "3"
 
     def test_deletes_are_accepted_on_a_full_disk(self) -> None:
-        self.told("kv/put", **kv("a"))
+        self.response_to("kv/put", **kv("a"))
         self.node.server.free_disk_bytes, self.node.server.allowed_when_full = (
             10_000,
             is_delete_only,
         )
-        assert self.told("kv/deleterange", key=A) == {"deleted": "1"}
+        assert self.response_to("kv/deleterange", key=A) == {"deleted": "1"}
         putting = self.begin("kv/put", **kv("a"))
         self.browser.network.settle(*[0.1] * 60)
         assert self.successResultOf(putting).code == 503
@@ -170,7 +172,7 @@ class KeyTests(WithNode):
         """Such a value lacks the metadata line that the etcd API puts first."""
         self.propose(Set((("etcd/key/a", "1 2 3 plain"),)))
         self.clock.advance(0.025)
-        [a] = self.told("kv/range", key=A)["kvs"]
+        [a] = self.response_to("kv/range", key=A)["kvs"]
         assert a["value"] == b64("1 2 3 plain")
         assert a["version"] == "1"
 
@@ -208,7 +210,7 @@ class KeyTests(WithNode):
             "POST", "/v3/kv/txn", body, {"Hraftd-Sent-On": "1"}
         )
         assert self.successResultOf(pending).code == 501
-        assert self.told("kv/range", key=A) == {}
+        assert self.response_to("kv/range", key=A) == {}
 
     def test_version_endpoint_reports_etcd_3_4(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
@@ -263,11 +265,13 @@ class ClusterTests(SynchronousTestCase):
         assert len(revisions) == len(done)
 
 
-class AmongOldMembersTests(SynchronousTestCase):
+class MixedVersionTests(SynchronousTestCase):
     """While a member is too old for the etcd command, writes use older commands."""
 
     def setUp(self) -> None:
-        self.patch(VersionGate, "too_old_for", lambda _, version: ["c"] * (version > 3))
+        self.patch(
+            VersionGate, "outdated_members", lambda _, version: ["c"] * (version > 3)
+        )
         self.cluster = Cluster()
 
     def tearDown(self) -> None:

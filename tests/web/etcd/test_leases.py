@@ -22,15 +22,15 @@ class LeaseTests(WithNode):
         ]
 
     def test_keys_expire_together_with_their_lease(self) -> None:
-        self.told("lease/grant", TTL=10, ID=1)
-        self.told("kv/put", **kv("a", lease=1))
-        self.told("kv/put", **kv("b", lease=1))
-        self.told("kv/put", **kv("b"))
+        self.response_to("lease/grant", TTL=10, ID=1)
+        self.response_to("kv/put", **kv("a", lease=1))
+        self.response_to("kv/put", **kv("b", lease=1))
+        self.response_to("kv/put", **kv("b"))
         for _ in range(3):
             self.clock.pump([0.1] * 80)
-            assert self.told("lease/keepalive", ID="1")["result"]["TTL"] == "10"
+            assert self.response_to("lease/keepalive", ID="1")["result"]["TTL"] == "10"
             assert self.keys() == ["a", "b"]
-        alive = self.told("lease/timetolive", ID=1, keys=True)
+        alive = self.response_to("lease/timetolive", ID=1, keys=True)
         assert alive == {"ID": "1", "TTL": "10", "grantedTTL": "10", "keys": [A]}
         self.clock.pump([0.1] * 102)
         assert self.keys() == ["b"]
@@ -46,28 +46,28 @@ class LeaseTests(WithNode):
         assert self.keys() == ["z"]
 
     def test_revoking_a_lease_deletes_its_keys(self) -> None:
-        self.told("lease/grant", TTL=10, ID=1)
-        self.told("kv/put", **kv("a", lease=1))
-        assert self.told("lease/leases") == {"leases": [{"ID": "1"}]}
-        assert self.told("lease/revoke", ID=1) == {}
+        self.response_to("lease/grant", TTL=10, ID=1)
+        self.response_to("kv/put", **kv("a", lease=1))
+        assert self.response_to("lease/leases") == {"leases": [{"ID": "1"}]}
+        assert self.response_to("lease/revoke", ID=1) == {}
         assert self.keys() == []
         assert self.ask("kv/put", **kv("a", lease=1)).code == 404
 
     def test_reused_lease_id_does_not_inherit_the_old_keys(self) -> None:
         left = (("etcd/key/a", "0 1 7 text\nx"), ("etcd/leased/7/a", ""))
         self.node.server.propose(encode_command(Set(left)))
-        self.told("lease/grant", TTL=10, ID=7)
+        self.response_to("lease/grant", TTL=10, ID=7)
         assert self.keys() == []
 
     def test_all_keys_of_a_lease_are_deleted_in_one_revision(self) -> None:
         """Any number of keys is deleted at once, on expiry and on revocation."""
         for lease in (1, 2):
-            self.told("lease/grant", TTL=5, ID=lease)
+            self.response_to("lease/grant", TTL=5, ID=lease)
             puts = [{"request_put": kv(f"k{n}", lease=lease)} for n in range(1500)]
-            self.told("kv/txn", success=puts)
+            self.response_to("kv/txn", success=puts)
             stream = self.watch(key=A, range_end=Z)
             if lease == 1:
-                self.told("lease/revoke", ID=lease)
+                self.response_to("lease/revoke", ID=lease)
             for _ in range(60):
                 self.browser.network.settle(0.1)
                 self.browser.network.finish_steps()
@@ -79,25 +79,25 @@ class LeaseTests(WithNode):
 
     def test_lease_ttl_is_paused_while_the_node_is_suspended(self) -> None:
         """The TTL of an ordinary key does keep running."""
-        self.told("lease/grant", TTL=10, ID=1)
-        self.told("kv/put", **kv("a", lease=1))
+        self.response_to("lease/grant", TTL=10, ID=1)
+        self.response_to("kv/put", **kv("a", lease=1))
         self.node.requests.write(Set((("plain", ""),), 10_000))
         self.clock.pump([0.1] * 30)
         self.clock.advance(60)
         self.clock.pump([0.1] * 5)
         assert self.node.store.get("plain") is None
-        assert self.told("lease/timetolive", ID=1)["TTL"] in ("5", "6")
+        assert self.response_to("lease/timetolive", ID=1)["TTL"] in ("5", "6")
         self.clock.pump([0.1] * 50)
         assert self.keys() == ["a"]
         self.clock.pump([0.1] * 20)
         assert self.keys() == []
 
     def test_lease_renewed_after_an_outage_gets_only_its_normal_ttl(self) -> None:
-        self.told("lease/grant", TTL=2, ID=1)
+        self.response_to("lease/grant", TTL=2, ID=1)
         self.clock.advance(60)
-        assert self.told("lease/keepalive", ID=1)["result"]["TTL"] == "2"
+        assert self.response_to("lease/keepalive", ID=1)["result"]["TTL"] == "2"
         self.clock.pump([0.1] * 23)
-        assert self.told("lease/leases") == {}
+        assert self.response_to("lease/leases") == {}
 
     def backup(self) -> bytes:
         pending = self.browser.start("GET", "/backup")
@@ -111,32 +111,34 @@ class LeaseTests(WithNode):
 
     def test_restoring_a_backup_leaves_the_current_leases_unchanged(self) -> None:
         for lease in (1, 2):
-            self.told("lease/grant", TTL=10, ID=lease)
-        self.told(
+            self.response_to("lease/grant", TTL=10, ID=lease)
+        self.response_to(
             "kv/txn", success=[{"request_put": kv(k, "old", lease=1)} for k in "ab"]
         )
-        self.told("kv/put", **kv("c", "old"))
-        self.told("kv/put", **kv("d", "old"))
+        self.response_to("kv/put", **kv("c", "old"))
+        self.response_to("kv/put", **kv("d", "old"))
         backup = self.backup()
-        self.told("lease/revoke", ID=1)
-        self.told(
+        self.response_to("lease/revoke", ID=1)
+        self.response_to(
             "kv/txn", success=[{"request_put": kv(k, "new", lease=2)} for k in "ac"]
         )
-        self.told("kv/put", **kv("d", "new"))
-        live = self.told("kv/range", key=A, range_end=b64("d"))
+        self.response_to("kv/put", **kv("d", "new"))
+        live = self.response_to("kv/range", key=A, range_end=b64("d"))
         self.restore(backup)
-        assert self.told("kv/range", key=A, range_end=b64("d")) == live
-        assert self.told("kv/range", key=b64("d"))["kvs"][0]["value"] == b64("old")
-        assert self.told("lease/leases") == {"leases": [{"ID": "2"}]}
+        assert self.response_to("kv/range", key=A, range_end=b64("d")) == live
+        assert self.response_to("kv/range", key=b64("d"))["kvs"][0]["value"] == b64(
+            "old"
+        )
+        assert self.response_to("lease/leases") == {"leases": [{"ID": "2"}]}
         self.clock.pump([0.1] * 110)
         assert self.keys() == ["d"]
         self.setUp()
         self.restore(backup)
         assert self.keys() == ["c", "d"]
-        assert self.told("lease/leases") == {}
+        assert self.response_to("lease/leases") == {}
 
     def test_missing_id_is_generated_and_excessive_ttl_is_refused(self) -> None:
-        lease = self.told("lease/grant", TTL=10)
+        lease = self.response_to("lease/grant", TTL=10)
         assert 0 < int(lease["ID"]) < 2**63
         assert self.ask("lease/grant", TTL=2**40).json["code"] == 11
 

@@ -19,9 +19,9 @@ class WatchTests(WithNode):
     def test_all_events_of_a_revision_are_sent_in_one_message(self) -> None:
         stream = self.watch(key=A, range_end=Z)
         many = [{"request_put": kv(f"m{n}", "x" * 1000)} for n in range(100)]
-        self.told("kv/txn", success=many)
-        self.told("kv/put", **kv("~"))
-        self.told("kv/deleterange", key=b64("m1"))
+        self.response_to("kv/txn", success=many)
+        self.response_to("kv/put", **kv("~"))
+        self.response_to("kv/deleterange", key=b64("m1"))
         self.clock.pump([0.0] * 20)
         created, first, second = results(stream)
         assert created["created"]
@@ -32,8 +32,8 @@ class WatchTests(WithNode):
 
     def test_watch_resumes_from_a_revision_and_applies_filters(self) -> None:
         revision = int(self.ask("kv/put", **kv("a", "1")).json["header"]["revision"])
-        self.told("kv/put", **kv("a", "2"))
-        self.told("kv/put", **kv("ab"))
+        self.response_to("kv/put", **kv("a", "2"))
+        self.response_to("kv/put", **kv("ab"))
         [_, line] = results(self.watch(key=A, start_revision=revision + 1))
         [event] = line["events"]
         assert event["kv"]["value"] == b64("2")
@@ -52,7 +52,7 @@ class WatchTests(WithNode):
     def test_each_http_chunk_contains_exactly_one_watch_message(self) -> None:
         revision = self.ask("kv/put", **kv("a")).json["header"]["revision"]
         for _ in range(2):
-            self.told("kv/put", **kv("a"))
+            self.response_to("kv/put", **kv("a"))
         stream = self.watch(key=A, startRevision=revision)
         head, _, body = stream.transport.value().partition(b"\r\n\r\n")
         assert b"X-Accel-Buffering: no" in head
@@ -61,7 +61,7 @@ class WatchTests(WithNode):
 
     def test_watch_from_a_compacted_revision_reports_where_history_starts(self) -> None:
         self.node.store.history.forget()
-        self.told("kv/put", **kv("a"))
+        self.response_to("kv/put", **kv("a"))
         stream = self.watch(key=A, start_revision=1)
         [_, line] = results(stream)
         assert line["canceled"]
