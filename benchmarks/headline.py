@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 __all__ = ["headline", "update_readme"]
 
 #: The opening words that identify the paragraph.
-_OPENING = "Three nodes that share"
+_OPENING = "On one machine with"
 
 _WIDTH = 100
 
@@ -33,10 +33,10 @@ def headline(results: Results) -> str:
         return f"{float(f'{summary.median:.2g}'):,.0f}"
 
     text = (
-        f"{_OPENING} {results.record['machine']['cores']} cores with 64 "
-        f"clients answer {rate('post')} plain writes a second, or "
-        f"{rate('put-if-absent')} conditional writes with an idempotency key. They "
-        f"answer {rate('get')} local reads or {rate('get-linearizable')} linearizable "
+        f"{_OPENING} {results.record['machine']['cores']} cores and 64 clients, a "
+        f"three-node cluster handles {rate('post')} plain writes a second, or "
+        f"{rate('put-if-absent')} conditional writes with an idempotency key. It "
+        f"serves {rate('get')} local reads or {rate('get-linearizable')} linearizable "
         "reads a second. A single thread using the Python client makes "
         f"{rate('client-get', 'blocking')} reads or "
         f"{rate('client-set', 'blocking')} writes a second."

@@ -26,7 +26,7 @@ from hraftd.peers.outbound import NotConnected
 from hraftd.raft.configuration import Server
 from hraftd.raft.ready import Timing
 from hraftd.server.snapshots import SnapshotPolicy
-from hraftd.server.timers import TELL_SECONDS, TICK
+from hraftd.server.timers import ANNOUNCE_SECONDS, TICK
 from hraftd.server.voter_management import VotePolicy
 from hraftd.simulator.checks.monitor import Monitor, MonitoredStore
 from hraftd.simulator.trace import Transcript
@@ -448,7 +448,7 @@ class Group:
 
     def tell(self) -> None:
         """Advance time until followers have learned the commit index."""
-        self.clock.advance(TELL_SECONDS)
+        self.clock.advance(ANNOUNCE_SECONDS)
 
     def tick(self, server_id: str) -> None:
         """Advance time for one server only."""

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, cast
 from hraftd.cli import backup, keys, members
 from hraftd.cli.config_files import actions as config_files
 from hraftd.cli.exit_codes import (
+    CONDITION_FAILED,
     FAILED,
-    NOT_MET,
     NOT_RUN,
     UNAVAILABLE,
     UNKNOWN,
@@ -170,17 +170,20 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case PreconditionFailed(found=VersionedValue(index=index)) if getattr(
             options, "if_absent", False
         ):
-            return NOT_MET, (
+            return CONDITION_FAILED, (
                 f"nothing was changed: {options.key!r} already exists, with index "
                 f"{index}"
             )
         case PreconditionFailed(found=VersionedValue(index=index)):
-            return NOT_MET, (
+            return CONDITION_FAILED, (
                 f"nothing was changed: {options.key!r} is at index {index}; read it "
                 f"again, and retry with --if-index {index}"
             )
         case PreconditionFailed():
-            return NOT_MET, f"nothing was changed: key {options.key!r} not found"
+            return (
+                CONDITION_FAILED,
+                f"nothing was changed: key {options.key!r} not found",
+            )
         case OutcomeUnknown():
             return UNKNOWN, f"{text}; check the current state before you retry"
         case Unavailable() if "does not speak TLS" in str(error):

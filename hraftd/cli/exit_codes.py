@@ -15,7 +15,7 @@ FAILED = 1
 #: The command line is invalid; no request was sent.
 USAGE = 2
 #: There is no such key, or the condition does not hold; nothing was changed.
-NOT_MET = 3
+CONDITION_FAILED = 3
 #: The outcome is unknown: the change may have been applied, now or later, or not at
 #: all.
 UNKNOWN = 4

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from attrs import asdict
 from twisted.internet.task import deferLater
 
-from hraftd.cli.exit_codes import DONE, FAILED, NOT_MET, USAGE, CommandError
+from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys, printable
 from hraftd.client import Unavailable
 from hraftd.gateway.limits import Limits
@@ -74,7 +74,7 @@ async def get(client: Client, options: Namespace, screen: Screen) -> int:
         found = await client.get(options.key, level=options.level)
     if found is None:
         after = f" after {options.wait:g} s" if options.wait else ""
-        raise CommandError(NOT_MET, f"key {options.key!r} not found{after}")
+        raise CommandError(CONDITION_FAILED, f"key {options.key!r} not found{after}")
     if options.json:
         screen.json({"key": options.key, **asdict(found)})
     elif options.raw:
@@ -135,7 +135,7 @@ async def delete(client: Client, options: Namespace, screen: Screen) -> int:
     elif done.deleted:
         _print_index(done.index, options, screen)
     if not done.deleted:
-        raise CommandError(NOT_MET, f"key {options.key!r} not found")
+        raise CommandError(CONDITION_FAILED, f"key {options.key!r} not found")
     return DONE
 
 
@@ -157,7 +157,7 @@ async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
         seconds = None if options.time == inf else options.time
         exists = await client.expire(options.key, seconds)
     if not exists:
-        raise CommandError(NOT_MET, f"key {options.key!r} not found")
+        raise CommandError(CONDITION_FAILED, f"key {options.key!r} not found")
     if options.json:
         screen.json({"key": options.key, "ttl": seconds})
     else:

@@ -214,7 +214,7 @@ class RetryingRequest(Generic[_T]):
         error = self._unreached.get(address)
         if error is None:
             return False
-        no_node = error.is_no_node and not self._session.wait_for_nodes
+        no_node = error.is_not_a_node and not self._session.wait_for_nodes
         return error.is_untrusted or no_node
 
     async def make_at(self, address: str) -> _T:

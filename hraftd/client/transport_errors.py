@@ -22,13 +22,13 @@ class _NoReply(Exception):
     A request without a usable response. The message says why.
 
     :ivar is_late: whether the only reason is the timeout.
-    :ivar is_no_node: whether there appears to be no node at this address: nothing
+    :ivar is_not_a_node: whether there appears to be no node at this address: nothing
         listens there, or it does not speak HTTP.
     :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.
     """
 
     is_late = False
-    is_no_node = False
+    is_not_a_node = False
     is_untrusted = False
 
 
@@ -86,15 +86,15 @@ def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost
     outcome = kind(_describe(cause))
     match cause:
         case SSLError():
-            outcome.is_no_node = is_disconnect(cause)
-            outcome.is_untrusted = not outcome.is_no_node
+            outcome.is_not_a_node = is_disconnect(cause)
+            outcome.is_untrusted = not outcome.is_not_a_node
         case (
             NotHttp()
             | NoResponse()
             | twisted_errors.ConnectionRefusedError()
             | twisted_errors.DNSLookupError()
         ):
-            outcome.is_no_node = True
+            outcome.is_not_a_node = True
     return outcome
 
 

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 #: How many seconds sending a piece is retried. An election takes two or three.
-PATIENCE_SECONDS = 30.0
+LEADER_WAIT_SECONDS = 30.0
 
 #: Seconds between two attempts.
 PAUSE_SECONDS = 0.25
@@ -167,7 +167,7 @@ class RestoreUpload:
     async def _write(self, command: Command, *, is_last: bool) -> Applied:
         """Replicate an idempotent command, retrying if the leader changes."""
         requests, clock = self._backups.requests, self._backups.clock
-        until = clock.seconds() + PATIENCE_SECONDS
+        until = clock.seconds() + LEADER_WAIT_SECONDS
         may_have_happened = False
         while True:
             try:
@@ -189,6 +189,6 @@ class RestoreUpload:
                 "have taken effect"
             )
         raise unavailable(
-            f"the restore timed out after waiting {PATIENCE_SECONDS:g} seconds for a "
+            f"the restore timed out after waiting {LEADER_WAIT_SECONDS:g} seconds for a "
             "leader; nothing was changed, so try again"
         )

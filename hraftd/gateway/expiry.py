@@ -9,7 +9,7 @@ the last timestamped entry.
 Only the leader assigns timestamps. It stamps each write that has a TTL as the write
 enters the log (:meth:`Expiry.stamp`), whichever node received it. While any keys have a
 TTL, the leader also proposes a clock entry when the next key is due, and at least every
-:data:`TELL_SECONDS`. If nothing can expire, it proposes nothing.
+:data:`TIMESTAMP_SECONDS`. If nothing can expire, it proposes nothing.
 
 All other nodes set their clocks from these entries. A new leader continues from the
 last timestamp that it received, plus the time elapsed since then, so its clock is never
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 #: The maximum seconds between clock entries while any keys have a TTL. etcd leases need
 #: them more often (:mod:`hraftd.etcd.leases`).
-TELL_SECONDS = 1.0
+TIMESTAMP_SECONDS = 1.0
 
 #: Seconds between checks of whether a clock entry is due. A key may outlive its TTL by
 #: this long.
@@ -133,7 +133,9 @@ class Expiry(Service):
             self._poll_soon(POLL_SECONDS)
             return
         now = self._now()
-        seconds = leases.TELL_SECONDS if self._store.has_leases else TELL_SECONDS
+        seconds = (
+            leases.TIMESTAMP_SECONDS if self._store.has_leases else TIMESTAMP_SECONDS
+        )
         next_entry_at = min(due, self._store.clock + int(seconds * 1000))
         if now < next_entry_at:
             self._poll_soon(min((next_entry_at - now) / 1000, POLL_SECONDS))

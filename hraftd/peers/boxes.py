@@ -39,7 +39,7 @@ _PAIR_OVERHEAD = PAIR_COST - 4
 
 #: The overhead charged for each unanswered box, in bytes: roughly the size of the
 #: request's Python objects.
-QUESTION_COST = 4 << 10
+REQUEST_OVERHEAD = 4 << 10
 
 #: The first bytes of a TLS connection.
 _TLS = b"\x16\x03"
@@ -211,13 +211,13 @@ class BoxStream(Protocol):
         Call this only after the box has been handled. Otherwise a response sent while
         handling it could re-enter the parser.
         """
-        self._unanswered += size + QUESTION_COST
+        self._unanswered += size + REQUEST_OVERHEAD
         if self._unanswered > MAX_BOX:
             self._pause_or_resume()
 
     def answered(self, size: int) -> None:
         """Stop counting a request as pending, now that it has been answered."""
-        self._unanswered -= size + QUESTION_COST
+        self._unanswered -= size + REQUEST_OVERHEAD
         if self._paused:
             self._pause_or_resume()
 

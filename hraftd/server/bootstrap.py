@@ -74,10 +74,10 @@ def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -
         return name if should_stand and len(seen) + 1 >= expected else UNDECIDED
     if node_of(mine) == me:
         return min([mine, *standing])
-    next_one = seen.get(node_of(mine)) or mine
+    chosen = seen.get(node_of(mine)) or mine
     # Never adopt a promise to another node with our id: we would mistake it for a
     # promise to ourselves.
-    return mine if node_of(next_one) == me else next_one
+    return mine if node_of(chosen) == me else chosen
 
 
 def advice(founder: str) -> str:

@@ -101,7 +101,7 @@ class Clients:
     expiring: Collection[str] = ()
     #: Whether the clients are a crowd. If so, ``pause`` is the exact time between
     #: rounds.
-    is_crowd: bool = False
+    is_burst: bool = False
     operations: list[Operation] = field(factory=list)
     #: Set to stop the clients from starting new requests.
     are_done: bool = False
@@ -166,13 +166,13 @@ class Clients:
             world = self.cluster.world
             seconds = self.rng.expovariate(1 / self.pause)
             next_round = round(world.now / self.pause) + 1
-            if self.is_crowd:
+            if self.is_burst:
                 seconds = next_round * self.pause - world.now
             world.after(seconds, None, pause.callback, None)
             await pause
             chance = self.rng.random()
             machine = client.machine if chance < 0.4 else None
-            if self.is_crowd and self._round and self._round[0] == next_round:
+            if self.is_burst and self._round and self._round[0] == next_round:
                 machine = self._round[1]
             if machine is None and chance < 0.7:
                 machine = self.cluster.leader()
@@ -202,7 +202,7 @@ class Clients:
                 seen = client.seen.get(key)
                 condition = Absent(key) if seen is None else HasValue(key, seen)
                 # In a crowd, also read a key that another client may be changing.
-                other = (Get(self.rng.choice(self.keys)),) if self.is_crowd else ()
+                other = (Get(self.rng.choice(self.keys)),) if self.is_burst else ()
                 request = Transaction((condition,), (write, *other), (Get(key),))
         token = None
         if not isinstance(request, ReadLevel) and self.rng.random() < self.with_token:
@@ -269,7 +269,7 @@ class Clients:
             return running.requests.read(operation.key, level).addCallback(Read)
         forwards = self.rng.random() < self.forwarded
         on_follower = OnFollower.FORWARD if forwards else OnFollower.ERROR
-        if not self.is_crowd:
+        if not self.is_burst:
             return running.requests.write(operation.command, on_follower)
         assert not isinstance(operation.request, ReadLevel)
         return running.requests.write_batched(

@@ -41,7 +41,7 @@ from hraftd.simulator.checks.monitor import Monitor, state_of
 from hraftd.simulator.clients import Clients
 from hraftd.simulator.events.faults import FASTEST, KINDS, SLOWEST, Faults
 from hraftd.simulator.events.founders import Founders
-from hraftd.simulator.events.operators import ACTIONS, LET_DIE, MOVE_ALL, Operators
+from hraftd.simulator.events.operators import ACTIONS, MOVE_ALL, TAKE_DOWN, Operators
 from hraftd.simulator.trace import Transcript
 from hraftd.simulator.version import origin
 from hraftd.simulator.world.clock import World
@@ -192,7 +192,7 @@ class Schedule:
             [
                 action
                 for action in ACTIONS
-                if action not in (LET_DIE, MOVE_ALL)
+                if action not in (TAKE_DOWN, MOVE_ALL)
                 and rng.random() < rng.choice((0.0, 0.4))
             ],
             at_once=rng.choice((1, 1, 3)),
@@ -205,7 +205,7 @@ class Schedule:
             ]
         else:
             if self.cluster.votes.dead_after:
-                self.operators.actions = [*self.operators.actions, LET_DIE]
+                self.operators.actions = [*self.operators.actions, TAKE_DOWN]
             if Random(f"{self.seed} move all").random() < 0.1:
                 self.operators.actions = [*self.operators.actions, MOVE_ALL]
         self._begins_small = count > 1 and rng.random() < 0.3
@@ -225,7 +225,7 @@ class Schedule:
             return
         clients = self.clients
         keys = [f"k{number}" for number in range(rng.choice((3, 8)))]
-        clients.is_crowd, clients.count, clients.pause = True, 8, 0.2
+        clients.is_burst, clients.count, clients.pause = True, 8, 0.2
         clients.keys, clients.weights = keys, (2, 1, 1, 3)
         clients.expiring = rng.choice(((), keys[::2]))
         # With the small limit, some transactions have to be resent individually.
@@ -269,7 +269,7 @@ class Schedule:
         """In some runs, demote unresponsive voters after a short time."""
         rng = Random(f"{self.seed} votes")
         is_chosen = rng.random() < 0.3
-        if is_chosen if self.only is None else LET_DIE in self.only:
+        if is_chosen if self.only is None else TAKE_DOWN in self.only:
             return VotePolicy(rng.choice((1.0, 1.5, 2.0)), rng.choice((0.0, 1.5, 3.0)))
         return VotePolicy()
 

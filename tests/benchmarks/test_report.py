@@ -166,7 +166,7 @@ def test_the_report_is_valid_rst_even_without_matplotlib(
 
 def test_only_the_headline_of_the_readme_is_replaced(tmp_path: Path) -> None:
     readme = tmp_path / "README.rst"
-    old = "Before.\n\nThree nodes that share\na core.\n\nAfter.\n"
+    old = "Before.\n\nOn one machine with\na core.\n\nAfter.\n"
     readme.write_text(old)
     with pytest.raises(LookupError, match="post was not measured"):
         update_readme(results(), readme)

@@ -12,7 +12,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.cli.config_files import changes, consistent_read
-from hraftd.cli.exit_codes import FAILED, NOT_MET, USAGE
+from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE
 from hraftd.client import Client
 from hraftd.gateway.limits import Limits
 
@@ -219,7 +219,7 @@ def test_import_gives_up_on_a_contended_key(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before_each(monkeypatch, "transact", lambda client, _: client.set("a", "other"))
-    assert load(shell, {"a": 1, "b": 1}).status == NOT_MET
+    assert load(shell, {"a": 1, "b": 1}).status == CONDITION_FAILED
     assert stored(shell) == {"a": "other"}
 
 

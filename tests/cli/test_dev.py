@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.cli.closed_pipe import BROKEN_PIPE
-from hraftd.cli.exit_codes import FAILED, INTERRUPTED, NOT_MET, UNKNOWN, USAGE
+from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, INTERRUPTED, UNKNOWN, USAGE
 from hraftd.cli.parsing import read_options
 from hraftd.lab.browser import can_show_browser
 from hraftd.lab.children import Child, Events
@@ -124,7 +124,7 @@ def test_commands_give_the_output_and_exit_status_that_scripts_expect(
     done = run("get", "from/stdin", "--raw", *at)
     assert (done.returncode, done.stdout, done.stderr) == (0, "first\nsecond\n", "")
     done = run("get", "no/such", *at)
-    assert (done.returncode, done.stdout) == (NOT_MET, "")
+    assert (done.returncode, done.stdout) == (CONDITION_FAILED, "")
     assert done.stderr == "hraftd get: key 'no/such' not found\n"
     done = run("get", *at)
     assert (done.returncode, done.stdout) == (USAGE, "")
@@ -141,7 +141,7 @@ def test_commands_give_the_output_and_exit_status_that_scripts_expect(
         # A closed input must not be mistaken for an empty one.
         ("0<&-", ["set", "k", "-"], USAGE, "hraftd set: "),
         ("1>&-", ["set", "k", "x"], 0, ""),
-        ("2>&-", ["get", "no/such"], NOT_MET, ""),
+        ("2>&-", ["get", "no/such"], CONDITION_FAILED, ""),
     ],
 )
 def test_full_or_closed_standard_stream_prints_at_most_one_error_line(

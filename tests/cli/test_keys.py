@@ -10,8 +10,8 @@ from time import process_time
 import pytest
 
 from hraftd.cli.exit_codes import (
+    CONDITION_FAILED,
     FAILED,
-    NOT_MET,
     UNAVAILABLE,
     UNKNOWN,
     USAGE,
@@ -58,11 +58,13 @@ def test_json_output_is_one_line_with_all_fields(shell: Shell) -> None:
 
 
 def test_missing_key_exits_with_3_and_prints_nothing_to_stdout(shell: Shell) -> None:
-    assert shell.run("get nothing") == Ran(NOT_MET, "", "key 'nothing' not found")
+    assert shell.run("get nothing") == Ran(
+        CONDITION_FAILED, "", "key 'nothing' not found"
+    )
     gone = shell.run("delete nothing")
-    assert gone == Ran(NOT_MET, "", "key 'nothing' not found")
+    assert gone == Ran(CONDITION_FAILED, "", "key 'nothing' not found")
     gone = shell.run("delete nothing --json")
-    assert (gone.status, json.loads(gone.out)["deleted"]) == (NOT_MET, False)
+    assert (gone.status, json.loads(gone.out)["deleted"]) == (CONDITION_FAILED, False)
     assert gone.err == "key 'nothing' not found"
 
 
@@ -71,22 +73,24 @@ def test_failed_condition_exits_with_3_and_reports_the_current_index(
 ) -> None:
     index = json.loads(shell.run("set lock node1 --if-absent --json").out)["index"]
     again = shell.run("set lock node2 --if-absent")
-    assert (again.status, again.out) == (NOT_MET, "")
+    assert (again.status, again.out) == (CONDITION_FAILED, "")
     assert f"'lock' already exists, with index {index}" in again.err
     wrong = shell.run(f"delete lock --if-index {index - 1}")
-    assert wrong.status == NOT_MET
+    assert wrong.status == CONDITION_FAILED
     assert shell.run("get lock").out == "node1\n"
     right = shell.run(f"set lock node2 --if-index {index}")
     assert right.status == 0
     gone = shell.run("set nothing x --if-index 5")
-    assert gone == Ran(NOT_MET, "", "nothing was changed: key 'nothing' not found")
+    assert gone == Ran(
+        CONDITION_FAILED, "", "nothing was changed: key 'nothing' not found"
+    )
 
 
 def test_key_set_with_a_ttl_expires(shell: Shell) -> None:
     shell.run("set brief x --ttl 1.5")
     assert shell.run("get brief").status == 0
     shell.group.ticks(200)
-    assert shell.run("get brief").status == NOT_MET
+    assert shell.run("get brief").status == CONDITION_FAILED
 
 
 def test_value_from_stdin_is_read_verbatim() -> None:
@@ -311,7 +315,7 @@ def test_delete_prefix_removes_only_the_matching_keys(shell: Shell) -> None:
 
 def test_ttl_can_be_displayed_changed_and_preserved_on_set() -> None:
     shell = Shell()
-    assert shell.run("ttl a").status == shell.run("ttl a 1h").status == NOT_MET
+    assert shell.run("ttl a").status == shell.run("ttl a 1h").status == CONDITION_FAILED
     shell.run("set a 1")
     assert shell.run("ttl a").out == "none\n"
     assert shell.run("ttl a 1d1h30s").out == "1d1h30s\n"
@@ -329,7 +333,7 @@ def test_ttl_can_be_displayed_changed_and_preserved_on_set() -> None:
 
 def test_get_wait_blocks_until_the_key_exists(shell: Shell) -> None:
     late = shell.run("get ready --wait 1s")
-    assert late == Ran(NOT_MET, "", "key 'ready' not found after 1 s")
+    assert late == Ran(CONDITION_FAILED, "", "key 'ready' not found after 1 s")
     waiting = shell.begin("get ready --wait 60s")
     shell.run("set ready/not yet")
     assert not waiting.outcome.called

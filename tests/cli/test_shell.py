@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.cli.exit_codes import DONE, INTERRUPTED, NOT_MET, UNKNOWN, USAGE
+from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, INTERRUPTED, UNKNOWN, USAGE
 from hraftd.cli.output import OutputError, Screen
 from hraftd.cli.process import run_command
 from hraftd.client.background import background
@@ -64,7 +64,7 @@ def test_script_may_use_lf_crlf_or_cr_line_endings(run: Run, end: str) -> None:
     """A comment ends with its line, and a CR inside quotes stays in the value."""
     lines = ["# a comment", "set a 'x\ry'", "", "get a --json", "get nothing", ""]
     status, out, [error] = run(end.join(lines))
-    assert status == NOT_MET
+    assert status == CONDITION_FAILED
     assert json.loads(out[1])["value"] == "x\ry"
     assert "line 6: hraftd get" in error
 
@@ -77,10 +77,10 @@ def test_script_stops_at_the_first_failure_by_default(run: Run) -> None:
     """The shell reports the line number and exits with that command's status."""
     text = "set a 1\nget nothing\nset a 2\nstatsu\n"
     status, out, err = run(text)
-    assert (status, len(out)) == (NOT_MET, 1)
+    assert (status, len(out)) == (CONDITION_FAILED, 1)
     assert err == ["hraftd shell: line 2: hraftd get: key 'nothing' not found"]
     status, out, err = run(text, "--keep-going")
-    assert (status, len(out)) == (NOT_MET, 2)
+    assert (status, len(out)) == (CONDITION_FAILED, 2)
     assert err[1] == "line 4: unknown command 'statsu'; did you mean status?"
 
 

@@ -58,7 +58,7 @@ def remove(client: Client) -> Any:
 
 STATUS = Request(RequestKind.LOCAL, "GET", "/status")
 TOO_LARGE = FakeResponse(413, {"error": "too large"})
-NOT_MET = FakeResponse(412, {"error": "not met", "value": "w", "index": 8})
+CONDITION_FAILED = FakeResponse(412, {"error": "not met", "value": "w", "index": 8})
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ NOT_MET = FakeResponse(412, {"error": "not met", "value": "w", "index": 8})
         (write, {A: [LOST, SILENT]}, OutcomeUnknown, None),
         (write, {A: [LOST, busy(1)]}, OutcomeUnknown, None),
         (write, {A: [LOST, TOO_LARGE]}, OutcomeUnknown, [A, A]),
-        (write, {A: [LOST, NOT_MET]}, PreconditionFailed, [A, A]),
+        (write, {A: [LOST, CONDITION_FAILED]}, PreconditionFailed, [A, A]),
         # A refusal is final.
         (write, {A: [TOO_LARGE], B: [done(1)]}, Refused, [A]),
         # A membership change has no token, so it is retried only if it was not sent.

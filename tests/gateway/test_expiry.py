@@ -18,7 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import Overloaded, Stopped
 from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.expiry import POLL_SECONDS, TELL_SECONDS, Expiry
+from hraftd.gateway.expiry import POLL_SECONDS, TIMESTAMP_SECONDS, Expiry
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import BackupPiece, Delete, Set, Timestamped
 from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
@@ -167,7 +167,7 @@ class TTLTests(SynchronousTestCase):
         length = self.cluster.length
         self.cluster.pass_time(20)
         added = self.cluster.length - length
-        assert added <= 20 / TELL_SECONDS + 1
+        assert added <= 20 / TIMESTAMP_SECONDS + 1
         assert added >= 15
         assert_clock_is_monotonic(self.group.leader())
 
@@ -288,7 +288,7 @@ class ChangeTests(SynchronousTestCase):
         cluster.group.until(lambda: cluster.has("a") == {True})
         lived = cluster.lasts("a", began)
         assert lived >= 6
-        assert lived <= 6 + TELL_SECONDS + 3
+        assert lived <= 6 + TIMESTAMP_SECONDS + 3
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.timeouts import TimeoutQueue
 from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.reads import MAX_QUESTIONS, Consistency, ReadBatcher, ReadLevel
+from hraftd.gateway.reads import (
+    MAX_BARRIERS_IN_FLIGHT,
+    Consistency,
+    ReadBatcher,
+    ReadLevel,
+)
 from hraftd.interfaces import ReadIndex
 from hraftd.server.refusals import Refusal
 from tests.servers import Group
@@ -85,13 +90,13 @@ class ReadBatcherTests(SynchronousTestCase):
 
     def test_number_of_requests_in_flight_is_limited(self) -> None:
         self.turns.batch_gap = 0.0
-        for _ in range(MAX_QUESTIONS + 5):
+        for _ in range(MAX_BARRIERS_IN_FLIGHT + 5):
             self.add(1)
             self.turns.take()
-        assert len(self.questions) == MAX_QUESTIONS
+        assert len(self.questions) == MAX_BARRIERS_IN_FLIGHT
         self.questions[0].callback(None)
         self.turns.take()
-        assert len(self.questions) == MAX_QUESTIONS + 1
+        assert len(self.questions) == MAX_BARRIERS_IN_FLIGHT + 1
 
     def test_reads_arriving_during_a_leader_request_are_batched_into_the_next(
         self,

@@ -45,35 +45,35 @@ _VOTES = "hraftd.server.voter_management"
 MUTANTS = (
     # Terms and votes.
     Mutant(
-        "term and vote are not saved",
+        "the term and the vote are not saved",
         _OUTBOX,
         "            if not self.is_vote_saved:\n",
         "            if False:\n",
         "PySyncObj 84",
     ),
     Mutant(
-        "the vote is forgotten with each step down",
+        "the vote is cleared whenever a server steps down",
         _CONSENSUS,
         "            self.current_term = term\n            self.voted_for = None\n",
         "            self.current_term = term\n        self.voted_for = None\n",
         "CCF 8094",
     ),
     Mutant(
-        "a server votes for whoever asks, whatever it voted before",
+        "a server votes more than once in a term",
         _CONSENSUS,
         "granted = self.voted_for in (None, request.candidate_id) and up_to_date",
         "granted = up_to_date",
         "Raft 5.2",
     ),
     Mutant(
-        "a candidate need not have all that is committed",
+        "a candidate can win without all committed entries",
         _LOG,
         "return (last_log_term, last_log_index) >= (self.last_term, self.last_index)",
         "return True",
         "Raft 5.4.1",
     ),
     Mutant(
-        "the longer log wins, whatever its last term",
+        "the longer log wins, regardless of its last term",
         _LOG,
         "return (last_log_term, last_log_index) >= (self.last_term, self.last_index)",
         "return last_log_index >= self.last_index",
@@ -81,7 +81,7 @@ MUTANTS = (
         ("stale leader", "kill", "partition"),
     ),
     Mutant(
-        "a promise to vote counts as a vote",
+        "a pre-vote counts as a vote",
         _CONSENSUS,
         "                not request.pre_vote and request.term == self.current_term\n",
         "                request.term == self.current_term\n",
@@ -103,7 +103,7 @@ MUTANTS = (
         ("replace", "remove", "isolate leader", "partition", "power"),
     ),
     Mutant(
-        "requests of an earlier term's leader are obeyed",
+        "requests from an earlier term are accepted",
         _CONSENSUS,
         "        if request.term < self.current_term:\n"
         "            return AppendEntriesResponse(self.current_term, False)\n",
@@ -112,7 +112,7 @@ MUTANTS = (
     ),
     # Log and commitment.
     Mutant(
-        "a short request cuts off what follows it",
+        "a short AppendEntries truncates the entries after it",
         _CONSENSUS,
         "                if self.log.matches(entry.index, entry.term):\n"
         "                    continue\n",
@@ -120,14 +120,14 @@ MUTANTS = (
         "akka-raft 66",
     ),
     Mutant(
-        "a follower commits entries that were not compared",
+        "a follower commits entries that it has not verified",
         _CONSENSUS,
         "self.commit_to(min(request.leader_commit, verified))",
         "self.commit_to(min(request.leader_commit, self.log.last_index))",
         "copycat 265",
     ),
     Mutant(
-        "entries of older terms are counted",
+        "entries from older terms are committed by counting replicas",
         _LEADER,
         "        if majority_match > server.commit_index and server.log.matches(\n"
         "            majority_match, server.current_term\n"
@@ -136,14 +136,14 @@ MUTANTS = (
         "PySyncObj 169",
     ),
     Mutant(
-        "the commit index goes back",
+        "the commit index decreases",
         "hraftd.raft.state",
         "        if index > self.commit_index:\n",
         "        if index != self.commit_index:\n",
         "PySyncObj 166",
     ),
     Mutant(
-        "the leader's match index of a follower goes back",
+        "a follower's match index decreases",
         _PROGRESS,
         "        if match_index > self.match_index:\n"
         "            self.match_index = match_index\n"
@@ -155,7 +155,7 @@ MUTANTS = (
         "PySyncObj 167",
     ),
     Mutant(
-        "entries that a snapshot covers are taken for a conflict",
+        "entries covered by a snapshot are treated as a conflict",
         _CONSENSUS,
         "        if prev_index < self.log.snapshot_index:\n",
         "        if False:\n",
@@ -169,21 +169,21 @@ MUTANTS = (
         "etcd 76f1249",
     ),
     Mutant(
-        "a half of an even number is a majority",
+        "half of the voters count as a majority",
         _CONFIGURATION,
         "return len(self.voters) // 2 + 1",
         "return (len(self.voters) + 1) // 2",
         "hashicorp 163a55f",
     ),
     Mutant(
-        "a leader counts its own log before that is on its disk",
+        "a leader counts its own entries before they are saved",
         _LEADER,
         "                else server.stable_index\n",
         "                else server.log.last_index\n",
         "etcd 14370",
     ),
     Mutant(
-        "a leader begins its term without an entry",
+        "a leader begins its term without a no-op entry",
         _LEADER,
         "        self._append(NoOp())\n",
         "        self._server.log.last_index\n",
@@ -205,7 +205,7 @@ MUTANTS = (
         "CCF, NACK",
     ),
     Mutant(
-        "after a rejection the leader goes back no further",
+        "the leader does not decrease the next index after a rejection",
         _PROGRESS,
         "            self.match_index + 1, min(next_index, self.next_index - 1)\n",
         "            self.match_index + 1, self.next_index\n",
@@ -219,14 +219,14 @@ MUTANTS = (
         "dissertation 10.2.2",
     ),
     Mutant(
-        "a delayed answer makes no room when it comes",
+        "a delayed response does not free its slot in the pipeline",
         _PROGRESS,
         "self.delayed.pop(what, 0)",
         "0",
         "dissertation 10.2.2",
     ),
     Mutant(
-        "entries leave the memory that are not on the disk yet",
+        "entries are evicted from memory before they are saved",
         _OUTBOX,
         "min(self.handed_out, self.stable_index),",
         "self.handed_out,",
@@ -234,14 +234,14 @@ MUTANTS = (
     ),
     # The turn: persist, send, apply, answer.
     Mutant(
-        "an answer leaves before the save",
+        "a response is sent before the state is saved",
         _TURN,
         "                self._save(ready, held)\n",
         "                self._save(ready, [])\n                self._answer(held)\n",
         "etcd 14370",
     ),
     Mutant(
-        "a request for votes leaves before the save",
+        "a vote request is sent before the state is saved",
         _TURN,
         "                self._save(ready, held)\n",
         "                self._save(ready, held)\n"
@@ -249,14 +249,14 @@ MUTANTS = (
         "PySyncObj 84",
     ),
     Mutant(
-        "a failed save counts as a save",
+        "a failed save counts as successful",
         _TURN,
         "= saving.addCallbacks(saved, failed)\n",
         "= saving.addCallbacks(saved, lambda _: saved(None))\n",
         "rostam 94",
     ),
     Mutant(
-        "a client is answered when its write is appended",
+        "a write is acknowledged as soon as it is appended",
         _SERVER,
         "        self._driver.proposals.wait(proposer, entry, size)\n",
         "        proposer.applied(entry.index, None)\n",
@@ -278,7 +278,7 @@ MUTANTS = (
         "canonical/raft 250",
     ),
     Mutant(
-        "a follower that restarts in mid-transfer does not say what it needs",
+        "a follower that restarts during a snapshot transfer omits its offset",
         _CONSENSUS,
         "        if request.piece.offset != incoming.next_offset:\n"
         "            return InstallSnapshotResponse(self.current_term, "
@@ -297,7 +297,7 @@ MUTANTS = (
         "Raft 7, figure 13",
     ),
     Mutant(
-        "later writes get into a snapshot that is being taken",
+        "a snapshot in progress includes later writes",
         "hraftd.kv.records",
         "        if id(leaf) in self._shared:\n",
         "        if False:\n",
@@ -305,7 +305,7 @@ MUTANTS = (
         ("slow disk", "take snapshot"),
     ),
     Mutant(
-        "snapshots lack the tokens of requests",
+        "snapshots omit idempotency tokens",
         "hraftd.kv.store",
         "        tokens = contents.tokens.view()\n",
         "        tokens = []\n",
@@ -313,14 +313,14 @@ MUTANTS = (
     ),
     # Keys that expire.
     Mutant(
-        "snapshots lack the deadlines of keys",
+        "snapshots omit the expiry times of keys",
         "hraftd.kv.store",
         "        deadlines = contents.lifetimes.deadlines.view()\n",
         "        deadlines = []\n",
         "openraft 2096, where it was tokens",
     ),
     Mutant(
-        "a new leader goes by its own clock, whatever the key was set by",
+        "a new leader expires keys by its own clock, not the cluster's",
         "hraftd.gateway.expiry",
         "        if not self._server.is_established_leader:\n",
         "        if False:\n",
@@ -328,7 +328,7 @@ MUTANTS = (
         ("kill", "power", "stop", "stale leader"),
     ),
     Mutant(
-        "a new leader does not believe what the one before has told last",
+        "a new leader ignores its predecessor's last timestamp",
         "hraftd.gateway.expiry",
         "        if not self._server.is_established_leader:\n",
         "        if not self._server.leads:\n",
@@ -336,7 +336,7 @@ MUTANTS = (
         ("transfer", "slow disk", "kill"),
     ),
     Mutant(
-        "a leader tells the time before it knows what the one before has told",
+        "a leader writes a timestamp before applying its predecessor's",
         "hraftd.gateway.expiry",
         "        if self._server.leads and not self._server.is_established_leader:\n",
         "        if False:\n",
@@ -344,7 +344,7 @@ MUTANTS = (
         ("transfer", "clog", "kill"),
     ),
     Mutant(
-        "a leader's time is set back by what it has told itself",
+        "a leader's clock is set back by its own timestamps",
         "hraftd.gateway.expiry",
         "        if not self._server.is_established_leader:\n",
         "        if True:\n",
@@ -352,7 +352,7 @@ MUTANTS = (
         ("slow disk",),
     ),
     Mutant(
-        "the time that is told is that before a transfer, and not behind it",
+        "an expiry command held during a leadership transfer keeps its old timestamp",
         "hraftd.kv.codec",
         "    return command[:1] in (_STAMP, _EXPIRE)\n",
         "    return command[:1] == _STAMP\n",
@@ -361,21 +361,21 @@ MUTANTS = (
     ),
     # Membership.
     Mutant(
-        "a change may begin before the leader has committed anything",
+        "a membership change starts before the leader has committed an entry",
         _LEADER,
         "            self.term_start, server.log.configuration_index\n",
         "            0, server.log.configuration_index\n",
         "Ongaro, raft-dev 2015",
     ),
     Mutant(
-        "a change may begin before the one before is committed",
+        "a membership change starts before the previous one is committed",
         _LEADER,
         "            self.term_start, server.log.configuration_index\n",
         "            self.term_start, 0\n",
         "Scylla 30936",
     ),
     Mutant(
-        "a configuration that is cut off stays in force",
+        "a truncated configuration stays in effect",
         _LOG,
         "        while self.configuration_index >= index:\n"
         "            self._configurations.pop()\n"
@@ -384,7 +384,7 @@ MUTANTS = (
         "camunda 57393",
     ),
     Mutant(
-        "after a restart the snapshot's members are in force",
+        "a restarted server uses the snapshot's members, not the log's",
         _LOG,
         "                self._configurations.append((entry.index, entry.payload))\n",
         "                if self.snapshot is None or self._configurations[1:]:\n"
@@ -393,7 +393,7 @@ MUTANTS = (
         "PySyncObj 133",
     ),
     Mutant(
-        "a removed leader does not campaign to have it committed",
+        "a removed leader does not campaign to commit its removal",
         _CONSENSUS,
         "            configuration.is_voter(self.server_id)\n"
         "            for configuration in self._configurations_in_force\n",
@@ -404,35 +404,35 @@ MUTANTS = (
     ),
     # Reads and transfers.
     Mutant(
-        "the round of a read is skipped",
+        "a read skips its round of heartbeats",
         _LEADER,
         "        if begins_round:\n            self._confirm_reads()\n",
         "        if begins_round:\n            self.reads.confirm()\n",
         "dissertation 6.4",
     ),
     Mutant(
-        "a leader names an index before it has committed one of its term",
+        "a leader gives a read index before committing an entry in its term",
         _LEADER,
         "            and server.commit_index >= self.term_start\n",
         "",
         "etcd 7331",
     ),
     Mutant(
-        "answers to what was sent before confirm a round",
+        "responses to earlier requests confirm a read",
         _PROGRESS,
         "            self.round = call.round\n",
         "            self.round = 1 << 60\n",
         "etcd 20418",
     ),
     Mutant(
-        "a read does not wait until what it must see is applied",
+        "a read does not wait for its read index to be applied",
         "hraftd.server.reads",
         "        if index <= self._applied():\n",
         "        if index:\n",
         "dissertation 6.4",
     ),
     Mutant(
-        "a follower's question confirms the leader without a majority",
+        "a follower's read request confirms the leader without a majority",
         _LEADER,
         "server.configuration.is_majority({server.server_id, follower_id})",
         "True",
@@ -449,7 +449,7 @@ MUTANTS = (
         ("isolate leader",),
     ),
     Mutant(
-        "a lease begins when a majority has answered",
+        "a lease starts when heartbeats are answered, not when they are sent",
         _LEASES,
         "if latest < answered",
         "if answered",
@@ -465,28 +465,28 @@ MUTANTS = (
     ),
     # Clients.
     Mutant(
-        "a retry is carried out again, whatever its token",
+        "a retry is applied again despite its idempotency token",
         "hraftd.kv.idempotency",
         "        known = self.find(token)\n        if known is None:\n",
         "        known = None\n        if known is None:\n",
         "jetcd 0.8.2",
     ),
     Mutant(
-        "a request without an answer is sent again",
+        "a forwarded write is resent after its response was lost",
         "hraftd.gateway.forwarding",
         "            lambda: here().addErrback(forward),\n",
         "            lambda: here().addErrback(forward),\n            NoResponse,\n",
         "fluree 1839",
     ),
     Mutant(
-        "a lost leadership is taken for a write that did not happen",
+        "a write is reported as failed when the leader is deposed",
         "hraftd.server.proposals",
         "                proposer.failed(LeadershipLost(reason))\n",
         "                proposer.failed(Overloaded(reason))\n",
         "openraft 2096",
     ),
     Mutant(
-        "a node that stops denies a write that the leader has done",
+        "a stopping node reports a committed write as failed",
         "hraftd.gateway.forwarding",
         "until_applied(applied.index).addBoth(lambda _: applied)\n",
         "until_applied(applied.index).addCallback(lambda _: applied)\n",
@@ -516,7 +516,7 @@ MUTANTS = (
         "hraftd",
     ),
     Mutant(
-        "a batch with a key that expires lacks the time",
+        "a batch that sets a TTL has no timestamp",
         "hraftd.kv.commands",
         "            return any(needs_time(each.write) for each in writes)\n",
         "            return False\n",
@@ -546,7 +546,7 @@ MUTANTS = (
         ("reset", "isolate leader"),
     ),
     Mutant(
-        "a batched write has another digest than its retry",
+        "a batched write and its retry have different digests",
         "hraftd.kv.batches",
         "digest_of(encode_command(Idempotent(token, write)))",
         "digest_of(encode_command(write))",
@@ -562,7 +562,7 @@ MUTANTS = (
     ),
     # Votes of members that do not answer.
     Mutant(
-        "a newcomer gets a vote beside a dead voter",
+        "a new member becomes a voter while another voter is dead",
         _VOTES,
         "        return answering >= min(majority, len(voters))\n",
         "        return True\n",
@@ -578,7 +578,7 @@ MUTANTS = (
         ("let die",),
     ),
     Mutant(
-        "a dead voter of three loses its vote to nobody",
+        "a dead voter in a cluster of three is demoted without a replacement",
         _VOTES,
         "if dead is None or (len(voters) % 2 == 1) != bool(waiting):",
         "if dead is None:",
@@ -587,10 +587,10 @@ MUTANTS = (
     ),
     # Nodes that negotiate which of them creates the cluster.
     Mutant(
-        "a node leaves whom it has promised for a lower one",
+        "a node abandons its promised founder for one with a lower id",
         "hraftd.server.bootstrap",
-        "    next_one = seen.get(node_of(mine)) or mine\n",
-        "    next_one = min([mine, *standing])\n",
+        "    chosen = seen.get(node_of(mine)) or mine\n",
+        "    chosen = min([mine, *standing])\n",
         "hraftd",
         ("partition", "power"),
         agrees=True,

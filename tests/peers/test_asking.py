@@ -22,8 +22,8 @@ from hraftd.peers.client_commands import MAX_COMMAND
 from hraftd.peers.outbound import (
     ANSWER_RATE,
     ANSWER_SECONDS,
-    MAX_ASKED,
-    MAX_ASKED_BYTES,
+    MAX_FORWARDED,
+    MAX_FORWARDED_BYTES,
     NotConnected,
 )
 from hraftd.raft.configuration import Server, Suffrage
@@ -227,9 +227,9 @@ class LimitTests(ForwardingTestCase):
 
     def test_number_of_unanswered_requests_is_limited(self) -> None:
         """At 1,000 unanswered requests, no more are sent until one is answered."""
-        outcomes = [self.peer_links.ask("n2", WRITE, 60) for _ in range(MAX_ASKED)]
+        outcomes = [self.peer_links.ask("n2", WRITE, 60) for _ in range(MAX_FORWARDED)]
         self.network.settle()
-        assert len(self.leader.asked) == MAX_ASKED
+        assert len(self.leader.asked) == MAX_FORWARDED
         self.overloaded()
         self.overloaded(ReadIndex(ReadConfirmation.MAJORITY))
         self.answer(500, Applied(1, None))
@@ -240,14 +240,14 @@ class LimitTests(ForwardingTestCase):
     def test_total_size_of_pending_requests_is_limited(self) -> None:
         """The limit is 8 MiB, but a single request may be larger."""
         # The boxes around them count, too.
-        large = ClientRequest(bytes(MAX_ASKED_BYTES // 2 - 2000))
+        large = ClientRequest(bytes(MAX_FORWARDED_BYTES // 2 - 2000))
         self.ask(large)
         self.ask(large)
         self.overloaded(large)
         self.assertNoResult(self.ask(ReadIndex(ReadConfirmation.MAJORITY)))
         for number, outcome in enumerate((Applied(1, None), Applied(2, None), 2)):
             self.answer(number, outcome)
-        self.ask(ClientRequest(bytes(2 * MAX_ASKED_BYTES)))
+        self.ask(ClientRequest(bytes(2 * MAX_FORWARDED_BYTES)))
         self.overloaded()
         self.answer(3, Applied(1, None))
         for _ in range(2):
@@ -256,11 +256,11 @@ class LimitTests(ForwardingTestCase):
 
     def test_timed_out_requests_still_count_towards_the_limit(self) -> None:
         """Otherwise clients that keep retrying would fill the leader's memory."""
-        for _ in range(MAX_ASKED):
+        for _ in range(MAX_FORWARDED):
             self.peer_links.ask("n2", WRITE, 1).addErrback(lambda _: None)
         self.network.advance(1.1)
         self.overloaded()
-        for number in range(MAX_ASKED):
+        for number in range(MAX_FORWARDED):
             self.leader.serving[number].callback(Applied(1, None))
         self.network.settle()
         self.assertNoResult(self.ask())
@@ -269,7 +269,7 @@ class LimitTests(ForwardingTestCase):
 
 class RaftTrafficTests(ForwardingTestCase):
     def test_raft_rpcs_succeed_while_forwarded_writes_are_at_their_limit(self) -> None:
-        for size in (MAX_ASKED_BYTES // MAX_ASKED, MAX_COMMAND):
+        for size in (MAX_FORWARDED_BYTES // MAX_FORWARDED, MAX_COMMAND):
             request = ClientRequest(bytes(size))
             while not (outcome := self.peer_links.ask("n2", request, 60)).called:
                 pass

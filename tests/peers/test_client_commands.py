@@ -11,7 +11,7 @@ from hraftd import errors, interfaces
 from hraftd.encoding.entries import CodecError
 from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.peers.arguments import MAX_COUNT, MAX_PACKED
-from hraftd.peers.boxes import MAX_BOX, PAIR_COST, QUESTION_COST
+from hraftd.peers.boxes import MAX_BOX, PAIR_COST, REQUEST_OVERHEAD
 from hraftd.peers.client_commands import (
     CLIENT_COMMANDS,
     DECLINED,
@@ -22,7 +22,7 @@ from hraftd.peers.client_commands import (
     decode_refusal,
     encode_refusal,
 )
-from hraftd.peers.outbound import MAX_ASKED, MAX_ASKED_BYTES
+from hraftd.peers.outbound import MAX_FORWARDED, MAX_FORWARDED_BYTES
 from hraftd.raft.configuration import MembershipConflict, Server, Suffrage
 from hraftd.raft.errors import (
     CannotTransfer,
@@ -198,8 +198,10 @@ def test_malformed_leader_in_a_refusal_is_rejected(text: str) -> None:
 
 def test_forwarded_requests_cannot_exhaust_a_peers_read_limit() -> None:
     """However many requests are forwarded, the peer still reads vote requests."""
-    pairs = 3 + MAX_ASKED_BYTES // amp.MAX_VALUE_LENGTH
-    many = MAX_ASKED_BYTES + MAX_ASKED * (QUESTION_COST + 3 * (PAIR_COST + 64))
-    one = MAX_COMMAND + QUESTION_COST + 3 * pairs * (PAIR_COST + 64)
+    pairs = 3 + MAX_FORWARDED_BYTES // amp.MAX_VALUE_LENGTH
+    many = MAX_FORWARDED_BYTES + MAX_FORWARDED * (
+        REQUEST_OVERHEAD + 3 * (PAIR_COST + 64)
+    )
+    one = MAX_COMMAND + REQUEST_OVERHEAD + 3 * pairs * (PAIR_COST + 64)
     assert many + (PAIR_COST + 64) * pairs < MAX_BOX / 2
     assert one < MAX_BOX - (4 << 20)

@@ -16,7 +16,7 @@ from attrs import evolve
 from hraftd.raft.configuration import Configuration, MembershipConflict, Suffrage
 from hraftd.raft.consensus import ConsensusModule
 from hraftd.raft.errors import ChangeInProgress
-from hraftd.raft.leader import FAREWELL_TIMEOUTS
+from hraftd.raft.leader import REMOVAL_NOTICE_TIMEOUTS
 from hraftd.raft.log import Log
 from hraftd.raft.messages import (
     AppendEntries,
@@ -229,7 +229,7 @@ def test_leader_eventually_stops_tracking_an_unreachable_removed_server() -> Non
     core = leading()
     core.remove_server("c")
     respond_until_idle(core, silent="c")
-    for _ in range(FAREWELL_TIMEOUTS * core.timing.election_timeout - 1):
+    for _ in range(REMOVAL_NOTICE_TIMEOUTS * core.timing.election_timeout - 1):
         core.tick()
         ready = save(core)
         assert ready.servers is None

@@ -141,7 +141,7 @@ class Script:
         Time passes only in whole ticks, so leaders announce commits to their followers
         immediately rather than a few milliseconds later.
         """
-        with patch.object(timers, "TELL_SECONDS", 0.0):
+        with patch.object(timers, "ANNOUNCE_SECONDS", 0.0):
             return self._play(text)
 
     def _play(self, text: str) -> str:

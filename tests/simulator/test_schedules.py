@@ -18,7 +18,7 @@ from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.membership import MembershipChanges
 from hraftd.server.raft_server import RaftServer
 from hraftd.simulator.events.faults import KINDS
-from hraftd.simulator.events.operators import ACTIONS, LET_DIE
+from hraftd.simulator.events.operators import ACTIONS, TAKE_DOWN
 from hraftd.simulator.schedule import Schedule, ScheduleFailed
 from hraftd.simulator.world.machines import SimulatedCluster
 from tests.seeds import SEED
@@ -78,7 +78,7 @@ SUCCESS = {
         ("isolate leader,power", "restored"),
         ("reset,isolate leader", "Unknown"),
         ("disk full", "failed"),
-        (LET_DIE, "lost its vote"),
+        (TAKE_DOWN, "lost its vote"),
     ],
 )
 def test_each_fault_and_action_occurs_and_has_an_effect(only: str, what: str) -> None:
@@ -98,7 +98,7 @@ def test_every_kind_of_write_is_batched_under_heavy_client_load() -> None:
     missing.add("skipped in a batch")
     for seed in range(20 * TRIES):
         schedule = Schedule(seed, seconds=3.0, servers=3, only=["reset"])
-        if schedule.clients.is_crowd:
+        if schedule.clients.is_burst:
             schedule.check = must_be_linearizable
             schedule.run()
             missing -= {kind for kind in missing if schedule.transcript.seen[kind]}

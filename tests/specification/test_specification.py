@@ -56,9 +56,9 @@ def test_exported_module_defines_values_before_using_them() -> None:
 
 #: Bugs that the specification refuses soon.
 PLANTED = (
-    "term and vote are not saved",
-    "the vote is forgotten with each step down",
-    "entries of older terms are counted",
+    "the term and the vote are not saved",
+    "the vote is cleared whenever a server steps down",
+    "entries from older terms are committed by counting replicas",
 )
 
 

@@ -6,9 +6,9 @@ import json
 from typing import TYPE_CHECKING
 
 from hraftd.cli.exit_codes import (
+    CONDITION_FAILED,
     DONE,
     FAILED,
-    NOT_MET,
     UNAVAILABLE,
     USAGE,
     CommandError,
@@ -89,7 +89,8 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
         if result.succeeded:
             return plan, result.index
     raise CommandError(
-        NOT_MET, "nothing was imported: another client keeps changing these keys"
+        CONDITION_FAILED,
+        "nothing was imported: another client keeps changing these keys",
     )
 
 

@@ -31,13 +31,13 @@ if TYPE_CHECKING:
     from hraftd.simulator.world.machines import Machine, Running, SimulatedCluster
 
 #: An action that is used only in worlds where unresponsive voters are demoted.
-LET_DIE = "let die"
+TAKE_DOWN = "let die"
 
 #: An action that few worlds use, because little else can happen while it runs.
 MOVE_ALL = "move all"
 
 #: The maximum number of machines in a world.
-MOST_MACHINES = 7
+MAX_MACHINES = 7
 
 #: Seconds after which an operator stops waiting for a response.
 _TIMEOUT = 5.0
@@ -88,7 +88,7 @@ class Operators:
         ]
         if non_members and self.rng.random() < 0.5:
             machine = self.rng.choice(non_members)
-        elif len(self.cluster.machines) < MOST_MACHINES:
+        elif len(self.cluster.machines) < MAX_MACHINES:
             self._machines += 1
             machine = self.cluster.add(f"s{self._machines}")
             machine.suffrage = self.rng.choice(
@@ -360,6 +360,6 @@ ACTIONS: dict[str, tuple[float, Callable[[Operators], None]]] = {
     "suffrage": (5.0, Operators.change_suffrage),
     "transfer": (2.0, Operators.transfer),
     "take snapshot": (2.0, Operators.take_snapshot),
-    LET_DIE: (3.0, Operators.take_down_member),
+    TAKE_DOWN: (3.0, Operators.take_down_member),
     MOVE_ALL: (5.0, Operators.move_all),
 }
