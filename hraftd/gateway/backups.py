@@ -189,6 +189,7 @@ class RestoreUpload:
                 "have taken effect"
             )
         raise unavailable(
-            f"the restore timed out after waiting {LEADER_WAIT_SECONDS:g} seconds for a "
+            f"the restore timed out after waiting {LEADER_WAIT_SECONDS:g} seconds "
+            "for a "
             "leader; nothing was changed, so try again"
         )

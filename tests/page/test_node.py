@@ -249,7 +249,7 @@ def test_page_reports_a_killed_node_and_reconnects(
     page = new_page(f"http://{node.http}/")
     say(page, "node0 leads term")
     node.kill()
-    say(page, "node0 does not answer")
+    say(page, "node0 is not responding")
     assert "What you see is from" in page.locator("#verdict").inner_text()
     assert "leader" not in page.locator("#members").inner_text()
     check_appearance(page, "node-killed")

@@ -38,7 +38,7 @@ def test_recording_can_be_played_paused_and_stepped_through(
     page.wait_for_function(f"document.querySelector('#pace').innerText !== '{begin}'")
     page.get_by_role("button", name="Stop").press("Enter")
     film.press("Home")
-    page.locator("#headline", has_text="Nobody leads").wait_for()
+    page.locator("#headline", has_text="There is no leader").wait_for()
     while "leads term" not in page.locator("#headline").inner_text():
         film.press("PageDown")
     at = pace.inner_text()

@@ -113,7 +113,7 @@ def test_page_shows_the_node_as_unresponsive_until_its_first_report(
     show: Callable[..., Any],
 ) -> None:
     page = show()
-    page.locator("#verdict", has_text="made-up.test does not answer").wait_for()
+    page.locator("#verdict", has_text="made-up.test is not responding").wait_for()
     check_appearance(page, "node-lost")
     # The page retries every second, and the browser logs each failure.
     page.close()
@@ -140,10 +140,10 @@ def test_events_are_listed_newest_first_even_if_they_arrive_late(show):
     items = page.locator("#story li")
     items.nth(2).wait_for()
     texts = " ".join(items.all_inner_texts())
-    assert texts.index("not answer") < texts.index("leads") < texts.index("asks for")
+    assert texts.index("not respond") < texts.index("leads") < texts.index("asks for")
 
 
 def test_restored_links_are_described_as_intact_in_the_event_log(show):
     wires = {"kind": "wires", "at": 1.0, "node": "node0", "state": "whole"}
     page = show(wires | {"others": ["node1", "node2"]}, status())
-    page.locator("#story", has_text="wires to node1 and node2 are intact").wait_for()
+    page.locator("#story", has_text="links to node1 and node2 are intact").wait_for()

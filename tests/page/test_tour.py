@@ -86,7 +86,7 @@ class Nodes:
         """Return what the page should say now."""
         leader = self.leader()
         if leader["name"] is None:
-            return "Nobody leads, so nobody can write."
+            return "There is no leader, so writes are not possible."
         more = leader["failures_tolerated"]
         leads = f"{leader['name']} leads term {leader['term']}. "
         if more is None:
@@ -202,13 +202,13 @@ def test_tutorial_repeats_a_question_if_the_leader_steps_down(
     page = new_page(address, viewport={"width": 1280, "height": 720})
     question = page.locator("#caption p", has_text="1 of 11.")
     question.wait_for()
-    # The question disappears when the leader steps down, so answer it before the wires
+    # The question disappears when the leader steps down, so answer it before the links
     # are cut, and keep its write from being committed.
     page.route("**/txn?forward", lambda route: route.abort(), times=1)
     page.get_by_role("button", name="2", exact=True).click()
     page.locator("#caption p", has_text="You say 2.").wait_for()
     set_all_wires(page, "cut")
-    page.locator("#headline", has_text="Nobody leads").wait_for()
+    page.locator("#headline", has_text="There is no leader").wait_for()
     set_all_wires(page, "whole")
     question.wait_for()
 
@@ -226,7 +226,7 @@ def test_tutorial_repeats_a_question_if_the_leader_steps_down(
 def test_tutorial_can_still_replace_the_leader_after_skipped_questions(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
-    """One of the skipped questions would have repaired the wires."""
+    """One of the skipped questions would have repaired the links."""
     address, _ = start()
     page = new_page(address, viewport={"width": 1280, "height": 720})
     text, buttons = page.locator("#caption p"), page.locator("#caption button")
@@ -277,10 +277,10 @@ def test_ui_controls_change_links_nodes_and_speed_and_save_a_recording(
     leader = nodes.leader()["name"]
     page.locator(".node", has_text=leader).focus()
     page.keyboard.press("Enter")
-    link = page.get_by_role("link", name="its own page")
+    link = page.get_by_role("link", name="open its page")
     assert link.get_attribute("href") == f"http://{nodes.http[leader]}/"
     page.keyboard.press("Enter")
-    page.locator("#headline", has_text="Nobody leads").wait_for()
+    page.locator("#headline", has_text="There is no leader").wait_for()
     with page.expect_download() as download:
         page.get_by_role("button", name="Save", exact=True).click()
     file = tmp_path / "raft.html"
@@ -299,7 +299,7 @@ def test_ui_controls_change_links_nodes_and_speed_and_save_a_recording(
     page.close()
     saved = new_page(file.as_uri(), reduced_motion="reduce")
     saved.locator("canvas").press("End")
-    saved.locator("#headline", has_text="Nobody leads").wait_for()
+    saved.locator("#headline", has_text="There is no leader").wait_for()
     saved.locator("#logs", has_text="x=</script>").wait_for()
 
 

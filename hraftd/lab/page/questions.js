@@ -58,35 +58,35 @@ const questions = [
       tour.written(() => String(Math.floor(all / 2) + 1), `That is a majority of ${all}. `) ?? askAgain(tour),
   },
   {
-    ask: (tour) => `Kill ${tour.victim}, the leader. Who leads next?`,
+    ask: (tour) => `Kill ${tour.victim}, the leader. Who will be elected?`,
     choices: (status) => [...others(status, status.leader), "nobody"],
     act: (tour) => tour.act.process(tour.victim, "down"),
     judge: elected,
   },
   {
     who: ({ members }) => members.find((one) => one.state === "down")?.id,
-    ask: (tour) => `Start ${tour.victim} again. Who leads then?`,
+    ask: (tour) => `Start ${tour.victim} again. Who will be the leader?`,
     choices: names,
     act: (tour) => tour.act.process(tour.victim, "up"),
     judge: (tour, status) => isEven(status) && [status.leader, status.leader === tour.victim
       ? "There was another election."
-      : `${tour.victim} has heard of term ${status.term}, and follows. All logs are the same again.`],
+      : `${tour.victim} learned of term ${status.term}, and became a follower. All logs are the same again.`],
   },
   {
     who: follower,
-    ask: (tour) => `Cut all wires of ${tour.victim}, a follower. Who leads when its timer has run out?`,
+    ask: (tour) => `Cut off ${tour.victim}, a follower. Who is the leader after its timer runs out?`,
     choices: (status) => [...names(status), "nobody"],
     act(tour, status) {
       tour.behind = tour.victim;
       tour.act.wires(tour.victim, others(status, tour.victim), "cut");
     },
     judge: (tour, { leader }) => tour.roles("pre-candidate").includes(tour.victim)
-      && [leader ?? "nobody", `${tour.victim} asks who would vote for it. Without answers it starts no new term.`],
+      && [leader ?? "nobody", `${tour.victim} gets no responses to its pre-vote, so it does not start a new term.`],
   },
   {
     who: (status, { behind }) => behind && behind !== status.leader && leaderOfMany(status),
-    ask: (tour) => `Write x=new, kill ${tour.victim}, the leader, and repair the wires of ${tour.behind}.
-      Who leads next?`,
+    ask: (tour) => `Write x=new, kill ${tour.victim}, the leader, and reconnect ${tour.behind}.
+      Who will be elected?`,
     choices: (status) => [...others(status, status.leader), "nobody"],
     async act(tour, status) {
       await tour.act.write("new");
@@ -112,7 +112,7 @@ const questions = [
   {
     who: (status, { lost }) => lost && lost.node !== status.leader
       && find(status, lost.node).last >= lost.index && lost.node,
-    ask: (tour) => `Repair the wires. ${tour.victim} alone has the entry x=lost. What becomes of it?`,
+    ask: (tour) => `Repair the links. Only ${tour.victim} has the entry x=lost. What happens to it?`,
     choices: () => ["all get it", "it is replaced"],
     act: (tour, status) => tour.act.wires(tour.victim, others(status, tour.victim), "whole"),
     judge(tour, status) {
@@ -125,19 +125,19 @@ const questions = [
   },
   {
     who: (status) => status.pauses && leaderOfMany(status),
-    ask: (tour) => `Pause ${tour.victim}, the leader, until there is another one. Who leads when it resumes?`,
-    choices: ({ leader }) => [leader, "another one", "both, in the same term"],
+    ask: (tour) => `Pause ${tour.victim}, the leader, until there is a new one. Who is the leader when it resumes?`,
+    choices: ({ leader }) => [leader, "the new leader", "both, in the same term"],
     act: (tour, status) => repair(tour, status).then(() => tour.act.process(tour.victim, "still")),
     judge(tour, { leader, term, ...status }) {
       if (leader && find(status, tour.victim).state === "still") tour.isWoken ||= tour.act.process(tour.victim, "up");
-      return tour.isWoken && isEven({ leader, term, ...status }) && [leader === tour.victim ? leader : "another one",
-        `Nobody could tell the pause from a crash. ${tour.victim} has learnt that ${leader} leads term ${term}.`];
+      return tour.isWoken && isEven({ leader, term, ...status }) && [leader === tour.victim ? leader : "the new leader",
+        `A pause looks just like a crash. ${tour.victim} has learned that ${leader} leads term ${term}.`];
     },
   },
   far((status) => [follower(status)], (leader, one) =>
-    `Make the wire between ${leader} and ${one} slow, and write. Does the write wait for ${one}?`),
+    `Slow down the link between ${leader} and ${one}, and write. Does the write wait for ${one}?`),
   far((status) => others(status, status.leader), (leader) =>
-    `Make all wires of ${leader}, the leader, slow, and write. Does the write wait now?`),
+    `Slow down all links to ${leader}, the leader, and write. Does the write wait now?`),
   {
     ask: (tour) => `Kill all nodes but ${tour.victim}, the leader. Does it remain the leader?`,
     act: (tour, status) => others(status, tour.victim).forEach((id) => tour.act.process(id, "down")),
@@ -195,7 +195,7 @@ export class Tour {
     const about = `${this.step} ${status.leader} ${status.members.map((one) => one.state)}`;
     if (!this.said && this.shown !== about) {
       Object.assign(this, { shown: about, leader: status.leader });
-      if (!status.leader) return this.say("Nobody leads. The next question comes once there is a leader.", []);
+      if (!status.leader) return this.say("The next question appears once a leader is elected.", []);
       this.victim = (question.who ?? leaderOfMany)(status, this);
       if (!this.victim) return this.next();
       const choices = question.choices?.(status) ?? ["yes", "no"];
@@ -212,7 +212,7 @@ export class Tour {
   finish() {
     if (this.shown === "end") return;
     this.shown = "end";
-    const words = "That is the end of the tour. Now experiment freely: click a node or a wire.";
+    const words = "That is the end of the tour. Now experiment freely: click a node or a link.";
     this.say(words, [["Start again", () => this.next(0)]]);
   }
 

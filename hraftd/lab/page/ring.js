@@ -175,15 +175,15 @@ export class Ring {
     const wire = (wanted, words, ends) => item(words, () => this.act.wires(id, ends, wanted));
     const deeds = {
       up: () => [to("down", "kill -9"), this.status.pauses && to("still", "pause"),
-        h("a", { href: `${scheme}//${http}/`, target: "_blank", rel: "noreferrer" }, "its own page, with the keys")],
+        h("a", { href: `${scheme}//${http}/`, target: "_blank", rel: "noreferrer" }, "open its page")],
       still: () => [to("up", "resume"), to("down", "kill -9")],
       down: () => [to("up", "start")],
     };
     const each = others.map((other) => {
       const wanted = NEXT[this.wires.get(key(id, other)).state];
-      return wire(wanted, `${WIRE_ACTIONS[wanted]} the wire to ${other}`, [other]);
+      return wire(wanted, `${WIRE_ACTIONS[wanted]} the link to ${other}`, [other]);
     });
-    const all = [wire("cut", "cut off from all", others), wire("whole", "repair all wires", others)];
+    const all = [wire("cut", "cut all links", others), wire("whole", "repair all links", others)];
     const disks = Object.entries(DISKS).map(([wanted, { action }]) =>
       wanted !== disk && item(action, () => this.act.disk(id, wanted)));
     const some = [...deeds[state](), ...disks, ...(others.length > 1 ? all : []), ...each];

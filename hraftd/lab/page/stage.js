@@ -57,7 +57,9 @@ function draw() {
   logs.draw(status);
   if (!recorded) tour.draw(history.status(present), present);
   document.body.classList.toggle("past", isPast);
-  const words = leader ? `${leader} leads term ${term}. ${tolerance(tolerates)}` : "Nobody leads, so nobody can write.";
+  const words = leader
+    ? `${leader} leads term ${term}. ${tolerance(tolerates)}`
+    : "There is no leader, so writes are not possible.";
   say(get("headline"), words);
   say(get("pace"), recorded ? time(at) : isPast ? `${((present - at) / 1000).toFixed(1)} s ago` : "");
   if (speed !== document.activeElement) speed.value = times;
@@ -71,7 +73,7 @@ function draw() {
 function take(event) {
   const { kind, members, state } = event;
   if (kind === "connection") film.held = state === "lost" ? event.at - BEHIND : null;
-  if (kind === "connection") return say(get("trouble"), state === "lost" ? "hraftd dev does not answer." : "");
+  if (kind === "connection") return say(get("trouble"), state === "lost" ? "hraftd dev is not responding." : "");
   if (members?.every((one) => one.role === "unknown")) return null;
   history.keep(events, event, SAVED);
   history.take(event);
