@@ -59,8 +59,8 @@ _LONGEST = (
     *("integration/test_patroni.py", "integration/test_membership.py"),
     *("integration/test_upgrade.py", "faults/test_degraded.py"),
     *("client/test_processes.py", "cli/test_dev.py", "page/test_tour.py"),
-    *("integration/test_change_over.py", "crashes/test_failing_disk.py"),
-    *("integration/test_stopping.py", "fuzz/test_share.py"),
+    *("integration/test_security_migration.py", "crashes/test_failing_disk.py"),
+    *("integration/test_stopping.py", "fuzz/test_short_runs.py"),
     *("integration/test_etcd_upgrade.py", "faults/test_etcd_histories.py"),
 )
 

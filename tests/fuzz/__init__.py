@@ -8,7 +8,7 @@ the production code in memory, in chunks of any size:
 * :mod:`tests.fuzz.frames`: AMP frames, for the inbound side of the peer port;
 * :mod:`tests.fuzz.answers`: AMP frames, for the outbound side of a link;
 * :mod:`tests.fuzz.requests`: HTTP requests, for every route of the site;
-* :mod:`tests.fuzz.bytes_read`: bytes, for every decoder;
+* :mod:`tests.fuzz.decoders`: bytes, for every decoder;
 * :mod:`tests.fuzz.command_lines`: arguments, for the command-line parsers.
 
 Nothing may hang, leak, log a failure, or send a traceback to a client. Invalid input

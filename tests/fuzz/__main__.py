@@ -11,8 +11,8 @@ from random import SystemRandom
 from twisted.logger import globalLogBeginner
 
 from .answers import Answers
-from .bytes_read import read_at_random
 from .command_lines import parse_at_random
+from .decoders import read_at_random
 from .frames import Frames
 from .requests import Requests
 

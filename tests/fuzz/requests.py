@@ -22,9 +22,9 @@ from hraftd.web.routes.keys import KeyAPI
 from hraftd.web.site import HttpSite
 from tests.web import OneNode, connect
 
-from .fickle_server import UnreliableServer
 from .mutation import mutated, pieces
 from .request_texts import random_request
+from .unreliable_server import UnreliableServer
 from .watching import Attempts, attempt
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes.backups import STALLED_SECONDS
 from tests.web import OneNode, connect
-from tests.web.test_anywhere import Cluster
+from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable

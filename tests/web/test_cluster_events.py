@@ -14,7 +14,7 @@ from hraftd.gateway.timeline import KEPT, Timeline
 from hraftd.raft.configuration import Server
 from hraftd.web.leader_report import LeaderReport
 from tests.web.streams import Stream
-from tests.web.test_anywhere import Cluster
+from tests.web.test_any_node import Cluster
 
 
 @pytest.fixture

@@ -1,7 +1,8 @@
 """
 The OpenAPI document is valid, complete, and agrees with the routes.
 
-``tests/integration/test_description.py`` compares it with the responses of a node.
+``tests/integration/test_openapi_conformance.py`` compares it with the responses of a
+node.
 """
 
 from __future__ import annotations

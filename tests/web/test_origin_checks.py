@@ -9,7 +9,7 @@ from hraftd.raft.configuration import Configuration, Server
 from hraftd.web.origin_checks import parse_origin
 from hraftd.web.site import HttpSite
 from tests.web import Answer, OneNode, ScriptedServer
-from tests.web.test_every_answer import ask, exchange
+from tests.web.test_all_responses import ask, exchange
 
 OWN_PAGE = "http://localhost:3000"
 

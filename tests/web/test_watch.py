@@ -20,7 +20,7 @@ from hraftd.web.watchers import ALIVE_SECONDS, CUT_OFF_SECONDS, STALLED_TIMES
 from tests.timers import assert_quiet
 from tests.web import LEADER, OTHER, OneNode, ScriptedServer
 from tests.web.streams import Event, Stream
-from tests.web.test_anywhere import Cluster
+from tests.web.test_any_node import Cluster
 from tests.web.test_keys import OneNodeTestCase
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from hraftd.kv.commands import Delete, Set
 from hraftd.server.refusals import unavailable, unknown
 from hraftd.web.parsing.long_bodies import PAUSE_SECONDS
 from tests.web.etcd import WithNode, b64, kv
-from tests.web.test_anywhere import Cluster
+from tests.web.test_any_node import Cluster
 
 A, B, Z = map(b64, "abz")
 

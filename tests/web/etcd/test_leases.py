@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from tests.web.etcd import WithNode, b64, kv
-from tests.web.test_anywhere import Cluster
+from tests.web.test_any_node import Cluster
 
 A, Z = b64("a"), b64("z")
 

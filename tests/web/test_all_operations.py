@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.web.test_anywhere import Cluster
+from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -17,8 +17,8 @@ from tests.seeds import SEED
 from tests.web import OneNode
 
 from .answers import Answers
-from .bytes_read import READERS, Reader, read_at_random
 from .command_lines import parse_at_random
+from .decoders import READERS, Reader, read_at_random
 from .frames import Frames
 from .mutation import pieces
 from .requests import Requests, routes
