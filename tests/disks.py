@@ -1,7 +1,7 @@
 """
 Helpers shared by the storage tests.
 
-They provide log entries, snapshots in pieces, directories as a crash leaves them, and
+They provide log entries, snapshots in chunks, directories as a crash leaves them, and
 the part of a reactor that a storage needs.
 """
 
@@ -65,7 +65,7 @@ def pieces_of(*contents: bytes) -> tuple[Piece, ...]:
 
 
 #: A snapshot that a server takes itself, and one that its leader sends. The second
-#: piece of each fills several pages.
+#: chunk of each fills several pages.
 OWN = pieces_of(b"what this server", b"\xa5" * 9000, b" has applied")
 LEADERS = pieces_of(b"what the leader", b"\xa5" * 20_000, b" has sent")
 
@@ -83,7 +83,7 @@ def snapshot_of(
 
 
 def reload(data_dir: Path, node: str = NODE) -> PersistentState:
-    """Return what a new process would find, with all pieces of the snapshot read."""
+    """Return what a new process would find, with all chunks of the snapshot read."""
     database = Database(data_dir, node)
     try:
         stored = database.open()

@@ -168,7 +168,7 @@ class HeldDisk(Disk):
     slowest: float = 0.0
     rate: float = inf
     #: The kinds of operations to hold back: ``save``, ``read`` and ``snapshot`` (each
-    #: piece, and the final step).
+    #: chunk, and the final step).
     kinds: set[str] = field(factory=set)
     waiting: list[tuple[str, Callable[[], Deferred[Any]], Deferred[Any]]] = field(
         factory=list

@@ -41,7 +41,11 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
 
 
 def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
-    """Set ``secure``, ``ca`` and ``user`` for a client, or raise CommandError."""
+    """
+    Fill in the TLS and login options from the environment.
+
+    :raises CommandError: if the variables conflict or are invalid.
+    """
     options.ca = options.user = None
     if options.secure is not None:
         return

@@ -70,7 +70,7 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 def _leaderless_advice(members: Sequence[Mapping[str, Any]]) -> str:
-    """Return fallback advice for a cluster without a leader, if the node gave none."""
+    """Return generic advice for a cluster without a leader."""
     voters = [member for member in members if member["suffrage"] == "voter"]
     answering = sum(member["reachable"] for member in voters)
     needed = len(voters) // 2 + 1
@@ -222,7 +222,7 @@ def _show(
 def _slow_parts(
     members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
 ) -> list[str]:
-    """Describe each slow disk or link, preferring the leader's report for disks."""
+    """Describe each slow disk or link. For a disk, the leader's report is preferred."""
     lines: dict[tuple[str, ...], str] = {}
     for own in filter(None, (*(member["status"] for member in members), leader)):
         for slow in own.get("slow", ()):
@@ -252,7 +252,7 @@ def _member_warnings(members: Iterable[Mapping[str, Any]]) -> list[str]:
 
 
 def _explain_no_tolerance(leader: Mapping[str, Any]) -> str:
-    """Explain why the cluster can tolerate no further failure."""
+    """Explain why the cluster cannot tolerate another failure."""
     voters = [one for one in leader["members"] if one["suffrage"] == "voter"]
     hung = [
         one["id"] for one in leader.get("slow", ()) if one["problem"] == "hung_disk"

@@ -1,5 +1,5 @@
 """
-``hraftd secure`` and ``hraftd user``, which write a secure cluster's directory.
+``hraftd secure`` and ``hraftd user``, which manage the security directory.
 
 Neither contacts a cluster. The files are described in :mod:`hraftd.security.directory`.
 """

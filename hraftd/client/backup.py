@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 
     from hraftd.client.retry import Session
 
-#: Receives a piece of a backup. If it returns an awaitable, that is awaited before the
-#: next piece is read.
+#: Receives a chunk of a backup. If it returns an awaitable, that is awaited before the
+#: next chunk is read.
 Write: TypeAlias = Callable[[bytes], object]
 
 #: Returns at most the given number of bytes of a backup, or ``b""`` at its end. May

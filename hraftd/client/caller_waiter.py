@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 
 class CallerWaiter(ABC):
-    """The :class:`~hraftd.client.waiters.Waiter` of one client in one process."""
+    """Runs a client's requests in the calling thread, and can interrupt them."""
 
     def __init__(self, background: Background, session: Session) -> None:
         self._background = background

@@ -22,7 +22,7 @@ _log = getLogger("hraftd.client")
 
 
 class ExclusiveCoroutines:
-    """Provides ``exclusive`` for the clients whose locks are asynchronous."""
+    """The ``exclusive`` decorator, which runs a coroutine function under a lock."""
 
     def exclusive(
         self,
@@ -63,7 +63,7 @@ class ExclusiveCoroutines:
 
 
 class ExclusiveFunctions:
-    """Provides ``exclusive`` for the blocking client."""
+    """The ``exclusive`` decorator, which runs a blocking function under a lock."""
 
     def exclusive(
         self,

@@ -80,7 +80,7 @@ class Response:
 
 class ResponseParser:
     """
-    Parses one response, which may arrive in pieces of any size.
+    Parses one response, which may arrive in chunks of any size.
 
     :ivar has_head: whether the head of the final (not 1xx) response has arrived.
     """

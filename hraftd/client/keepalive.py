@@ -1,5 +1,5 @@
 """
-Renews the keys behind ``lock`` and ``present``, and removes them afterwards.
+Renews and removes the keys of ``Client.lock`` and ``Client.present``.
 
 A lock is released even if a timeout or Ctrl-C interrupts the wait for the release.
 Otherwise it would keep other programs out for its whole TTL.

@@ -295,7 +295,7 @@ class Lock:
         self._end(reason, LockLost(f"the lock {self.name!r} is not held: {reason}"))
 
     def _end(self, reason: str, loss: LockLost | None) -> None:
-        """Record why the lock is no longer held, and fire ``lost``."""
+        """Record why the lock is no longer held, and wake the callers of ``lost``."""
         self._reason = reason
         waiters, self._loss_waiters = self._loss_waiters, []
         for waiter in waiters:
@@ -402,7 +402,7 @@ class Lock:
         )
 
     def _poll(self) -> None:
-        """Mark the lock as lost once its key may have expired, even mid-renewal."""
+        """Mark the lock as lost if its TTL may have run out, even during a renewal."""
         left = self._valid_until - self._seconds()
         if left > 0:
             # Timers stop while the machine is suspended, so poll the clock.

@@ -122,7 +122,7 @@ class Call(Generic[_T]):
 
 @define
 class _RedirectToLeader(Exception):
-    """The node is not the leader."""
+    """The node is not the leader, so the request should go to the leader instead."""
 
     #: The address of the leader, if the node knows it.
     leader: str | None
@@ -427,7 +427,7 @@ class Session:
 
     async def leave(self, kind: object, close: Callable[[], Deferred[None]]) -> None:
         """
-        Call ``close`` on exit from an ``async with`` block.
+        Close the session when the client's ``async with`` block ends.
 
         :param kind: the type of the exception that ended the block, or ``None``.
         """
@@ -439,7 +439,7 @@ class Session:
             await close()
 
     def has_failed(self, address: str, error: Exception) -> None:
-        """Prefer other nodes from now on, and reconnect before reusing this address."""
+        """Record that a node failed, so that other nodes are tried first."""
         self.endpoints.has_failed(address, error)
         self.connections.discard_connections(address)
 

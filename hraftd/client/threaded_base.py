@@ -160,7 +160,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
 
 
 def _closed(failure: Failure) -> Failure:
-    """Turn the cancellation of a read into ``Closed``."""
+    """Raise ``Closed`` in place of the cancellation that closing a client causes."""
     failure.trap(CancelledError)
     return Failure(closed_error(may_have_happened=False))
 
@@ -198,7 +198,7 @@ def wraps_mirror(
     method: Callable[Concatenate[Any, _P], Mirror],
     kind: Callable[[Callable[[], Mirror]], _T],
 ) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
-    """Like :func:`makes`, but for mirrors, which are recreated after a fork."""
+    """Wrap the ``mirror`` method, so that its mirrors restart after a fork."""
 
     def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         return kind(lambda: method(self._twisted(), *args, **kwargs))

@@ -21,7 +21,7 @@ class _NoReply(Exception):
     """
     A request without a usable response. The message says why.
 
-    :ivar is_late: whether the only reason is the timeout.
+    :ivar is_late: whether the request failed only because it timed out.
     :ivar is_not_a_node: whether there appears to be no node at this address: nothing
         listens there, or it does not speak HTTP.
     :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.

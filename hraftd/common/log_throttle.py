@@ -89,7 +89,7 @@ class LogThrottle:
         return topic
 
     def _forget(self, now: float) -> None:
-        """If the table is full, evict topics that have been quiet for an interval."""
+        """Free space in a full table by dropping peers with no recent errors."""
         while len(self._topics) >= MAX_TOPICS:
             oldest, topic = next(iter(self._topics.items()))
             if now - topic.latest < self._pause:

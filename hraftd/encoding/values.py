@@ -1,5 +1,5 @@
 """
-The encoding of *plain* (JSON-compatible) values, used for command results.
+The binary encoding of command results, which are *plain* (JSON-compatible) values.
 
 A plain value is anything that JSON can express: a string, a number, a boolean,
 ``None``, or a list or object of plain values. Servers send each other results with

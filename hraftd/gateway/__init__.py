@@ -6,7 +6,7 @@ The operations that a node offers its clients, independent of the protocol.
 3. :mod:`~hraftd.gateway.batching`: how writes share log entries.
    :mod:`~hraftd.gateway.version_gate` decides which kinds of batch may be used.
 4. :mod:`~hraftd.gateway.forwarding`: how other nodes forward requests to the leader,
-   using the retries in :mod:`hraftd.clock`.
+   using the retries in :mod:`hraftd.common.retry`.
 
 The other modules can be read independently: :mod:`~hraftd.gateway.expiry` is the
 cluster's clock, :mod:`~hraftd.gateway.backups` backs up and restores the whole state,

@@ -1,17 +1,17 @@
 """
-The backup file format: a header followed by the chunks (pieces) of a snapshot.
+The backup file format: a header followed by the chunks of a snapshot.
 
 The first line names the format, and the second is JSON that describes the state. The
-pieces follow, each preceded by its length as an unsigned 32-bit big-endian integer. The
+chunks follow, each preceded by its length as an unsigned 32-bit big-endian integer. The
 header gives their total size and digest, so a reader can detect a truncated or modified
 file::
 
     hraftd backup 1
     {"cluster": "...", "index": 42, "term": 3, "size": 1234, "digest": "..."}
-    (length  piece) *
+    (length  chunk) *
 
-This module treats the pieces as opaque; their format is in :mod:`hraftd.kv.snapshot`.
-The size and the digest (32-byte BLAKE2b, in hexadecimal) cover only the pieces, not
+This module treats the chunks as opaque; their format is in :mod:`hraftd.kv.snapshot`.
+The size and the digest (32-byte BLAKE2b, in hexadecimal) cover only the chunks, not
 their length prefixes.
 """
 
@@ -30,7 +30,7 @@ _FIRST_LINE = b"hraftd backup 1\n"
 #: The size limit for the two header lines together. Real headers are far shorter.
 _MAX_HEADER_BYTES = 4096
 
-#: The size limit for a piece. Keys and values within their limits never reach it.
+#: The size limit for a chunk. Keys and values within their limits never reach it.
 MAX_PIECE_BYTES = 12 << 20
 
 _LENGTH = Struct(">I")
@@ -49,7 +49,7 @@ class BackupHeader:
     #: The index and term of the last entry that it includes.
     index: int
     term: int
-    #: The total size of the pieces in bytes, and their digest.
+    #: The total size of the chunks in bytes, and their digest.
     size: int
     digest: bytes
 
@@ -93,7 +93,7 @@ def frame(piece: bytes) -> bytes:
 
 class BackupReader:
     """
-    Incrementally parses a backup file into snapshot chunks (pieces).
+    Incrementally parses a backup file into snapshot chunks.
 
     :ivar header: the backup's header; ``None`` until it has arrived.
     """
@@ -106,9 +106,9 @@ class BackupReader:
 
     def feed(self, data: bytes) -> list[bytes]:
         """
-        Add bytes, and return the pieces that they complete.
+        Add bytes, and return the chunks that they complete.
 
-        The last piece is returned only if the total size and the digest are correct.
+        The last chunk is returned only if the total size and the digest are correct.
 
         :raises BackupDamaged: as soon as it is certain that the backup is damaged.
         """

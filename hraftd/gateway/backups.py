@@ -4,13 +4,13 @@ Backing up and restoring the whole state of a cluster.
 A backup is a snapshot in the format of :mod:`hraftd.gateway.backup_file`. This node
 takes it once its state is fresh enough for the requested read level.
 
-A restore goes through the log: each piece of the backup is a command. Clients see no
+A restore goes through the log: each chunk of the backup is a command. Clients see no
 effect until the last command replaces the whole state, at the same index on every node.
 A node that was down, or that joins later, therefore ends up with the same state as the
 others.
 
 These commands are numbered, and repeating one that was already applied has no effect.
-So a piece whose outcome is unknown is simply sent again, and a restore survives the
+So a chunk whose outcome is unknown is simply sent again, and a restore survives the
 election of a new leader.
 """
 
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-#: How many seconds sending a piece is retried. An election takes two or three.
+#: How many seconds sending a chunk is retried. An election takes two or three.
 LEADER_WAIT_SECONDS = 30.0
 
 #: Seconds between two attempts.
@@ -103,7 +103,7 @@ class Backups:
 
 
 class RestoreUpload:
-    """Uploads one backup to the cluster in chunks (pieces)."""
+    """Uploads one backup to the cluster in chunks."""
 
     def __init__(self, backups: Backups, on_follower: OnFollower | None) -> None:
         """Start an upload under a unique name, so concurrent uploads stay separate."""
@@ -117,7 +117,7 @@ class RestoreUpload:
         """
         Ensure that indexes after the restore exceed any that clients have seen.
 
-        Call this before sending the first piece. It sets an offset that is added to the
+        Call this before sending the first chunk. It sets an offset that is added to the
         log indexes shown to clients. If any server is too old to support the offset,
         indexes simply continue from the current position in the log.
 
@@ -142,7 +142,7 @@ class RestoreUpload:
         Replicate and apply the next chunk of the backup.
 
         :param piece: empty to mark the end, which replaces the state with the backup.
-        :raises Refusal: if the piece was not applied, or its outcome is unknown.
+        :raises Refusal: if the chunk was not applied, or its outcome is unknown.
         """
         requests = self._backups.requests
         if self._number == 0:
@@ -155,7 +155,7 @@ class RestoreUpload:
         command = BackupPiece(self._name, self._number, piece)
         applied = await self._write(command, is_last=not piece)
         self._number += 1
-        # If leadership changes from here on, forward the remaining pieces.
+        # If leadership changes from here on, forward the remaining chunks.
         self._on_follower = OnFollower.FORWARD
         return applied
 

@@ -81,7 +81,7 @@ class Expiry(Service):
         return self._time + int(passed * 1000)
 
     def _set_to(self, time: int, age: float = 0.0) -> None:
-        """Record that the cluster time was ``time``, ``age`` seconds ago."""
+        """Set this node's clock from a timestamp that is ``age`` seconds old."""
         self._time, self._time_at = time, self._clock.seconds() - age
 
     def stamp(self, command: bytes) -> bytes | None:
@@ -109,7 +109,7 @@ class Expiry(Service):
         self._poll_soon()
 
     def stopService(self) -> None:
-        """Stop proposing, without waiting for an entry in flight."""
+        """Stop proposing clock entries, without waiting for one that is in flight."""
         Service.stopService(self)
         if self._poll_timer is not None:
             self._poll_timer.cancel()

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class VersionGate:
-    """Decides which commands one server may use, and which peers it accepts."""
+    """Checks commands and peers against the wire versions that the members support."""
 
     _server: RaftServer
     _store: KeyValueStore
@@ -82,7 +82,7 @@ class VersionGate:
         return version
 
     def why_not(self, version: int) -> str:
-        """Return the error message for a wire version that is not allowed yet."""
+        """Return the error message for a command that some members do not support."""
         members = ", ".join(self.outdated_members(version))
         return (
             "this request requires every member to support wire protocol version "
@@ -90,5 +90,5 @@ class VersionGate:
         )
 
     def accept(self, command: bytes) -> None:
-        """Check a command that is about to enter this leader's log."""
+        """Check that all members support a command before the leader appends it."""
         self._accepted = max(self._accepted, self.check(command))

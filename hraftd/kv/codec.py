@@ -12,7 +12,7 @@ numbers are unsigned and big-endian, with 32 bits unless stated otherwise::
     O  token length  token  command
     C  milliseconds  command
     X  milliseconds
-    R  name length  name  number  piece length  piece
+    R  name length  name  number  chunk length  chunk
     B  the batch in MessagePack
     U  wire version
     Q  the request in MessagePack
@@ -202,7 +202,11 @@ def run_to_completion(steps: Generator[None, None, _T]) -> _T:
 
 
 def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
-    """Return a command's timestamp and token, if any, and its inner write's offset."""
+    """
+    Parse a command's timestamp and idempotency token, either of which may be absent.
+
+    The result also includes the offset at which the wrapped write begins.
+    """
     now: int | None = None
     token: str | None = None
     position = 0
@@ -216,7 +220,7 @@ def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
 
 def may_have_parts(command: bytes, count: int) -> bool:
     """
-    Whether a command may have ``count`` or more keys, operations or conditions.
+    Whether a command may contain at least ``count`` keys, operations or conditions.
 
     The check is cheap. It is exact for a :class:`Set`; for a transaction it considers
     only the length in bytes.
@@ -254,7 +258,7 @@ def is_delete_only(command: bytes) -> bool:
 
 
 def may_involve_leases(command: bytes) -> bool:
-    """Whether an encoded command is an etcd request, an expiry or a backup piece."""
+    """Whether an encoded command is an etcd request, an expiry or a backup chunk."""
     position = STAMP_BYTES if command[:1] == _STAMP else 0
     return command[position : position + 1] in (_ETCD, _EXPIRE, _BACKUP_PIECE)
 
@@ -279,7 +283,7 @@ def version_of(command: bytes) -> int:
 
 
 def _kind_of(command: bytes) -> bytes:
-    """Return a command's type letter, ignoring any timestamp or token; never raises."""
+    """Return the type letter of the innermost command; never raises."""
     kind, position = command[:1], 0
     if kind == _STAMP:
         kind, position = command[STAMP_BYTES : STAMP_BYTES + 1], STAMP_BYTES
@@ -306,7 +310,7 @@ def stamped(command: bytes, now: int) -> bytes:
     time = _MILLISECONDS.pack(now)
     if _is_stamped(command):
         return command[:1] + time + command[STAMP_BYTES:]
-    # hraftd 0.1.0 forwards a piece of a backup without an envelope. Its deadlines would
+    # hraftd 0.1.0 forwards a chunk of a backup without an envelope. Its deadlines would
     # then be based on the last timestamp in the log, which may be very old.
     return _STAMP + time + command
 
@@ -319,8 +323,8 @@ def encode_command(command: Command) -> bytes:
     Return the encoding of a command.
 
     :raises CodecError: if a key or value is not Unicode text (a lone surrogate) or has
-        4 GiB or more, or if a token or a time is not valid. The writes in a batch are
-        not checked; :func:`hraftd.kv.batches.batched` has done that.
+        4 GiB or more, or if an idempotency token or a time is not valid. The writes in
+        a batch are not checked; :func:`hraftd.kv.batches.batched` has done that.
     """
     try:
         if _can_encode_as_lines(command):

@@ -75,7 +75,7 @@ class IdempotencyRecord(msgspec.Struct, frozen=True):
 
 
 def scoped_token(user: str, token: str) -> str:
-    """Scope a token to a user, so that different users' tokens never collide."""
+    """Add a user's name to an idempotency token, so that users cannot collide."""
     return blake2b(f"{user} {token}".encode(), digest_size=24).hexdigest()
 
 
@@ -109,14 +109,14 @@ class IdempotencyTable:
         return self._count
 
     def find(self, token: str) -> IdempotencyRecord | None:
-        """Return a token's record; ``None`` if it is unknown or has been dropped."""
+        """Return the record of an idempotency token, or ``None`` if it is unknown."""
         record = self._records.get(token)
         if record is None or (index := _index_in(record)) < self._oldest:
             return None
         return IdempotencyRecord(index, record[_INDEX:_RESULT], record)
 
     def replay(self, token: str, digest: bytes) -> RecordedResult | TokenReused | None:
-        """Return the result for an already used token; ``None`` if it is new."""
+        """Return the original result for a retried write, or ``None`` for a new one."""
         known = self.find(token)
         if known is None:
             return None
@@ -161,7 +161,7 @@ class IdempotencyTable:
 
     def _evict_batch(self) -> None:
         """
-        Remove a few evicted tokens from the lookup map.
+        Remove a few evicted idempotency tokens from the lookup map.
 
         Each call removes more tokens than are added, so evicted tokens cannot pile up.
         The most recently evicted chunk of tokens is cleared first, so that a large
@@ -179,13 +179,13 @@ class IdempotencyTable:
     # Snapshots.
 
     def view(self) -> list[Leaf]:
-        """Return the current tokens, in chunks, unaffected by later writes."""
+        """Return a point-in-time view of all idempotency tokens, for a snapshot."""
         *full, filling = self._chunks
         return [*full, dict(filling)]
 
     def load(self, token: bytes, record: bytes, *, may_share_index: bool) -> None:
         """
-        Add the next token from a snapshot.
+        Add the next idempotency token from a snapshot.
 
         :param may_share_index: whether the token may have the same log index as the
             previous token.
@@ -216,5 +216,5 @@ class IdempotencyTable:
         self._add(name, index, record)
 
     def release(self) -> list[Leaf]:
-        """Return the dictionaries that hold the tokens, to be freed incrementally."""
+        """Empty the table, and return its data for the caller to free gradually."""
         return [*self._records.release(), *self._chunks, *self._dropped]

@@ -50,13 +50,13 @@ class Journal:
         return self.start + len(self.entries)
 
     def append(self, entry: JournalEntry) -> None:
-        """Append an entry, unless it predates a restore or names another app."""
+        """Append an entry, unless it predates a restore or is for another class."""
         if entry.epoch == self.epoch and self.application in (None, entry.application):
             self.application = entry.application
             self.entries.append(entry.payload)
 
     def compact(self, epoch: int, position: int, checkpoint: list[bytes]) -> None:
-        """Replace the entries before a position with a checkpoint, unless stale."""
+        """Replace the entries before a position with a newer checkpoint."""
         if epoch == self.epoch and self.start < position <= self.end:
             del self.entries[: position - self.start]
             self.start, self.checkpoint = position, checkpoint

@@ -68,7 +68,7 @@ class TooLarge(msgspec.Struct, frozen=True, rename={"limit": "too_large"}):
 
 
 class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
-    """A command with a token was applied, either now or on an earlier attempt."""
+    """An idempotent write's result, with the index at which it was first applied."""
 
     #: The index of the entry that was applied. A retry's own entry has a different
     #: index.
@@ -78,7 +78,7 @@ class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
 
 
 class TokenReused(msgspec.Struct, frozen=True, rename={"index": "reused"}):
-    """The command was not applied, because another command has used its token."""
+    """The write was rejected because a different write has used its idempotency key."""
 
     #: The index of the other command's entry.
     index: int
@@ -93,7 +93,7 @@ class Skipped(msgspec.Struct, frozen=True, rename={"limit": "skipped"}):
 
 
 class PieceStaged(msgspec.Struct, frozen=True):
-    """A piece of a backup was staged, or the complete backup was restored."""
+    """A chunk of a backup was staged, or the complete backup was restored."""
 
     #: The number of keys in the store. The backup's keys count only once it has been
     #: restored.

@@ -11,7 +11,7 @@ from hraftd.encoding.entries import CodecError
 from hraftd.kv.commands import BATCH_VERSION, FIRST_VERSION, NEWEST_VERSION
 from hraftd.kv.ttl import MAX_MILLISECONDS
 
-#: The first byte of the first piece. Format 3 dates from hraftd 0.1.0, the first
+#: The first byte of the first chunk. Format 3 dates from hraftd 0.1.0, the first
 #: release, and will always be readable. A layout that older servers cannot read gets a
 #: new number.
 FORMAT = 3
@@ -63,7 +63,7 @@ def version_of_snapshot(first_piece: bytes) -> int:
 
 def read_header(piece: bytes) -> tuple[Header, int]:
     """
-    Parse the header in a snapshot's first piece; return it and its end offset.
+    Parse the header in a snapshot's first chunk; return it and its end offset.
 
     :raises CodecError: if it is malformed, or this version does not support its format.
     """

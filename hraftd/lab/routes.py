@@ -257,7 +257,7 @@ class Routes:
     @app.route("/nodes/<name>/txn", methods=["POST"])
     async def write_at(self, request: Request, name: str) -> bytes:
         """
-        Send a write to a specific node, even a stale leader.
+        Send a write to a specific node, even if it is a deposed leader.
 
         The user may be deliberately provoking a failed write. The node's response is
         therefore wrapped in a 200 response, so that the browser does not report an

@@ -1,10 +1,11 @@
 """
-Locates the files of the ``hraftd dev`` page (the stage), and bundles them.
+Locates the files of the ``hraftd dev`` page, and bundles them into one file.
 
-The stage's own files are in ``hraftd/lab/page``, and nodes do not serve them. The stage
-also uses some scripts from the page that each node serves. A recording must be a single
-file that opens without a server, but browsers load JavaScript modules only from
-servers, so :func:`as_one_file` combines the modules into one script.
+The page's own files are in ``hraftd/lab/page``, and nodes do not serve them. It also
+uses some scripts from the status page that each node serves. Users can save a session
+as a *recording*, which must be a single file that opens without a server. Browsers load
+JavaScript modules only from servers, so :func:`as_one_file` combines the modules into
+one script.
 """
 
 from __future__ import annotations

@@ -102,7 +102,7 @@ def remember_security(settings: Settings) -> None:
 
 
 def weaknesses(settings: Settings, security: NodeSecurity | None) -> list[str]:
-    """Return a warning for each weakness in a node's security."""
+    """Return warnings about any insecure settings of a node."""
     if security is not None:
         found = [*security.weaknesses]
         if settings.insecure_too:

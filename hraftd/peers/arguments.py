@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 MAX_COUNT = 2**63 - 1
 #: The maximum length of a server or cluster id, in bytes.
 MAX_NAME = 255
-#: The maximum size of the packed entries, or of the snapshot piece, in one request. It
+#: The maximum size of the packed entries, or of the snapshot chunk, in one request. It
 #: keeps the whole request, with all its keys and other arguments, below
 #: :data:`hraftd.peers.boxes.MAX_BOX`.
 MAX_PACKED = 31 << 20

@@ -1,11 +1,11 @@
 """
-A snapshot that a follower is receiving, piece by piece.
+A snapshot that a follower is receiving, chunk by chunk.
 
-Two leaders may each take a snapshot at the same index, with different content. Pieces
+Two leaders may each take a snapshot at the same index, with different content. Chunks
 of the two snapshots must never be mixed (a bug seen in smg, issue 837). So a snapshot
 is identified by the digest of its content, and received content with a different digest
 is discarded. The leader need not remember how much it has sent, because the follower
-says which piece it needs next. A follower that has restarted asks for the first piece
+says which chunk it needs next. A follower that has restarted asks for the first chunk
 again (see LogCabin issue 174).
 
 See section 7 and figure 13 of the Raft paper.
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class IncomingSnapshot:
-    """The pieces of one snapshot that a follower has received so far."""
+    """The chunks of one snapshot that a follower has received so far."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
@@ -31,20 +31,20 @@ class IncomingSnapshot:
 
     @property
     def next_offset(self) -> int:
-        """The offset of the piece that the follower needs next."""
+        """The offset of the chunk that the follower needs next."""
         return self._received.size
 
     @property
     def is_complete(self) -> bool:
-        """Whether the follower has received all pieces."""
+        """Whether the follower has received all chunks."""
         return self.next_offset == self.snapshot.size
 
     def add(self, request: InstallSnapshot) -> None:
         """
-        Add the piece at :attr:`next_offset`.
+        Add the chunk at :attr:`next_offset`.
 
-        :raises ProtocolViolation: if the piece does not fit this snapshot, or if it is
-            the last piece and the content does not match the snapshot's digest.
+        :raises ProtocolViolation: if the chunk does not fit this snapshot, or if it is
+            the last chunk and the content does not match the snapshot's digest.
         """
         piece = request.piece
         end = piece.offset + len(piece.data)

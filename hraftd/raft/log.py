@@ -148,7 +148,7 @@ class Log:
         return self._terms[self._run_of(index)][1]
 
     def _run_of(self, index: int) -> int:
-        """Return the position in ``_terms`` of the run that contains an index."""
+        """Return the position in ``_terms`` of the term that contains an index."""
         position = bisect_right(self._terms, index, key=_first)
         if position == 0:
             raise Compacted(
@@ -318,7 +318,7 @@ class Log:
 
     def compact(self, snapshot: Snapshot, first_index: int) -> None:
         """
-        Record that a snapshot of this log has replaced its first entries on disk.
+        Record that a local snapshot has replaced the first entries on disk.
 
         :param first_index: the index of the first entry that is still on disk or, if
             the snapshot replaced them all, the index that follows the snapshot.

@@ -20,10 +20,10 @@ DIGEST_BYTES = 32
 
 class SnapshotDigest:
     """
-    Computes the size and the digest of a snapshot's content from its pieces.
+    Computes the size and the digest of a snapshot's content from its chunks.
 
-    The digest is BLAKE2b over the bytes of all pieces in order, so it does not depend
-    on where one piece ends and the next begins.
+    The digest is BLAKE2b over the bytes of all chunks in order, so it does not depend
+    on where one chunk ends and the next begins.
 
     :ivar size: the number of bytes so far.
     """
@@ -35,12 +35,12 @@ class SnapshotDigest:
         self._hash = blake2b(data, digest_size=DIGEST_BYTES)
 
     def update(self, data: bytes) -> None:
-        """Add the data of the next piece."""
+        """Add the data of the next chunk."""
         self.size += len(data)
         self._hash.update(data)
 
     def copy(self) -> SnapshotDigest:
-        """Return an independent copy, to which other pieces can be added."""
+        """Return an independent copy, to which other chunks can be added."""
         copy = SnapshotDigest()
         copy.size, copy._hash = self.size, self._hash.copy()
         return copy

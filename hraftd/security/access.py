@@ -148,7 +148,7 @@ def of_administrator(directory: str | Path) -> Latest:
 
 
 def of_contents(contents: Contents) -> Access:
-    """Like :func:`of_administrator`, for files that have already been read."""
+    """Return the administrator's credentials from files that were already read."""
     passwords = contents.lines("admin.password")
     if not passwords:
         raise SecurityError(

@@ -87,7 +87,7 @@ class Certificates:
 
     @property
     def is_old(self) -> bool:
-        """Whether the node's certificate needs renewal, or the HTTP one expired."""
+        """Whether the node's certificate needs renewal, or ``http.pem`` has expired."""
         return self.of_node.is_old or bool(self.of_http and self.of_http.has_expired)
 
 

@@ -196,7 +196,7 @@ def add_user(directory: Path, name: str, rights: Sequence[str]) -> str | None:
 
 
 def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
-    """Set the rights of all of a user's passwords; raises like :func:`add_user`."""
+    """Replace a user's access rights. See :func:`add_user` for the errors."""
     lines, numbers = _lines_of(directory, name)
     for number in numbers:
         lines[number] = with_rights(lines[number], rights)
@@ -205,7 +205,7 @@ def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
 
 def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
     """
-    Remove a user and all their passwords; raises like :func:`add_user`.
+    Remove a user and their passwords. See :func:`add_user` for the errors.
 
     :param but_newest: whether to keep the most recently added password.
     :return: how many passwords were removed.

@@ -70,7 +70,7 @@ class TimeSlicer:
         self, work: Callable[[], object], transport: ITransport, *, first: bool = False
     ) -> None:
         """
-        Queue a function to be called in a later turn.
+        Queue a function to be called in a later time slice.
 
         :param transport: the transport of the connection, aborted if the work raises.
         :param first: whether to put the work at the front of the queue.

@@ -1,7 +1,7 @@
 """
 Users, their passwords, and what each may do.
 
-``docs/security.rst`` describes what each right allows.
+``docs/security.rst`` describes what each access right allows.
 
 Passwords are randomly generated and have 192 bits of entropy. They cannot be guessed,
 so it is enough to store a single SHA-256 hash of each. Only the administrator may

@@ -94,7 +94,7 @@ def advice(founder: str) -> str:
 
 
 class Bootstrap:
-    """One node's part in agreeing on which node starts a new cluster."""
+    """One node's state while new nodes agree on which of them creates the cluster."""
 
     def __init__(
         self, server: RaftServer, me: Server, expected: int, rng: Random

@@ -107,7 +107,7 @@ class Failover:
         return True
 
     def _is_blocked_by_disk(self, leader: Leader, healthy: set[str]) -> bool:
-        """Whether writes are blocked by this disk rather than merely in flight."""
+        """Whether clients' writes are waiting specifically for this server's disk."""
         core = self._core
         if core.handed_out < core.commit_index:
             return not core.has_committed

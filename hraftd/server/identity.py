@@ -68,7 +68,7 @@ class ClusterIdentity:
         self.cluster_id = self.unsaved = cluster_id
 
     def is_known(self, cluster_id: str) -> bool:
-        """Whether this is the server's cluster and its id is saved or being saved."""
+        """Whether this server has saved, or is saving, the given cluster id."""
         return cluster_id == self.cluster_id and self.unsaved is None
 
     def join(self, cluster_id: str, *, has_log: bool) -> None:

@@ -206,7 +206,7 @@ class MembershipChanges:
         return self._changes.add(change)
 
     def committed(self, index: int, configuration: Configuration) -> None:
-        """Answer the clients whose changes a configuration completes or overrides."""
+        """Resolve the pending changes that a committed configuration settles."""
         self._changes.answer(
             index,
             lambda change: change.since <= index and change.is_done(configuration),

@@ -219,7 +219,7 @@ class SlowParts:
     def _member(
         self, leader: Leader, server_id: str, backlog: _Backlog | None
     ) -> Iterator[SlowPart]:
-        """Yield a follower's disk and link problems, given its previous backlog."""
+        """Yield any problems with a follower's disk or link."""
         core, progress = self._core, leader.progress[server_id]
         if server_id in self._declined:
             first, _ = self._declined[server_id]
@@ -338,7 +338,7 @@ class SlowParts:
             )
 
     def _can_see(self, server_id: str, problems: set[Problem]) -> bool:
-        """Whether this server could still detect these problems if they persisted."""
+        """Whether this server is still in a position to observe these problems."""
         core = self._core
         if server_id == core.server_id:
             return True

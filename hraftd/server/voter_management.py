@@ -119,7 +119,7 @@ class VoterManager:
     def _silent(
         self, leader: Leader, members: tuple[Server, ...], seconds: float
     ) -> Server | None:
-        """Return the longest-silent member, if it has been silent for ``seconds``."""
+        """Return the member that has been unresponsive longest, beyond ``seconds``."""
         last_contact = {
             member.id: leader.progress[member.id].last_contact
             for member in members

@@ -91,7 +91,7 @@ class ScheduleFailed(Exception):
 @implementer(ILogObserver)
 @define(eq=False)
 class Schedule:
-    """One simulation run. It also observes its servers' log events."""
+    """One simulation run. It is also a log observer for its servers."""
 
     seed: int
     #: Seconds of virtual time before all faults end.

@@ -1,14 +1,14 @@
 """
 Tracks a storage's snapshots: the current one, and those still incomplete.
 
-All pieces of a snapshot have the same *generation*, a number that no other snapshot
-gets. So the pieces of the next snapshot can be written while the previous one is still
+All chunks of a snapshot have the same *generation*, a number that no other snapshot
+gets. So the chunks of the next snapshot can be written while the previous one is still
 current. Up to three generations are in use: the current snapshot, a snapshot that the
 server is receiving from a leader, and a snapshot that it is taking itself. All others
 are garbage.
 
-The SQLite storage and the in-memory storage both keep their pieces by generation, and
-use this module to reject pieces that are out of sequence. This module does no I/O
+The SQLite storage and the in-memory storage both keep their chunks by generation, and
+use this module to reject chunks that are out of sequence. This module does no I/O
 itself.
 """
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 @frozen
 class StoredSnapshot:
-    """A complete snapshot, and the generation number that identifies its pieces."""
+    """A complete snapshot, and the generation number that identifies its chunks."""
 
     generation: int
     snapshot: Snapshot
@@ -53,7 +53,7 @@ class Generations:
 
     :ivar latest: the current snapshot; ``None`` if there is none.
     :ivar snapshot_index: its last index; 0 if there is none.
-    :ivar garbage: generations whose pieces are to be deleted.
+    :ivar garbage: generations whose chunks are to be deleted.
     """
 
     def __init__(self, latest: StoredSnapshot | None = None) -> None:
@@ -70,12 +70,12 @@ class Generations:
         self, pieces: Sequence[Piece], snapshot: Snapshot | None
     ) -> list[tuple[int, Piece]]:
         """
-        Record pieces sent by a leader, and make the snapshot current if given.
+        Record chunks sent by a leader, and make the snapshot current if given.
 
-        :return: the pieces to write, each with its generation. Pieces superseded by a
-            later piece at offset 0 are omitted.
-        :raises ValueError: if a piece is out of sequence, or if the snapshot does not
-            match the pieces or is older than the current one.
+        :return: the chunks to write, each with its generation. Chunks superseded by a
+            later chunk at offset 0 are omitted.
+        :raises ValueError: if a chunk is out of sequence, or if the snapshot does not
+            match the chunks or is older than the current one.
         """
         received = self._received
         written: list[tuple[int, Piece]] = []
@@ -99,9 +99,9 @@ class Generations:
 
     def take(self, piece: Piece) -> Incomplete:
         """
-        Record the next piece of the snapshot that this server is taking.
+        Record the next chunk of the snapshot that this server is taking.
 
-        :raises ValueError: if the piece is out of sequence.
+        :raises ValueError: if the chunk is out of sequence.
         """
         taken = self._extended(self._taken, piece)
         self._replace(self._taken, taken)
@@ -114,8 +114,8 @@ class Generations:
 
         :param term: the term of the log entry at the snapshot's last index; ``None`` if
             the log does not have it.
-        :raises ValueError: if the pieces do not match the snapshot, or if it does not
-            belong to this log or is older than the current one. Its pieces then become
+        :raises ValueError: if the chunks do not match the snapshot, or if it does not
+            belong to this log or is older than the current one. Its chunks then become
             garbage.
         """
         taken, self._taken = self._taken, None
@@ -136,9 +136,9 @@ class Generations:
 
     def _extended(self, before: Incomplete | None, piece: Piece) -> Incomplete:
         """
-        Return the incomplete snapshot extended by one piece.
+        Return the incomplete snapshot extended by one chunk.
 
-        :param before: the snapshot so far. A piece at offset 0 starts a new snapshot
+        :param before: the snapshot so far. A chunk at offset 0 starts a new snapshot
             instead, with a new generation.
         """
         size = 0 if before is None else before.content.size
@@ -162,7 +162,7 @@ class Generations:
 
         The Raft core has already checked the digest of a received snapshot. The storage
         checks the digest again because it is about to delete the log, and must be sure
-        that the pieces it has written are exactly the snapshot's pieces.
+        that the chunks it has written are exactly the snapshot's chunks.
         """
         if snapshot.last_index < self.snapshot_index:
             raise ValueError(
@@ -183,6 +183,6 @@ class Generations:
         self.snapshot_index = stored.snapshot.last_index
 
     def _replace(self, before: Incomplete | None, after: Incomplete | None) -> None:
-        """Mark an incomplete snapshot as garbage, unless ``after`` continues it."""
+        """Mark an incomplete snapshot for deletion if a different one replaces it."""
         if before and (after is None or after.generation != before.generation):
             self.garbage.append(before.generation)

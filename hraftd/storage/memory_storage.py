@@ -61,7 +61,7 @@ class MemoryStorage:
         #: empty.
         self._last_index = 0
         self._snapshots = Generations()
-        #: The data of all pieces, by generation and offset.
+        #: The data of all chunks, by generation and offset.
         self._pieces: dict[tuple[int, int], bytes] = {}
         self.is_loaded = False
 

@@ -1,12 +1,12 @@
 """
 The ``snapshot`` and ``snapshot_piece`` tables, which hold the snapshot.
 
-A snapshot's content is stored in pieces, the rows of ``snapshot_piece``, each with the
+A snapshot's content is stored in chunks, the rows of ``snapshot_piece``, each with the
 snapshot's generation (:mod:`hraftd.storage.generations`). The single row of
-``snapshot`` says which snapshot is current, and which generation its pieces have. So
+``snapshot`` says which snapshot is current, and which generation its chunks have. So
 updating that row switches to another snapshot.
 
-Obsolete pieces are deleted a few megabytes at a time.
+Obsolete chunks are deleted a few megabytes at a time.
 
 Every read raises :class:`~hraftd.storage.tables.Damage` if data is missing or corrupt.
 """
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from hraftd.raft.messages import Piece
     from hraftd.storage.tables import Statement
 
-#: Bytes of pieces that one statement deletes, unless a single piece has more. SQLite
+#: Bytes of chunks that one statement deletes, unless a single chunk has more. SQLite
 #: reads all pages of the rows that it deletes, and a save may have to wait for that.
 _DELETED = 2 * 1024 * 1024
 
@@ -80,7 +80,7 @@ def insert_piece(generation: int, piece: Piece) -> Statement:
 
 
 def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None:
-    """Check offsets and lengths to verify that no piece is missing or extra."""
+    """Check offsets and lengths to verify that no chunk is missing or extra."""
     expected = 0
     rows = connection.execute(
         'SELECT "offset", length(data) FROM snapshot_piece WHERE generation = ? '
@@ -102,7 +102,7 @@ def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None
 def read_piece(
     connection: sqlite3.Connection, generation: int, offset: int
 ) -> bytes | None:
-    """Return the data of the piece that begins at an offset; ``None`` if none does."""
+    """Return the data of the chunk that begins at an offset; ``None`` if none does."""
     rows = connection.execute(
         'SELECT crc, data FROM snapshot_piece WHERE generation = ? AND "offset" = ?',
         (generation, offset),
@@ -119,7 +119,7 @@ def read_piece(
 def read_pieces(
     connection: sqlite3.Connection, stored: StoredSnapshot
 ) -> Iterator[bytes]:
-    """Yield the data of all pieces in order, reading one row at a time."""
+    """Yield the data of all chunks in order, reading one row at a time."""
     content = SnapshotDigest()
     while content.size < stored.snapshot.size:
         data = read_piece(connection, stored.generation, content.size)
@@ -143,7 +143,7 @@ def delete_pieces(generation: int) -> Statement:
     """
     Return the SQL that deletes the first few megabytes of an obsolete snapshot.
 
-    The statement affects no rows once all of the snapshot's pieces are deleted.
+    The statement affects no rows once all of the snapshot's chunks are deleted.
     """
     return (
         'DELETE FROM snapshot_piece WHERE generation = ?1 AND "offset" < '

@@ -119,7 +119,7 @@ class SqliteStorage:
         return evolve(stored, pieces=self._read_stored_pieces(stored.pieces))
 
     def _read_stored_pieces(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the stored snapshot's pieces, failing if the disk thread is in use."""
+        """Yield the stored snapshot's chunks, before any other operation has begun."""
         remaining = iter(pieces)
         while True:
             if self._has_jobs:

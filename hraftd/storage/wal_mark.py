@@ -1,5 +1,5 @@
 """
-The *mark*: a small file that records how much of the write-ahead log is synced.
+A small marker file (the *mark*) that records how much of the WAL is synced.
 
 Judging by the write-ahead log alone, a damaged last transaction looks like a torn tail:
 an unacknowledged write that a power cut interrupted. Likewise, a truncated log looks as

@@ -44,7 +44,7 @@ def _free_address() -> str:
 
 
 def _new_settings(used: deque[str]) -> Settings:
-    """Return the settings of a node, and add its HTTP address to ``used``."""
+    """Return settings for a new test node, on an address that is not in ``used``."""
     raft = _free_address()
     for _ in range(_PORT_ATTEMPTS):
         http = _free_address()

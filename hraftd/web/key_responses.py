@@ -102,7 +102,7 @@ def keys_written(reply: Reply, outcome: Applied) -> bytes:
 
 
 def key_written(reply: Reply, outcome: Applied) -> bytes:
-    """Respond to a write that set one key, with its new version as the ETag."""
+    """Respond to a write that set one key, with its new index as the ETag."""
     tag(reply, outcome.index)
     return keys_written(reply, outcome)
 

@@ -122,7 +122,7 @@ class KeysAndRanges(msgspec.Struct, frozen=True):
 
 
 class PendingResponse(msgspec.Struct, frozen=True):
-    """What a route returns if its response has to wait for the gateway."""
+    """A response that a route will complete once its read or write has finished."""
 
     pending: Pending[Any]
     #: Takes the request and the outcome, and returns the body as a route would.
@@ -133,7 +133,7 @@ class PendingResponse(msgspec.Struct, frozen=True):
 
 
 def rendered(_: Reply, body: bytes) -> bytes:
-    """Render a :class:`PendingResponse` whose outcome is the body itself."""
+    """Return a :class:`PendingResponse`'s outcome unchanged, as the body."""
     return body
 
 
@@ -146,13 +146,13 @@ def answer(request: Reply, code: int, content: Mapping[str, object]) -> bytes:
 
 
 def json_answer(request: Reply, code: int, body: bytes) -> bytes:
-    """Like :func:`answer`, for a body that is already JSON and ends in a newline."""
+    """Set the status and headers for a body that is already encoded as JSON."""
     request.describe(code, b"application/json", len(body))
     return body
 
 
 def raw_answer(request: Reply, code: int, kind: bytes, body: bytes) -> bytes:
-    """Like :func:`json_answer`, for a body with a different Content-Type."""
+    """Set the status and headers for a body that is not JSON."""
     request.describe(code, kind, len(body))
     return body
 
@@ -205,7 +205,11 @@ def send(request: Request, body: bytes) -> None:
 
 
 def refuse(request: Reply, code: int, message: str, **more: object) -> bytes:
-    """Like :func:`answer`, for an error; ``more`` adds fields to the body."""
+    """
+    Set the status and headers of an error response, and return its JSON body.
+
+    :param more: additional fields for the body.
+    """
     return answer(request, code, {"error": message, **more})
 
 

@@ -63,7 +63,7 @@ VALID = {**DELIMITED, "until close": OK + b"\r\nhello"}
 
 
 def parse(*pieces: bytes) -> Response:
-    """Feed the pieces, and then EOF, until the parser returns a response."""
+    """Feed the chunks, and then EOF, until the parser returns a response."""
     parser = ResponseParser(LIMIT)
     for piece in (*filter(None, pieces), b""):
         if (response := parser.feed(piece)) is not None:
@@ -212,7 +212,7 @@ def outcome(*pieces: bytes) -> object:
     except ERRORS as error:
         return type(error)
     assert len(response.body) <= LIMIT
-    # Ignore keep_alive: the pool is responsible for surplus bytes in a later piece.
+    # Ignore keep_alive: the pool is responsible for surplus bytes in a later chunk.
     return response.status, response.headers, response.body
 
 

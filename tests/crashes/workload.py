@@ -102,7 +102,7 @@ def save(
 
 
 def take(piece: Piece) -> Step:
-    """Return a step that writes a piece of the server's own snapshot."""
+    """Return a step that writes a chunk of the server's own snapshot."""
     return lambda storage: storage.write_piece(piece)
 
 

@@ -3,7 +3,7 @@ Fuzzes every decoder of bytes from a peer, a disk or an operator's file.
 
 A reader must either refuse the bytes with its documented error, or return a value that
 its writer encodes as the same bytes. Where a value has several encodings, it is enough
-that the value can be encoded. Damaged snapshot pieces are tested in
+that the value can be encoded. Damaged snapshot chunks are tested in
 :mod:`tests.kv.test_snapshot`.
 """
 

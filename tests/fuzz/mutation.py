@@ -1,4 +1,4 @@
-"""Changing bytes at random, and cutting them into pieces."""
+"""Changing bytes at random, and cutting them into chunks."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def mutated(rng: Random, data: bytes) -> bytes:
 
 
 def pieces(rng: Random, data: bytes) -> Iterator[bytes]:
-    """Cut bytes into pieces of random size: whole, two, many, or one by one."""
+    """Cut bytes into chunks of random size: whole, two, many, or one by one."""
     size = rng.choice((len(data) or 1, 1 + len(data) // 2, 200, 20, 1))
     # Thousands of single bytes would find no more bugs than hundreds.
     size = max(size, len(data) // 500)

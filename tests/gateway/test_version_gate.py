@@ -100,7 +100,7 @@ class GateTests(Cluster):
         assert self.entries_for_two_deletes(at="b") == 1
 
     def new_backup(self) -> bytes:
-        """Return the first piece of a backup that older releases cannot read."""
+        """Return the first chunk of a backup that older releases cannot read."""
         source = KeyValueStore()
         source.apply(1, batch((Delete("k"), "1"), (Delete("l"), "2")))
         return next(source.snapshot())
@@ -111,7 +111,7 @@ class GateTests(Cluster):
         return self.group.settled(Deferred.fromCoroutine(putting))
 
     def test_new_backup_format_is_refused_while_a_member_is_old(self) -> None:
-        """Old members would reject its pieces while the others accepted them."""
+        """Old members would reject its chunks while the others accepted them."""
         self.seen["a"]["c"] = 3
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
         assert (refusal.code, refusal.message) == (
@@ -124,7 +124,7 @@ class GateTests(Cluster):
         assert self.required() == [4, 4, 4]
 
     def test_new_backup_format_proposed_by_an_old_leader_changes_nothing(self) -> None:
-        """An old leader has no gate, so the piece is logged and all nodes reject it."""
+        """An old leader has no gate, so the chunk is logged and all nodes reject it."""
         before = list(self.group.stores["b"].snapshot())
         piece = BackupPiece("name", 0, self.new_backup())
         applied = self.group.settled(self.requests["a"].write(piece))

@@ -1,4 +1,7 @@
-"""Batches: their encoding, their effect, and how they affect tokens and snapshots."""
+"""
+Batches: their encoding, their effect, and how they affect idempotency tokens and
+snapshots.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,10 @@ from tests.kv.stores import COMMANDS, WRITES, restored
 
 
 def batch(*writes, result_bytes=1 << 20) -> bytes:
-    """Return the bytes of a batch of these writes, each with its token or ``None``."""
+    """
+    Return the bytes of a batch of these writes, each with its idempotency token or
+    ``None``.
+    """
     batched = tuple(
         BatchedWrite(write, token, digest_of(encode_command(Idempotent(token, write))))
         if token
@@ -158,7 +164,10 @@ def test_skipped_write_changes_nothing_and_does_not_consume_its_token() -> None:
 
 
 def test_idempotency_tokens_from_one_entry_are_evicted_together(monkeypatch) -> None:
-    """Otherwise a node restored from a snapshot would remember different tokens."""
+    """
+    Otherwise a node restored from a snapshot would remember different idempotency
+    tokens.
+    """
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     monkeypatch.setattr(tokens, "MAX_TOKENS", 16)
     store, names = KeyValueStore(), []

@@ -160,7 +160,7 @@ def test_command_encoding_is_stable() -> None:
 
 
 def test_transaction_encoding_is_stable() -> None:
-    """The test covers conditions, both lists of operations, and tokens."""
+    """The test covers conditions, both lists of operations, and idempotency tokens."""
     conditions = (
         Exists("a"),
         Absent("b"),
@@ -207,10 +207,10 @@ def test_ttl_and_timestamp_encoding_is_stable() -> None:
 
 @given(COMMANDS, st.integers(0, 2**63 - 1))
 @settings(max_examples=100, deadline=None)
-def test_leader_timestamps_only_timestamped_commands_and_backup_pieces(
+def test_leader_timestamps_only_timestamped_commands_and_backup_chunks(
     command: Command, now: int
 ) -> None:
-    """A piece of a backup is wrapped in an envelope."""
+    """A chunk of a backup is wrapped in an envelope."""
     encoded = stamped(encode_command(command), now)
     if isinstance(command, Timestamped):
         assert decode_command(encoded) == Timestamped(now, command.command)

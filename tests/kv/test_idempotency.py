@@ -1,4 +1,4 @@
-"""Writes with a token are applied once, whatever happens between retries."""
+"""Idempotent writes are applied once, whatever happens between retries."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ def test_retry_is_not_applied_again() -> None:
 
 
 def test_oldest_token_is_evicted_first() -> None:
-    """The number of tokens is limited, and their age is their position in the log."""
+    """
+    The number of idempotency tokens is limited, and their age is their position in the
+    log.
+    """
     table = IdempotencyTable()
     for index in range(1, MAX_TOKENS + 1):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
@@ -66,7 +69,7 @@ def test_oldest_token_is_evicted_first() -> None:
 def test_stored_results_stay_within_the_byte_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Large results evict many small tokens, and are not held for long."""
+    """Large results evict many small idempotency tokens, and are not held for long."""
     monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 20_000)
     monkeypatch.setattr(tokens, "CHUNK_BYTES", 2_000)
     # Clear so few at a time that the large results would have to wait a long time.
@@ -103,7 +106,7 @@ def test_token_table_chunks_stay_within_the_byte_limit() -> None:
 def test_restored_node_evicts_the_same_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its chunks start at the same tokens as the original's."""
+    """Its chunks start at the same idempotency tokens as the original's."""
     monkeypatch.setattr(tokens, "MAX_TOKENS", 20)
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 700)

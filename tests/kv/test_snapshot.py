@@ -19,7 +19,7 @@ from tests.kv.stores import restored
 if TYPE_CHECKING:
     from hraftd.interfaces import Restoration
 
-#: The first piece of a state without keys.
+#: The first chunk of a state without keys.
 EMPTY = b"\x03" + bytes(32) + b"K" + bytes(4)
 
 
@@ -108,7 +108,7 @@ def test_clock_and_deadline_encoding_is_stable() -> None:
     assert [*copy.snapshot()] == [first + keys, second]
 
 
-def test_empty_store_round_trips_as_a_single_snapshot_piece() -> None:
+def test_empty_store_round_trips_as_a_single_snapshot_chunk() -> None:
     assert [*KeyValueStore().snapshot()] == [EMPTY]
     store = filled({"a": "1"})
     restoration = store.restore()
@@ -119,7 +119,7 @@ def test_empty_store_round_trips_as_a_single_snapshot_piece() -> None:
     assert store.get("a") is None
 
 
-def test_pieces_are_filled_up_to_the_byte_limit() -> None:
+def test_chunks_are_filled_up_to_the_byte_limit() -> None:
     store = filled({str(number): "v" * 1000 for number in range(1000)})
     pieces = [*store.snapshot()]
     sizes = [len(piece) for piece in pieces]
@@ -130,8 +130,8 @@ def test_pieces_are_filled_up_to_the_byte_limit() -> None:
     assert copy.get("999") == Versioned("v" * 1000, 1)
 
 
-def test_number_of_keys_per_piece_is_limited() -> None:
-    """However short the keys are, a piece must be quick to encode."""
+def test_number_of_keys_per_chunk_is_limited() -> None:
+    """However short the keys are, a chunk must be quick to encode."""
     store = filled({str(number): "" for number in range(2 * PIECE_KEYS + 1)})
     counts = [
         int.from_bytes(piece[start : start + 4], "big")
@@ -140,8 +140,8 @@ def test_number_of_keys_per_piece_is_limited() -> None:
     assert counts == [PIECE_KEYS, PIECE_KEYS, 1]
 
 
-def test_oversized_value_gets_a_piece_of_its_own() -> None:
-    """No empty piece is produced as a result."""
+def test_oversized_value_gets_a_chunk_of_its_own() -> None:
+    """No empty chunk is produced as a result."""
     large = "x" * (3 * PIECE_BYTES)
     pieces = [*filled({"a": "1", "b": large, "c": large, "d": "1"}).snapshot()]
     assert len(pieces) <= 4
@@ -152,7 +152,7 @@ def test_oversized_value_gets_a_piece_of_its_own() -> None:
     ]
 
 
-def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
+def test_chunks_after_the_first_are_accepted_in_any_order() -> None:
     restoration = KeyValueStore().restore()
     restoration.add(header(3) + part(record(b"a", b"")))
     restoration.add(part(record(b"c", b"")))
@@ -256,7 +256,7 @@ def test_pieces_after_the_first_are_accepted_in_any_order() -> None:
         ),
     ],
 )
-def test_malformed_piece_fails_the_restore_and_keeps_the_old_state(
+def test_malformed_chunk_fails_the_restore_and_keeps_the_old_state(
     pieces: list[bytes], why: str
 ) -> None:
     store = filled({"old": "1"})
@@ -301,7 +301,7 @@ def test_snapshot_with_missing_or_extra_records_is_refused(
     assert len(store) == 1
 
 
-def test_pieces_added_after_a_restore_has_ended_do_not_reach_the_store() -> None:
+def test_chunks_added_after_a_restore_has_ended_do_not_reach_the_store() -> None:
     store = filled({"old": "1"})
     restoration = store.restore()
     restoration.add(header(1) + part(record(b"a", b"")))
@@ -316,7 +316,7 @@ def test_pieces_added_after_a_restore_has_ended_do_not_reach_the_store() -> None
 
 
 def four_pieces(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """Return a snapshot of a few keys and tokens."""
+    """Return a snapshot of a few keys and idempotency tokens."""
     monkeypatch.setattr(snapshot, "PIECE_KEYS", 2)
     store = filled({"a": "1", "é": "ж", "": "", "d": "4", "e": "5"})
     store.apply(2, encode_command(Idempotent("t", Delete("no such key"))))
@@ -327,14 +327,14 @@ def four_pieces(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 
 def add_all_but(pieces: list[bytes], left_out: int) -> Restoration:
-    """Start a restore, and add the pieces that come before ``left_out``."""
+    """Start a restore, and add the chunks that come before ``left_out``."""
     restoration = KeyValueStore().restore()
     for piece in pieces[:left_out]:
         restoration.add(piece)
     return restoration
 
 
-def test_truncated_piece_is_refused_at_every_length(
+def test_truncated_chunk_is_refused_at_every_length(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     pieces = four_pieces(monkeypatch)

@@ -1,4 +1,4 @@
-"""A backup arrives piece by piece, and takes effect atomically or not at all."""
+"""A backup arrives chunk by chunk, and takes effect atomically or not at all."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def state_of(store: KeyValueStore) -> bytes:
 
 
 def backup(piece_bytes: int = 30) -> list[bytes]:
-    """Return the pieces of a backup with three keys, a token and a deadline."""
+    """Return the chunks of a backup with three keys, one token and one TTL."""
     store = KeyValueStore(piece_bytes)
     store.apply(70, encode_command(Idempotent("token", Set((("a", "1"), ("b", "2"))))))
     store.apply(71, encode_command(Timestamped(HOUR, Set((("brief", "3"),), ttl=500))))
@@ -37,14 +37,14 @@ class Restored:
         return self.store.apply(self.index, encode_command(command))
 
     def put(self, name: str, *pieces: bytes, first: int = 0) -> list[object]:
-        """Apply pieces of a restore, and return the result of each."""
+        """Apply chunks of a restore, and return the result of each."""
         return [
             self.apply(BackupPiece(name, number, piece))
             for number, piece in enumerate(pieces, start=first)
         ]
 
 
-def test_backup_replaces_the_state_atomically_at_the_last_piece() -> None:
+def test_backup_replaces_the_state_atomically_at_the_last_chunk() -> None:
     pieces = backup()
     assert len(pieces) > 3
     restored = Restored()
@@ -59,8 +59,8 @@ def test_backup_replaces_the_state_atomically_at_the_last_piece() -> None:
 def test_restore_carries_over_indexes_tokens_and_deadlines() -> None:
     """
     Each key gets an index that no other change has had. A deadline is as far away as it
-    was when the backup was made. Only writes whose tokens are in the backup count as
-    done.
+    was when the backup was made. Only writes whose idempotency tokens are in the backup
+    count as done.
     """
     restored = Restored()
     pieces = backup()
@@ -101,8 +101,8 @@ def test_time_spent_restoring_counts_against_the_backups_ttls() -> None:
     assert restored.store.get("brief") is None
 
 
-def test_duplicate_backup_pieces_do_not_affect_the_restore() -> None:
-    """A piece whose outcome is unknown is sent again, and so is the end marker."""
+def test_duplicate_backup_chunks_do_not_affect_the_restore() -> None:
+    """A chunk whose outcome is unknown is sent again, and so is the end marker."""
     once, twice = Restored(), Restored()
     pieces = backup()
     once.put("r", *pieces, b"")
@@ -113,7 +113,7 @@ def test_duplicate_backup_pieces_do_not_affect_the_restore() -> None:
             )
             assert "keys" in result
     assert state_of(once.store) == state_of(twice.store)
-    # Even the first piece is harmless, long after the end.
+    # Even the first chunk is harmless, long after the end.
     assert once.put("r", pieces[0]) == [{"keys": 3}]
     assert state_of(once.store) == state_of(twice.store)
 
@@ -132,7 +132,7 @@ def test_restore_can_continue_from_a_snapshot_taken_midway(at: int) -> None:
 
 
 def test_new_restore_aborts_the_previous_one() -> None:
-    """Their pieces are never mixed."""
+    """Their chunks are never mixed."""
     restored = Restored()
     pieces = backup()
     restored.put("first", *pieces[:2])
@@ -166,7 +166,7 @@ def test_damaged_backup_ends_the_restore_with_an_error_and_no_change(
     restored, untouched = Restored(), Restored()
     pieces = [*backup(), b""]
     if damaged < 0:
-        # A piece is missing at the end.
+        # A chunk is missing at the end.
         del pieces[-2]
     else:
         pieces[damaged] = b"\xff" + pieces[damaged]
@@ -176,8 +176,8 @@ def test_damaged_backup_ends_the_restore_with_an_error_and_no_change(
     assert state_of(restored.store) == state_of(untouched.store)
 
 
-def test_restore_with_a_missing_piece_is_refused() -> None:
-    """No piece is accepted in place of another."""
+def test_restore_with_a_missing_chunk_is_refused() -> None:
+    """No chunk is accepted in place of another."""
     restored = Restored()
     pieces = backup()
     restored.put("r", pieces[0])

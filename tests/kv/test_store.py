@@ -125,7 +125,7 @@ class _Held:
 
     #: Bytes of all values.
     FULL = 4096 * 1024
-    #: The most that may be freed at once: a snapshot piece and the rest of a leaf, plus
+    #: The most that may be freed at once: a snapshot chunk and the rest of a leaf, plus
     #: Python's overhead for each value.
     MOST = 1.1 * (PIECE_BYTES + LEAF_BYTES)
 
@@ -394,7 +394,7 @@ class StoreMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.reading is not None)
     @rule()
     def read(self) -> None:
-        """Read the next piece; at the end, check the state that the pieces restore."""
+        """Read the next chunk; at the end, check the state that the chunks restore."""
         assert self.reading is not None
         piece = next(self.reading, None)
         if piece is not None:

@@ -81,8 +81,9 @@ def main(arguments: Sequence[str]) -> int:
         if options.kept and mutant.name in found:
             kept = found[mutant.name]
             check_passes_without_bug(mutant, kept.seed)
-            if hunt(mutant, kept.seed, 1).seed is not None:
-                return kept
+            verdict = hunt(mutant, kept.seed, 1)
+            if verdict.seed is not None:
+                return Found(kept.name, kept.seed, kept.schedules, verdict.sentence)
         verdict = hunt(mutant, options.first_seed, options.schedules)
         if verdict.seed is None:
             return None

@@ -264,7 +264,7 @@ MUTANTS = (
     ),
     # Snapshots.
     Mutant(
-        "pieces of two snapshots are mixed",
+        "chunks of two snapshots are mixed",
         _CONSENSUS,
         "        if incoming is None or incoming.snapshot != snapshot:\n",
         "        if incoming is None:\n",

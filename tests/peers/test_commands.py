@@ -40,7 +40,7 @@ def install(
     done: bool = True,
     members: Configuration = MEMBERS,
 ) -> messages.InstallSnapshot:
-    """Make a request that carries a piece."""
+    """Make a request that carries a chunk."""
     snapshot = messages.Snapshot(9, 3, members, size, DIGEST)
     return messages.InstallSnapshot(
         4, "n1", snapshot, messages.Piece(offset, data), done
@@ -90,8 +90,8 @@ def test_every_rpc_response_round_trips(
     assert RPCS[type(request_)].answer.read(box) == response
 
 
-def test_largest_snapshot_piece_fits_in_one_amp_box() -> None:
-    """The largest piece and the largest configuration fit in one box together."""
+def test_largest_snapshot_chunk_fits_in_one_amp_box() -> None:
+    """The largest chunk and the largest configuration fit in one box together."""
     box = request_box(install(bytes(MAX_PACKED)))
     used = sum(len(key) + len(value) + PAIR_COST for key, value in box.items())
     parts = MAX_CONFIGURATION // amp.MAX_VALUE_LENGTH + 1

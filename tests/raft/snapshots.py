@@ -29,7 +29,7 @@ def snapshot_of(
 def snapshot_at(
     core: ConsensusModule, last_index: int, configuration: Configuration | None = None
 ) -> tuple[Snapshot, tuple[Piece, ...]]:
-    """Return a snapshot of that server up to an entry, and its two pieces."""
+    """Return a snapshot of that server up to an entry, and its two chunks."""
     content = b"up to %d" % last_index, b"of term %d" % core.log.term_at(last_index)
     members = configuration or core.configuration
     snapshot = snapshot_of(content, last_index, core.log.term_at(last_index), members)

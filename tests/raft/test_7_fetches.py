@@ -50,7 +50,7 @@ def behind(*, compacted: bool) -> tuple[ConsensusModule, Fetch]:
     return core, fetch
 
 
-def test_transfer_restarts_from_the_beginning_if_a_piece_is_missing() -> None:
+def test_transfer_restarts_from_the_beginning_if_a_chunk_is_missing() -> None:
     """The disk may have a newer snapshot. The leader retries after a response."""
     core, first = behind(compacted=True)
     core.fetched(first, b"1234")

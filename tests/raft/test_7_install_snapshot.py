@@ -96,8 +96,8 @@ def test_step_1_snapshot_from_an_older_term_is_rejected() -> None:
     assert core.log.snapshot is None
 
 
-def test_steps_2_to_4_snapshot_pieces_are_saved_as_they_arrive() -> None:
-    """Each piece is saved before the response, which gives the next offset."""
+def test_steps_2_to_4_snapshot_chunks_are_saved_as_they_arrive() -> None:
+    """Each chunk is saved before the response, which gives the next offset."""
     core = server()
     first, second, third = requests(at(5, 2))
     assert send(core, first) == [5]
@@ -114,7 +114,7 @@ def test_steps_2_to_4_snapshot_pieces_are_saved_as_they_arrive() -> None:
     assert ready.entries == ()
 
 
-def test_pieces_that_arrive_during_a_save_are_saved_together() -> None:
+def test_chunks_that_arrive_during_a_save_are_saved_together() -> None:
     core = server()
     append(core, (1, 1), make(2, 3))
     busy = core.ready()
@@ -175,8 +175,8 @@ def test_step_7_conflicting_log_is_discarded(last: tuple[int, int]) -> None:
 # The sender's identity.
 
 
-def test_sender_of_a_piece_is_recognised_as_the_leader() -> None:
-    """A piece restarts the election timer, and can bring a later term."""
+def test_sender_of_a_chunk_is_recognised_as_the_leader() -> None:
+    """A chunk restarts the election timer, and can bring a later term."""
     core = server(term=2)
     stand(core)
     assert isinstance(core.role, Candidate)
@@ -190,7 +190,7 @@ def test_sender_of_a_piece_is_recognised_as_the_leader() -> None:
     assert core.role == Follower("b")
 
 
-def test_piece_from_a_second_leader_of_the_term_is_an_error() -> None:
+def test_chunk_from_a_second_leader_of_the_term_is_an_error() -> None:
     """It is an error even when the receiver is the leader."""
     core = server(term=3)
     append(core, (1, 1))
@@ -204,11 +204,11 @@ def test_piece_from_a_second_leader_of_the_term_is_an_error() -> None:
     assert not save(core).pieces
 
 
-# Unexpected pieces.
+# Unexpected chunks.
 
 
-def test_piece_that_is_out_of_order_is_refused() -> None:
-    """The response says which piece is needed."""
+def test_chunk_that_is_out_of_order_is_refused() -> None:
+    """The response says which chunk is needed."""
     core = server()
     first, second, third = requests(at(5, 2))
     assert send(core, second, third) == [0, 0]
@@ -220,7 +220,7 @@ def test_piece_that_is_out_of_order_is_refused() -> None:
 
 
 def test_logcabin_174_transfer_starts_over_after_a_restart() -> None:
-    """Pieces received before a restart are useless (LogCabin 174)."""
+    """Chunks received before a restart are useless (LogCabin 174)."""
     first, second, third = requests(at(5, 2))
     core = server()
     assert send(core, first, second) == [5, 11]
@@ -231,8 +231,8 @@ def test_logcabin_174_transfer_starts_over_after_a_restart() -> None:
     assert save(core).snapshot == at(5, 2)
 
 
-def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
-    """Only the first piece of another snapshot starts a new transfer (smg 837)."""
+def test_smg_837_chunks_of_two_snapshots_are_not_mixed() -> None:
+    """Only the first chunk of another snapshot starts a new transfer (smg 837)."""
     other_content = (b"FIRST", b"SECOND", b"THIRD")
     one, other = at(5, 2), at(5, 2, other_content)
     core = server()
@@ -272,7 +272,7 @@ def test_snapshot_with_the_wrong_digest_is_discarded(wrong_one: int) -> None:
 @pytest.mark.parametrize(
     ("number", "data", "done"),
     [
-        # Empty; too long; the last piece without ``done``; ``done`` too early.
+        # Empty; too long; the last chunk without ``done``; ``done`` too early.
         (0, b"", False),
         (1, b"x" * 12, False),
         (1, b"x" * 12, True),
@@ -280,7 +280,7 @@ def test_snapshot_with_the_wrong_digest_is_discarded(wrong_one: int) -> None:
         (1, b"second", True),
     ],
 )
-def test_malformed_piece_is_refused_and_aborts_the_transfer(
+def test_malformed_chunk_is_refused_and_aborts_the_transfer(
     number: int, data: bytes, done: bool
 ) -> None:
     core = server()
@@ -479,7 +479,7 @@ def sender() -> tuple[ConsensusModule, FetchPiece]:
 
 
 def flowing() -> tuple[ConsensusModule, Call, Call]:
-    """Return a leader whose first piece was accepted, and its next two calls."""
+    """Return a leader whose first chunk was accepted, and its next two calls."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
     accept(core, *save(core).early_calls)
@@ -492,7 +492,7 @@ def flowing() -> tuple[ConsensusModule, Call, Call]:
     return core, second, last
 
 
-def test_pieces_are_sent_without_waiting_for_responses() -> None:
+def test_chunks_are_sent_without_waiting_for_responses() -> None:
     core, second, last = flowing()
     assert (second.request.piece.offset, last.request.piece.offset) == (5, 11)
     accept(core, second)
@@ -501,7 +501,7 @@ def test_pieces_are_sent_without_waiting_for_responses() -> None:
     assert core.match_index("b") == 4
 
 
-def test_sender_waits_for_pieces_in_flight_after_a_refusal() -> None:
+def test_sender_waits_for_chunks_in_flight_after_a_refusal() -> None:
     core, second, last = flowing()
     core.response_received(last, InstallSnapshotResponse(2, 0))
     assert save(core).fetches == ()
@@ -536,7 +536,7 @@ def test_sender_continues_at_the_requested_offset_and_then_sends_entries() -> No
 
 
 def test_transfer_ends_early_if_the_receiver_needs_no_snapshot() -> None:
-    """A follower that needs no snapshot says so after the first piece (etcd)."""
+    """A follower that needs no snapshot says so after the first chunk (etcd)."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
     [call] = save(core).early_calls
@@ -563,7 +563,7 @@ def test_response_about_an_older_snapshot_counts_only_if_it_was_installed(
 
 
 def test_response_about_another_snapshot_does_not_move_the_offset() -> None:
-    """Otherwise pieces of two snapshots could be mixed (smg 837)."""
+    """Otherwise chunks of two snapshots could be mixed (smg 837)."""
     older, newer = SENT, at(5, 1, (b"other", b"content"))
     [request, *_] = requests(older)
     progress = Progress(next_index=2, last_contact=0, round_target=1, round_start=0)
@@ -594,7 +594,7 @@ def test_only_heartbeats_are_sent_after_a_failed_chunk() -> None:
     assert again.offset == 0
 
 
-def test_responses_to_pieces_from_an_earlier_term_are_ignored() -> None:
+def test_responses_to_chunks_from_an_earlier_term_are_ignored() -> None:
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
     [call] = save(core).early_calls

@@ -124,8 +124,8 @@ def test_snapshot_on_disk_must_match_its_digest_and_size(how: str) -> None:
         observer.compacted("a", *wrong, 5)
 
 
-def test_pieces_must_not_be_split_or_merged() -> None:
-    """A transfer could not resume if the same content had other piece boundaries."""
+def test_chunks_must_not_be_split_or_merged() -> None:
+    """A transfer could not resume if the same content had other chunk boundaries."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     observer.compacted("a", snapshot, pieces, 5)
@@ -134,8 +134,8 @@ def test_pieces_must_not_be_split_or_merged() -> None:
         observer.saved("b", evolve(NOTHING, pieces=(joined,), snapshot=snapshot))
 
 
-def test_smg_837_pieces_of_two_snapshots_are_not_mixed() -> None:
-    """Each piece follows the previous piece of the same snapshot (smg 837)."""
+def test_smg_837_chunks_of_two_snapshots_are_not_mixed() -> None:
+    """Each chunk follows the previous chunk of the same snapshot (smg 837)."""
     observer, a, _ = history()
     snapshot, (first, second) = snapshot_at(a, 4)
     with violated(
@@ -251,8 +251,8 @@ def test_snapshot_must_be_on_disk_before_it_is_acknowledged() -> None:
         observer.answered("c", later, InstallSnapshotResponse(5, snapshot.size))
 
 
-def test_sent_pieces_must_match_a_snapshot_on_disk() -> None:
-    """The final piece must also be marked as final."""
+def test_sent_chunks_must_match_a_snapshot_on_disk() -> None:
+    """The final chunk must also be marked as final."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
     observer.saved("a", evolve(NOTHING, hard_state=HardState(4, "a")))

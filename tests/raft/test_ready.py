@@ -344,7 +344,7 @@ def test_must_save_is_true_only_for_a_new_term_or_entry() -> None:
     assert not core.ready().must_save
 
 
-def test_must_save_is_true_for_a_snapshot_or_a_snapshot_piece() -> None:
+def test_must_save_is_true_for_a_snapshot_or_a_snapshot_chunk() -> None:
     """Either one alone requires a save."""
     piece, snapshot = Piece(0, b"state"), snapshot_of([b"state"], 5, 1, Configuration())
     assert evolve(NOTHING, pieces=(piece,)).must_save

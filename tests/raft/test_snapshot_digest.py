@@ -13,7 +13,7 @@ from hraftd.raft.snapshot_digest import SnapshotDigest
 CONTENT = b"one two three"
 
 
-def test_digest_is_blake2b_of_all_pieces() -> None:
+def test_digest_is_blake2b_of_all_chunks() -> None:
     """It is stored on disk and computed by other versions, so it must never change."""
     digest = SnapshotDigest(b"one ")
     digest.update(b"two ")

@@ -175,7 +175,7 @@ def write_all_kinds(name):
 
 
 def pieces_of(backup):
-    """Split a backup into its header and its pieces."""
+    """Split a backup into its header and its chunks."""
     position = backup.index(b"\n", backup.index(b"\n") + 1) + 1
     parts = [backup[:position]]
     while position < len(backup):
@@ -259,7 +259,7 @@ def main():
         node = start(data_dir)
         first, piece, next_piece, *others = pieces_of(backup)
         assert others
-        # This restore never finishes. One piece of it goes into the snapshot, and one
+        # This restore never finishes. One chunk of it goes into the snapshot, and one
         # into the log after it.
         restore = socket.create_connection(("localhost", HTTP))
         restore.sendall(

@@ -16,7 +16,7 @@ class Journal(KeyValueStore):
     """
     A state machine that keeps all commands, and refuses them out of order.
 
-    Its snapshots consist of a header piece and one piece per command. The inherited
+    Its snapshots consist of a header chunk and one chunk per command. The inherited
     key-value store is there only for the surrounding node, and stays empty.
     """
 
@@ -25,7 +25,7 @@ class Journal(KeyValueStore):
         self.applied: list[tuple[int, bytes]] = []
         #: How many snapshots are neither exhausted nor closed.
         self.being_read = 0
-        #: A piece that is refused when a snapshot is restored.
+        #: A chunk that is refused when a snapshot is restored.
         self.refused: bytes | None = None
 
     def apply(self, index: int, command: bytes) -> object:

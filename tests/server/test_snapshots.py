@@ -256,7 +256,7 @@ class OnDemandTests(SingleServerTestCase):
             range(last + 1, last + 6)
         )
 
-    def test_reactor_runs_between_pieces_however_fast_the_disk_is(self) -> None:
+    def test_reactor_runs_between_chunks_however_fast_the_disk_is(self) -> None:
         self.write(5)
         beats: list[int] = []
         seen: list[int] = []
@@ -294,7 +294,7 @@ class OnDemandTests(SingleServerTestCase):
         assert self.group.failures == []
         assert not self.disk.platter.is_loaded
 
-    def test_stopping_between_pieces_closes_the_state_machines_iterator(self) -> None:
+    def test_stopping_between_chunks_closes_the_state_machines_iterator(self) -> None:
         self.write(3)
         taken = self.a.take_snapshot()
         assert self.journal.being_read == 1
@@ -304,7 +304,7 @@ class OnDemandTests(SingleServerTestCase):
         assert self.group.machines["a"].running.clock.getDelayedCalls() == []
         assert self.group.failures == []
 
-    def test_several_pieces_are_written_at_once_if_the_log_grows_fast(self) -> None:
+    def test_several_chunks_are_written_at_once_if_the_log_grows_fast(self) -> None:
         self.patch(snapshots, "_KEEP_UP_BYTES", 100)
         self.write(20)
         self.disk.hold("snapshot")
@@ -318,7 +318,7 @@ class OnDemandTests(SingleServerTestCase):
         while self.disk.waits("snapshot"):
             self.disk.finish("snapshot")
         assert self.successResultOf(taken).last_index == self.a.status().snapshot_index
-        # Pieces that are still pending when the server stops do no harm.
+        # Chunks that are still pending when the server stops do no harm.
         self.propose(1000)
         taken = self.a.take_snapshot()
         self.propose(1000)
@@ -332,7 +332,7 @@ class OnDemandTests(SingleServerTestCase):
         assert self.group.failures == []
 
     def test_disk_error_during_a_snapshot_stops_the_server_once(self) -> None:
-        """The error may affect one piece or the snapshot as a whole."""
+        """The error may affect one chunk or the snapshot as a whole."""
         for pieces in (0, 2):
             self.setUp()
             self.write(3)
@@ -346,7 +346,7 @@ class OnDemandTests(SingleServerTestCase):
             assert self.group.failures == ["the disk is full"]
 
     def take_until(self, pieces: int) -> Deferred[Snapshot]:
-        """Start a snapshot, write ``pieces`` of its pieces, and hold the next one."""
+        """Start a snapshot, write ``pieces`` of its chunks, and hold the next one."""
         self.disk.hold("snapshot")
         taken = self.group.settled(self.a.take_snapshot())
         for _ in range(pieces):
@@ -436,7 +436,7 @@ class BehindTestCase(SnapshotsTestCase):
         return self.take()
 
     def hold_pieces(self) -> None:
-        """Hold the leader's pieces in transit until the test delivers them."""
+        """Hold the leader's chunks in transit until the test delivers them."""
         self.group.holds = lambda message: isinstance(message.request, InstallSnapshot)
 
     def release_pieces(self) -> None:
@@ -476,12 +476,12 @@ class FollowerTests(BehindTestCase):
         status = self.group.servers["c"].status()
         assert status.snapshot_index == snapshot.last_index
         assert self.group.disk("c").load().snapshot == snapshot
-        # Each piece is sent once.
+        # Each chunk is sent once.
         offsets = [request.piece.offset for request in self.pieces_sent()]
         assert offsets == sorted(set(offsets))
         assert self.group.failures == []
 
-    def test_snapshot_pieces_are_sent_without_waiting_for_a_heartbeat(self) -> None:
+    def test_snapshot_chunks_are_sent_without_waiting_for_a_heartbeat(self) -> None:
         """A transfer takes as long as disks and links do, and no longer."""
         self.leave_behind()
         self.disk.hold("read")
@@ -524,7 +524,7 @@ class FollowerTests(BehindTestCase):
         disk.release()
         self.catch_up()
 
-    def test_piece_that_cannot_be_restored_stops_the_server(self) -> None:
+    def test_chunk_that_cannot_be_restored_stops_the_server(self) -> None:
         """The error is reported once."""
         self.leave_behind()
         self.group.stores["c"].refused = b"journal"
@@ -543,7 +543,7 @@ class SupersededTests(BehindTestCase):
     """A snapshot from the leader arrives while this server is taking its own."""
 
     def take_at_c(self, pieces: int) -> None:
-        """Let c write ``pieces`` pieces of its own snapshot, and hold the next one."""
+        """Let c write ``pieces`` chunks of its own snapshot, and hold the next one."""
         self.write(3)
         self.group.disk("c").hold("snapshot")
         self.taken = self.group.servers["c"].take_snapshot()
@@ -578,7 +578,7 @@ class SupersededTests(BehindTestCase):
     def test_snapshot_from_the_leader_aborts_a_local_snapshot_at_any_stage(
         self,
     ) -> None:
-        """The stages are before the first piece, between pieces, and at the end."""
+        """The stages are before the first chunk, between chunks, and at the end."""
         for pieces in (0, 2, 4):
             self.setUp()
             self.take_at_c(pieces)

@@ -145,7 +145,10 @@ REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
 def test_retried_write_must_take_effect_only_once(
     command: Write, token: str | None, outcome: object, sentence: str | None
 ) -> None:
-    """The first entry with a token determines both the state and the response."""
+    """
+    The first entry with an idempotency token determines both the state and the
+    response.
+    """
     operation = evolve(done(command, outcome, 1, 2), token=token)
     history = [operation, done(ReadLevel.STRONG, Read(Versioned("2", 3)), 3, 4)]
     if sentence is None:

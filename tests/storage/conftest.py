@@ -57,7 +57,7 @@ class Disk:
         self.wait_for(self.storage.save(hard_state, entries, **snapshot))
 
     def write(self, *pieces: Piece) -> list[bytes]:
-        """Write pieces of a snapshot that is being taken; return all digests."""
+        """Write chunks of a snapshot that is being taken; return all digests."""
         return [self.wait_for(self.storage.write_piece(piece)) for piece in pieces]
 
     def compact(self, snapshot: Snapshot, entries: int = 0, size: int = ALL) -> Any:

@@ -1,4 +1,4 @@
-"""Which pieces continue a snapshot, and which snapshots are no longer needed."""
+"""Which chunks continue a snapshot, and which snapshots are no longer needed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def generations() -> Generations:
     return generations
 
 
-def test_out_of_order_pieces_are_refused_and_change_nothing(
+def test_out_of_order_chunks_are_refused_and_change_nothing(
     generations: Generations,
 ) -> None:
     """The rule is the same for snapshots being taken and being received."""
@@ -54,7 +54,7 @@ def test_out_of_order_pieces_are_refused_and_change_nothing(
 
 
 def give_up(generations: Generations) -> None:
-    """Take a snapshot whose pieces turn out not to match it."""
+    """Take a snapshot whose chunks turn out not to match it."""
     generations.take(LATEST[0])
     with pytest.raises(ValueError, match="do not add up to the snapshot"):
         generations.compact(snapshot_of(OWN, 5), 1)
@@ -64,7 +64,7 @@ def give_up(generations: Generations) -> None:
     ("change", "garbage"),
     [
         (lambda g: (g.take(LEADERS[0]), g.take(LATEST[0])), [2]),
-        # When one transfer replaces another, only the last one's pieces are written.
+        # When one transfer replaces another, only the last one's chunks are written.
         (lambda g: g.receive((*OWN, *LEADERS, *LATEST), None), []),
         (lambda g: (g.receive(LEADERS, None), g.receive(LATEST, None)), [2]),
         (lambda g: (g.take(OWN[0]), g.receive(OWN, snapshot_of(OWN, 9))), [2, 1]),
@@ -82,10 +82,10 @@ def test_only_abandoned_or_superseded_snapshots_are_marked_for_deletion(
     assert generations.garbage == garbage
 
 
-def test_pieces_replaced_within_one_save_are_not_written(
+def test_chunks_replaced_within_one_save_are_not_written(
     generations: Generations,
 ) -> None:
-    """A piece at offset 0 drops the pieces received in another transfer (smg 837)."""
+    """A chunk at offset 0 drops the chunks received in another transfer (smg 837)."""
     written = generations.receive((*LEADERS[:2], *OWN, *LEADERS), None)
     assert [piece for _, piece in written] == [*LEADERS]
     assert len({generation for generation, _ in written}) == 1

@@ -60,11 +60,11 @@ def noting(order: list[str], **asked: Deferred[Any]) -> None:
 class TestTurn:
     """All work runs in one thread, and results return to the reactor thread."""
 
-    def test_save_overtakes_queued_snapshot_pieces(
+    def test_save_overtakes_queued_snapshot_chunks(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
         """
-        A save waits for at most one piece, and overtakes jobs that have not started.
+        A save waits for at most one chunk, and overtakes jobs that have not started.
 
         Everything requested before the close is answered before it, in the reactor
         thread.

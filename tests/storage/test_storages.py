@@ -192,7 +192,7 @@ class TestLocalSnapshots:
         disk.write(*before)
         disk.compact(snapshot_of(before, 3))
         disk.write(*OWN)
-        # The second time, the pieces are gone.
+        # The second time, the chunks are gone.
         for snapshot in (wrong, snapshot_of(OWN, 5)):
             with pytest.raises(ValueError, match=r"snapshot|term"):
                 disk.compact(snapshot)
@@ -206,7 +206,7 @@ class TestReceiving:
         self, disk: Disk
     ) -> None:
         """
-        Pieces arrive in any number of saves; only the entries after them remain.
+        Chunks arrive in any number of saves; only the entries after them remain.
 
         Nothing older is kept, so there is no gap. In camunda 3573, an older snapshot
         was kept along with a log that started long after it.
@@ -234,8 +234,8 @@ class TestReceiving:
         expected = PersistentState(CLUSTER, HardState(), snapshot, contents(LEADERS))
         assert disk.restart() == expected
 
-    def test_pieces_that_do_not_fit_the_transfer_are_refused(self, disk: Disk) -> None:
-        """Pieces of two transfers are never mixed (smg 837)."""
+    def test_chunks_that_do_not_fit_the_transfer_are_refused(self, disk: Disk) -> None:
+        """Chunks of two transfers are never mixed (smg 837)."""
         disk.save(commands(1, 3), pieces=LEADERS[:1])
         last, snapshot = LEADERS[1:], snapshot_of(LEADERS, 5)
         wrong = Piece(LEADERS[2].offset, b"?")
@@ -262,7 +262,7 @@ class TestReceiving:
         self, disk: Disk
     ) -> None:
         """
-        Their pieces are kept apart, however they are interleaved (smg 837).
+        Their chunks are kept apart, however they are interleaved (smg 837).
 
         An installed snapshot is newer than the one being taken, which is dropped.
         """
@@ -302,7 +302,7 @@ class TestReceiving:
 class TestReadingBack:
     """Reading data that is no longer in memory."""
 
-    def test_only_pieces_of_the_latest_snapshot_can_be_read(self, disk: Disk) -> None:
+    def test_only_chunks_of_the_latest_snapshot_can_be_read(self, disk: Disk) -> None:
         disk.save(commands(1, 5))
         snapshot = snapshot_of(OWN, 3)
         for _ in range(2):

@@ -255,7 +255,7 @@ class AnyNodeTests(SynchronousTestCase):
 
 
 class ExactlyOnceTests(SynchronousTestCase):
-    """A write with a token is applied once; see also :mod:`test_everything`."""
+    """Idempotent writes are applied once; see also :mod:`test_all_operations`."""
 
     def setUp(self) -> None:
         self.cluster = Cluster()

@@ -21,12 +21,12 @@ from tests.web.test_any_node import Cluster
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-#: Random data, so it does not compress; the backup needs several 256 KiB pieces.
+#: Random data, so it does not compress; the backup needs several 256 KiB chunks.
 VALUE = Random(1).randbytes(150_000).hex()
 
 
 def filled() -> Cluster:
-    """Return a cluster whose backup has more than one piece."""
+    """Return a cluster whose backup has more than one chunk."""
     cluster = Cluster()
     for key in "abc":
         assert cluster.ask("a", "PUT", f"/key/{key}", VALUE.encode()).code == 200
@@ -217,7 +217,7 @@ class RestoreTests(SynchronousTestCase):
         head = b"POST /restore HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
         channel.dataReceived(head % len(self.backup))
         channel.dataReceived(self.backup[:-1])
-        # More pieces have arrived than are accepted at once, so the sender is paused.
+        # More chunks have arrived than are accepted at once, so the sender is paused.
         assert transport.producerState == "paused"
         clock.pump([0.025] * 40)
         assert transport.producerState == "producing"

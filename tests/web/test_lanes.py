@@ -243,7 +243,7 @@ _requests = st.one_of(
 
 @st.composite
 def conversations(draw: st.DrawFn) -> list[Step]:
-    """Draw one client's input: requests, possibly corrupted, split into pieces."""
+    """Draw one client's input: requests, possibly corrupted, split into chunks."""
     data = bytearray(b"".join(draw(st.lists(_requests, min_size=1, max_size=5))))
     for _ in range(draw(st.sampled_from([0, 0, 0, 1, 2]))):
         position = draw(st.integers(0, len(data) - 1))

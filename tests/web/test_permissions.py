@@ -252,7 +252,7 @@ def test_rights_revoked_while_a_long_body_is_parsed_block_the_write(
 def test_restore_is_aborted_if_the_admin_password_changes() -> None:
     """The aborted restore changes nothing."""
     nodes = SecureNodes()
-    # Random data, so it does not compress and the backup has several pieces.
+    # Random data, so it does not compress and the backup has several chunks.
     value = Random(1).randbytes(150_000).hex()
     for key in "abcd":
         assert nodes.ask(f"PUT /key/{key}", "admin", value).code == 200

@@ -80,7 +80,7 @@ async def make_plan(
 
 
 async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
-    """Read the given keys with list requests, skipping the ranges between them."""
+    """Read the given keys in pages, skipping over unrelated keys between them."""
     ordered = sorted(keys)
     wanted, prefix = set(ordered), _common_prefix(ordered)
     stored: dict[str, Item] = {}

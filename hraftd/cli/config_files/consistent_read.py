@@ -7,9 +7,9 @@ fetches the changes between the first page's index and the last page's, and thes
 applied to the listed keys. Unlike retrying the listing, this finishes no matter how
 busy the cluster is.
 
-To know that it has all of those changes, the watch must hear that its node has reached
-the last page's index. A node reports its index as soon as a watch has caught up, but
-after that only every 15 seconds. So if the reported index is too low, the watch is
+The watch has seen all of those changes once its node reports that it has reached the
+last page's index. A node sends such a progress report as soon as a watch has caught up,
+but after that only every 15 seconds. So if the reported index is too low, the watch is
 reopened to get a new report sooner.
 """
 

@@ -1,4 +1,4 @@
-"""Maps each command that runs a program to its function."""
+"""The dispatch table for ``lock``, ``run`` and ``watch -- COMMAND``."""
 
 from __future__ import annotations
 

@@ -210,7 +210,7 @@ class PosixTree:
         return linux.descendants() if self._is_subreaper else [-self._pid]
 
     def _group(self) -> list[int]:
-        """Return the part of the tree that is in the program's process group."""
+        """Return the processes that are still in the program's process group."""
         if not self._shares_group:
             return [-self._pid]
         group = _group_of(self._pid)

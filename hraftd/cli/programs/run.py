@@ -115,7 +115,7 @@ class _Runner:
                 self._environment = self._current_environment()
 
     async def _restart_on_change(self, supervisor: Supervisor) -> None:
-        """Stop the program once the keys yield a different, valid environment."""
+        """Stop the program when its variables change, provided that they are valid."""
         while True:
             await self._changes.wait()
             try:

@@ -1,4 +1,4 @@
-"""Receives the signals that hraftd forwards to a program, or that make it exit."""
+"""Signal handling while hraftd runs another program."""
 
 from __future__ import annotations
 

@@ -112,7 +112,7 @@ class Supervisor:
         return self._ended
 
     def set_deadline(self, terminate_at: float, kill_at: float) -> None:
-        """Set when to stop the process tree, in terms of ``channel.now``."""
+        """Set the deadline for the process tree, on the ``channel.now`` clock."""
         self._deadline = terminate_at, kill_at
         self._send("deadline", terminate_at, kill_at)
 

@@ -263,7 +263,7 @@ class _Links(PeerLinks):
 
 
 class _Distances(Distances):
-    """Round-trip times with the slow-motion factor divided out, to match timeouts."""
+    """Reports round-trip times as they would be without slow motion."""
 
     def __init__(self, lab: Instrumentation, *arguments: Any) -> None:
         super().__init__(*arguments)

@@ -1,5 +1,5 @@
 """
-The properties that the servers and their responses to clients must satisfy.
+The checks that the simulator runs on servers and on their responses to clients.
 
 :mod:`~hraftd.simulator.checks.monitor` sees each event and passes it to the
 :mod:`~hraftd.simulator.checks.observer`, which checks Raft's invariants. The invariants

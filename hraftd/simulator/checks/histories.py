@@ -164,7 +164,7 @@ class _Order:
                 self._read_writes(index, command.command)
 
     def _read_writes(self, index: int, command: Command) -> None:
-        """Apply the writes of one entry in order."""
+        """Replay the writes of one log entry in the model."""
         writes = _writes_in(command)
         _check_independent(index, [write for _, write in writes])
         budget = command.result_bytes if isinstance(command, Batch) else inf
@@ -298,7 +298,7 @@ class _Order:
 
 
 def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
-    """Return the client writes in a command, each with its token."""
+    """Return the client writes in a command, each with its idempotency token."""
     match command:
         case Batch(writes):
             return [(each.token, each.write) for each in writes]

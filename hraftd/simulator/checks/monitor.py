@@ -52,8 +52,8 @@ def state_of(store: KeyValueStore) -> tuple[object, ...]:
     """
     Return the contents of a store in a form that can be compared.
 
-    The result holds the keys, the number of tokens, the store's clock, the number of
-    keys with a TTL, and the time of the next expiry.
+    The result holds the keys, the number of idempotency tokens, the store's clock, the
+    number of keys with a TTL, and the time of the next expiry.
     """
     keys = store.page("", None, 99).items
     return keys, store.tokens, store.clock, store.deadlines, store.next_due
@@ -143,7 +143,7 @@ class Monitor:
     # Servers starting and stopping.
 
     def enter(self, core: ConsensusModule, store: MonitoredStore) -> None:
-        """Start checking a server that has loaded its disk but not yet run."""
+        """Start monitoring a server that has just loaded its state from disk."""
         self._watched[core.server_id] = _MonitoredServer(core, store)
         self._show(self.observer.observe, core)
         if core.log.snapshot is not None:
@@ -246,7 +246,7 @@ class Monitor:
         pieces: Sequence[Piece],
         first_index: int,
     ) -> None:
-        """Check a local snapshot that has replaced part of the log on disk."""
+        """Check a server's own snapshot after it has compacted its log."""
         self._transcript.count(
             "compacted",
             server_id,
@@ -299,7 +299,7 @@ class Monitor:
     ) -> None:
         which = snapshot.last_index, snapshot.digest
         if which in self._compared:
-            # Another server had the same snapshot; the observer compares the pieces.
+            # Another server had the same snapshot; the observer compares the chunks.
             return
         self._compared.add(which)
         store = KeyValueStore()

@@ -3,7 +3,7 @@ Tracks the contents of all disks, and checks the invariants that depend on them.
 
 :class:`ObservedDisks` is the part of
 :class:`~hraftd.simulator.checks.observer.Observer` that checks writes and messages: no
-disk loses a committed entry, pieces of different snapshots are never mixed, and no
+disk loses a committed entry, chunks of different snapshots are never mixed, and no
 message is sent before the state that it promises is on disk.
 
 See Raft 5.1 to 5.4 and 7 ("updated on stable storage before responding"), dissertation
@@ -48,7 +48,7 @@ class ObservedDisk:
     hard_state: HardState
     entries: dict[int, Entry]
     snapshot: Snapshot | None
-    #: The pieces of a snapshot that is being received.
+    #: The chunks of a snapshot that is being received.
     received: list[Piece] = Factory(list)
     #: The last index that the running server has applied.
     applied: int = 0
@@ -64,7 +64,7 @@ class ObservedDisk:
 
 class ObservedDisks:
     """
-    Checks every write, and every message that implies durable state.
+    Checks each disk write, and each message that promises saved state.
 
     All methods raise :exc:`~hraftd.raft.invariants.InvariantViolated`.
 
@@ -75,7 +75,7 @@ class ObservedDisks:
         self.committed: dict[int, Entry] = {}
         #: The committed configurations, in the order of their indexes.
         self._configurations: dict[int, Configuration] = {}
-        #: The pieces of every snapshot that has been on any disk, keyed by digest.
+        #: The chunks of every snapshot that has been on any disk, keyed by digest.
         self._contents: dict[bytes, tuple[Piece, ...]] = {}
         self._disks: dict[str, ObservedDisk] = {}
 
@@ -132,7 +132,7 @@ class ObservedDisks:
         pieces: Iterable[Piece],
         first_index: int,
     ) -> None:
-        """Check a local snapshot, after which the log starts at ``first_index``."""
+        """Check a local snapshot, which moves the log's start to ``first_index``."""
         disk = self._disks[server_id]
         require(
             snapshot.last_index <= disk.applied,
@@ -155,7 +155,11 @@ class ObservedDisks:
         snapshot: Snapshot,
         pieces: tuple[Piece, ...],
     ) -> None:
-        """Check that a snapshot is complete and the newest (see Camunda issue 3573)."""
+        """
+        Check that a snapshot is complete, and newer than the one it replaces.
+
+        Camunda had this bug (issue 3573).
+        """
         self._check_snapshot(server_id, snapshot)
         require(
             snapshot.last_index > disk.snapshot_index,

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 @define
 class _ServerRun:
-    """A server from start to exit, and its state when it was last checked."""
+    """One run of a server, from start to exit, with its last checked state."""
 
     server: ConsensusModule
     hard_state: HardState
@@ -186,7 +186,7 @@ class Observer(ObservedDisks):
 
     def _check_entries(self, life: _ServerRun) -> int:
         """
-        Check Log Matching, by induction.
+        Check the Log Matching property for a server's new entries.
 
         :return: the last index up to which the log has not changed.
         """
@@ -315,7 +315,7 @@ class Observer(ObservedDisks):
         life.commit_index = commit_index
 
     def _check_commitment(self, life: _ServerRun, entry: Entry) -> None:
-        """Check that an entry is first committed by a leader, and is on a majority."""
+        """Check that a leader committed an entry, and that a majority has saved it."""
         server = life.server
         require(
             server.led_term is not None,

@@ -70,7 +70,7 @@ class Faults:
         self._schedule_next(kind)
 
     def _later(self, longest: float, run: Callable[..., object], *what: object) -> None:
-        """Schedule a call after a random delay, which is short half of the time."""
+        """Schedule a call after a random delay, with a bias towards short delays."""
         seconds = self.rng.uniform(0, self.rng.choice((longest / 10, longest)))
         self.cluster.world.after(seconds, None, run, *what)
 
@@ -200,7 +200,7 @@ class Faults:
         self.cluster.world.after(self.rng.uniform(1, 3), None, self._start, machine)
 
     def fill_disk(self, machine: Machine) -> None:
-        """Make all of a server's writes fail for a while, and restart it twice."""
+        """Simulate a full disk: writes fail for a while, across two restarts."""
         world, disk = self.cluster.world, machine.disk
         disk.is_full = True
         world.after(2.0, None, setattr, disk, "is_full", False)

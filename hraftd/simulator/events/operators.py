@@ -210,7 +210,7 @@ class Operators:
         return known is None or known.raft == machine.address
 
     def move_back(self) -> None:
-        """Restart each moved server at its address in the cluster's configuration."""
+        """Move each relocated server back to the address in the configuration."""
         leader = self.cluster.leader()
         for known in self._latest_members():
             machine = self.cluster.machines[known.id]

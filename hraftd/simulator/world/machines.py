@@ -66,7 +66,7 @@ class SimulatedCluster:
     seed: str
     timing: Timing
     policy: SnapshotPolicy
-    #: The size of a snapshot piece.
+    #: The size of a snapshot chunk.
     piece_bytes: int
     #: When unresponsive voters are demoted; by default, never.
     votes: VotePolicy = field(factory=VotePolicy)
@@ -193,7 +193,7 @@ class Machine:
         return self.server.status().configuration.servers
 
     def start(self, *, begins: bool = False) -> None:
-        """Start a server unless one is running. ``begins`` bootstraps a cluster."""
+        """Start the server unless it is running. With ``begins``, it bootstraps."""
         if self.running is not None:
             return
         cluster, world = self.cluster, self.cluster.world

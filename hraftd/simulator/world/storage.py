@@ -116,7 +116,7 @@ class SimulatedStorage:
         self._refusal: InjectedDiskError | None = None
         #: Called once, during the next write.
         self.on_write: Callable[[], object] | None = None
-        #: The pieces written so far of this server's own snapshot.
+        #: The chunks written so far of this server's own snapshot.
         self._taken: list[Piece] = []
 
     def load(self) -> PersistentState:
@@ -197,7 +197,7 @@ class SimulatedStorage:
         operation.done.callback(result)
 
     def _fail_permanently(self, operation: _Operation) -> None:
-        """Fail this write and all others; its data may still reach the disk."""
+        """Fail this write and all later ones; this write may still reach the disk."""
         disk = self._disk
         what = "is full" if disk.is_full else "failed to write"
         self._refusal = InjectedDiskError(f"the disk of {disk.server_id} {what}")

@@ -133,7 +133,7 @@ class LightRequest(msgspec.Struct, eq=False):
         self._head += _WITHOUT_BODY if kind is None else _WITH_BODY % (kind, length)
 
     def finish(self, body: bytes) -> bytes:
-        """Count the request, and return the complete response as bytes."""
+        """Record the request in the metrics, and return the response as bytes."""
         context = self.context
         now = context.seconds()
         if now >= context.date_until:
@@ -169,7 +169,7 @@ class LightRequest(msgspec.Struct, eq=False):
             return failed(self, Failure())
 
     def give_up(self) -> None:
-        """Count the request as abandoned by its client, and cancel it."""
+        """Cancel the request, and record that its client has disconnected."""
         self.route.tally.record(None, 0.0)
         if self.context.record is not None:
             self.context.record(self, None)

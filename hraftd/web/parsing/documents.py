@@ -80,7 +80,7 @@ def plain_document(body: bytes, shape: Shape) -> Members | None:
 
 
 def small_document(body: bytes) -> Members:
-    """Like :func:`document`, for a small body with members of any type."""
+    """Parse a small JSON object in one step, with members of any type."""
     # Notepad and PowerShell write a byte order mark.
     body = body.removeprefix(BOM_UTF8)
     text = text_of(body)

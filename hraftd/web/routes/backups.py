@@ -46,7 +46,7 @@ STALLED_SECONDS = 60.0
 #: Matches the start of a backup whose line breaks have been stripped.
 _ONE_LINE = re.compile(rb"hraftd backup \d+\{")
 
-#: The node stops reading the connection while more pieces than this are queued.
+#: The node stops reading the connection while more chunks than this are queued.
 MAX_WAITING = 2
 
 
@@ -159,7 +159,7 @@ class Upload:
         self._pieces: deque[bytes] = deque()
         self._damage: BackupDamaged | None = None
         self._has_ended = False
-        #: Fires when another piece, or the end of the body, has arrived.
+        #: Fires when another chunk, or the end of the body, has arrived.
         self._more: Deferred[None] | None = None
         self._answer: Deferred[bytes] = Deferred.fromCoroutine(self._run())
         self._answer.addCallbacks(self._answered, self._failed)
