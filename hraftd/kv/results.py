@@ -187,5 +187,5 @@ def write_result_of(value: object) -> WriteResult:
         result is None
         or isinstance(result, bool | TransactionResult | Removed | TooLarge)
     ):
-        raise CodecError("invalid result for a write")
+        raise CodecError("cannot decode the result of a write")
     return result

@@ -175,8 +175,8 @@ def conclude(
     return Leaderless(
         f"there is no leader, because only {len(voters) - len(silent)} of "
         f"{len(voters)} voters can be reached (cannot reach {', '.join(silent)}); "
-        "start the other voters, or repair the network. If the cluster is running at "
-        "other addresses, or without this node, start this node with --join ADDRESS. "
+        "start the other voters, or repair the network. If the other nodes have moved, "
+        "or this node was removed, restart it with --join ADDRESS. "
         "As a last resort, if no other node has a leader and the other voters are "
         "permanently lost, see: hraftd recover --help"
     )

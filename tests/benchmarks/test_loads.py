@@ -45,7 +45,7 @@ def test_every_request_succeeds_after_the_warm_up(tmp_path: Path, name: str) -> 
     assert turn.figures["node_cpu_us"] > 0
 
 
-def test_requests_without_effect_count_as_failed(tmp_path: Path) -> None:
+def test_requests_that_have_no_effect_count_as_failures(tmp_path: Path) -> None:
     """All of these except the last get status 200."""
     system = Hraftd()
     with Setting(nodes=1, keys=9).cluster(system, Trial(1, tmp_path)) as cluster:

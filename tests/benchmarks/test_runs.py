@@ -109,7 +109,7 @@ def planned(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> dict[str, list[
     return found
 
 
-def test_full_run_measures_the_baseline_checkout_only_for_regressions(
+def test_full_run_uses_the_baseline_checkout_only_for_regression_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     found = planned(monkeypatch, "--beside", str(ROOT))

@@ -66,7 +66,7 @@ def test_backup_overwrites_only_regular_files_even_with_force(tmp_path: Path) ->
         assert not place.is_file()
 
 
-def test_dash_backs_up_to_stdout_and_restores_from_stdin(
+def test_dash_as_the_file_name_selects_stdout_or_stdin(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shell = Shell()

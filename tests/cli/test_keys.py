@@ -133,7 +133,7 @@ def test_list_prints_an_aligned_table_and_truncates_nothing_in_a_pipe(
     assert len(listed[1].partition("x")[0]) == len(listed[3].partition("w")[0]) + 2
 
 
-def test_list_supports_the_keys_json_after_and_limit_flags(shell: Shell) -> None:
+def test_list_supports_its_output_and_pagination_options(shell: Shell) -> None:
     for number in range(5):
         shell.run(f"set s/{number} {number}")
     assert shell.run("list s/ --keys").out == "s/0\ns/1\ns/2\ns/3\ns/4\n"

@@ -379,7 +379,7 @@ def test_ipv6_and_international_hosts_and_keys_are_encoded() -> None:
         assert "accept-encoding" not in world.asked[0].headers
 
 
-def test_stale_reads_go_to_the_nearest_node_and_others_to_the_leader() -> None:
+def test_local_reads_go_to_the_nearest_node_and_others_to_the_leader() -> None:
     world = World(A, B)
     world[A].script.append(led_by(B))
     world[A].otherwise = world[B].otherwise = lambda asked: (

@@ -260,7 +260,7 @@ def test_exception_in_a_protocol_closes_only_its_connection(reactor: Any) -> Non
         client.close()
 
 
-def test_follow_up_work_is_deferred_only_if_several_sockets_are_ready(
+def test_responses_are_deferred_only_if_several_sockets_are_ready(
     reactor: Any,
 ) -> None:
     done: list[str] = []
@@ -331,7 +331,7 @@ def test_connection_closed_earlier_in_the_same_iteration_is_not_read(
     assert sorted([len(one.ends), len(other.ends)]) == [0, 1]
 
 
-def test_peers_and_skipped_clients_are_read_first_after_a_slow_iteration(
+def test_peers_and_starved_clients_are_read_first_after_a_slow_iteration(
     reactor: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes: list[Receiver] = []

@@ -258,7 +258,7 @@ def test_new_directory_on_a_read_only_file_system_is_refused(tmp_path: Path) -> 
     assert [*tmp_path.iterdir()] == []
 
 
-def test_killed_nodes_directory_is_refused_if_a_file_is_read_only(
+def test_directory_left_by_a_crash_is_refused_if_a_file_is_read_only(
     tmp_path: Path,
 ) -> None:
     data_dir = filled(tmp_path / NODE)

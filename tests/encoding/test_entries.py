@@ -237,7 +237,7 @@ class TestEntries:
         with pytest.raises(CodecError, match="index"):
             unpack_entries(pack_entries(LOG), first_index)
 
-    def test_entries_with_a_gap_or_an_impossible_term_cannot_be_packed(self) -> None:
+    def test_entries_with_a_gap_or_an_invalid_term_cannot_be_encoded(self) -> None:
         """The gap would otherwise disappear silently."""
         with pytest.raises(CodecError, match="expected entry 8, got entry 9"):
             pack_entries((LOG[0], LOG[2]))

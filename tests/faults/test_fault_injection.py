@@ -279,7 +279,9 @@ class TestVerdict:
         with pytest.raises(AssertionError, match="no order explains"):
             verdict(clients, {"yes": "1"})
 
-    def test_impossible_response_is_detected(self, clients: Clients) -> None:
+    def test_response_that_no_correct_node_could_send_is_detected(
+        self, clients: Clients
+    ) -> None:
         clients.impossible.append("500")
         with pytest.raises(AssertionError, match="500"):
             verdict(clients, {"yes": "1"})

@@ -125,7 +125,7 @@ class ForwardTests(Scripted):
         assert steps > 2
         assert not store.free_garbage()
 
-    def test_forwarded_backup_chunk_has_a_timestamp_placeholder(self) -> None:
+    def test_forwarded_backup_chunk_is_left_for_the_leader_to_timestamp(self) -> None:
         """A 0.1.0 leader only fills in a timestamp; it does not add the field."""
         self.server.leaders_outcome = Applied(42, {"keys": 1})
         piece = BackupPiece("r", 0, b"piece")
@@ -225,7 +225,9 @@ class ForwardTests(Scripted):
         self.successResultOf(drained)
         assert_quiet(self.clock)
 
-    def test_drain_stops_retrying_writes_that_have_not_reached_a_leader(self) -> None:
+    def test_shutdown_stops_retrying_writes_that_have_not_reached_a_leader(
+        self,
+    ) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         self.successResultOf(self.requests.drain(1.0))

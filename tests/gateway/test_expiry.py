@@ -215,7 +215,7 @@ class ChangeTests(SynchronousTestCase):
         cluster.group.kill("a")
         self.assert_lives(cluster, "a", began, 10, 4 * POLL_SECONDS)
 
-    def test_new_leader_delays_ttl_writes_until_it_is_established(self) -> None:
+    def test_new_leader_delays_ttl_writes_until_it_has_applied_its_log(self) -> None:
         cluster = Expiring()
         cluster.put("long", 100)
         leader = cluster.group.servers["b"]
@@ -295,7 +295,7 @@ class ChangeTests(SynchronousTestCase):
     ("leads", "is_established_leader", "now"),
     [(False, False, 5000), (True, False, 5000), (True, True, 9000)],
 )
-def test_only_an_established_leader_advances_time_by_its_own_clock(
+def test_only_a_caught_up_leader_advances_the_cluster_clock(
     leads: bool, is_established_leader: bool, now: int
 ) -> None:
     """Only such a leader has seen every timestamp of its predecessor."""

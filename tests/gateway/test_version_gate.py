@@ -123,7 +123,7 @@ class GateTests(Cluster):
         self.successResultOf(self.begin_restore())
         assert self.required() == [4, 4, 4]
 
-    def test_new_backup_format_proposed_by_an_old_leader_changes_nothing(self) -> None:
+    def test_newer_backup_format_is_ignored_if_an_old_leader_proposes_it(self) -> None:
         """An old leader has no gate, so the chunk is logged and all nodes reject it."""
         before = list(self.group.stores["b"].snapshot())
         piece = BackupPiece("name", 0, self.new_backup())

@@ -221,7 +221,7 @@ def test_clients_can_authenticate_after_a_401_challenge(
             assert (done.stdout, done.stderr) == (body, "")
 
 
-def test_removed_user_is_locked_out_despite_certificate_errors(
+def test_user_removal_takes_effect_while_a_certificate_file_is_broken(
     processes: Processes, secure_directory: Path
 ) -> None:
     """

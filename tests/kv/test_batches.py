@@ -143,7 +143,7 @@ def test_batched_write_has_the_same_outcome_as_an_unbatched_write(before, candid
             assert result_of(retry) == RecordedResult(10, result_of(result))
 
 
-def test_skipped_write_changes_nothing_and_does_not_consume_its_token() -> None:
+def test_skipped_write_changes_nothing_and_keeps_its_idempotency_key() -> None:
     store = KeyValueStore()
     store.apply(1, encode_command(Set((("large", "x" * 92),))))
     writes = [

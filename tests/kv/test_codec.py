@@ -207,7 +207,7 @@ def test_ttl_and_timestamp_encoding_is_stable() -> None:
 
 @given(COMMANDS, st.integers(0, 2**63 - 1))
 @settings(max_examples=100, deadline=None)
-def test_leader_timestamps_only_timestamped_commands_and_backup_chunks(
+def test_leader_adds_timestamps_only_to_commands_that_need_them(
     command: Command, now: int
 ) -> None:
     """A chunk of a backup is wrapped in an envelope."""
@@ -236,7 +236,7 @@ def test_leader_timestamps_only_timestamped_commands_and_backup_chunks(
         (BackupPiece("r", 0, b""), True),
     ],
 )
-def test_needs_time_finds_a_ttl_anywhere_in_a_command(
+def test_command_needs_a_timestamp_if_any_part_of_it_has_a_ttl(
     command: Command, needs: bool
 ) -> None:
     """Commands that do not involve time need no timestamp."""

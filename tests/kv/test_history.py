@@ -301,7 +301,7 @@ class TestPrefixes:
         assert history.end - history.first <= 32
         assert history.complete_after(2) == 2
 
-    def test_first_watched_change_or_a_restore_calls_the_wake_callback(self) -> None:
+    def test_watchers_are_woken_by_the_first_matching_change_or_a_restore(self) -> None:
         history = History()
         woken: list[int] = []
         history.prefixes.wake = lambda: woken.append(history.end)

@@ -39,7 +39,7 @@ def test_retry_is_not_applied_again() -> None:
     assert store.get("a") == Versioned("2", 8)
 
 
-def test_oldest_token_is_evicted_first() -> None:
+def test_oldest_idempotency_token_is_evicted_first() -> None:
     """
     The number of idempotency tokens is limited, and their age is their position in the
     log.
@@ -93,7 +93,7 @@ def test_stored_results_stay_within_the_byte_limit(
     assert table.find("     496") is None
 
 
-def test_token_table_chunks_stay_within_the_byte_limit() -> None:
+def test_idempotency_table_chunks_stay_within_the_byte_limit() -> None:
     """Small chunks mean that only a little is evicted at a time."""
     table = IdempotencyTable()
     for index in range(1, 50):
@@ -103,7 +103,7 @@ def test_token_table_chunks_stay_within_the_byte_limit() -> None:
     assert len(sizes) == 5
 
 
-def test_restored_node_evicts_the_same_tokens(
+def test_restored_node_evicts_the_same_idempotency_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its chunks start at the same idempotency tokens as the original's."""
@@ -130,7 +130,7 @@ def test_restored_node_evicts_the_same_tokens(
 @pytest.mark.skipif(
     sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
 )
-def test_tokens_add_no_objects_for_the_garbage_collector_to_track() -> None:
+def test_idempotency_tokens_are_not_tracked_by_the_garbage_collector() -> None:
     gc.collect()
     before = len(gc.get_objects())
     store = KeyValueStore()

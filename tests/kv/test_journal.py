@@ -53,7 +53,7 @@ def test_snapshot_with_missing_journal_entries_is_rejected():
         load(pieces[:-1])
 
 
-def test_journal_ignores_foreign_entries_and_outdated_checkpoints():
+def test_journal_ignores_other_applications_and_outdated_checkpoints():
     store = store_with(b"1", b"2")
     store.apply(9, encode_command(JournalEntry("Other", 0, b"3")))
     store.journal.compact(0, 1, [b"new"])

@@ -145,7 +145,7 @@ def test_partly_applied_command_has_no_effect_if_abandoned(
     assert state_of(store) == state_of(at_once)
 
 
-def test_watchers_are_notified_only_when_a_long_command_finishes() -> None:
+def test_watchers_are_not_notified_of_a_partly_applied_command() -> None:
     """
     Each watcher is notified of the first change under its prefix.
 

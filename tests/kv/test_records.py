@@ -78,7 +78,7 @@ _TEXT = st.text("abc", max_size=3)
     st.integers(0, 20),
 )
 @settings(max_examples=300, deadline=None)
-def test_draft_changes_are_invisible_until_the_draft_is_applied(
+def test_changes_to_a_working_copy_are_invisible_until_it_is_adopted(
     held: list[tuple[str, bytes]],
     changes: list[tuple[str, bytes | None]],
     viewed_at: int,

@@ -56,7 +56,7 @@ def test_backup_replaces_the_state_atomically_at_the_last_chunk() -> None:
     assert found == {"a": "1", "b": "2", "brief": "3"}
 
 
-def test_restore_carries_over_indexes_tokens_and_deadlines() -> None:
+def test_restore_carries_over_indexes_idempotency_keys_and_ttls() -> None:
     """
     Each key gets an index that no other change has had. A deadline is as far away as it
     was when the backup was made. Only writes whose idempotency tokens are in the backup
@@ -85,12 +85,12 @@ def test_indexes_continue_after_those_of_a_backup_from_a_longer_log() -> None:
     copy = restored(longer.store.snapshot())
     for store in (longer.store, copy):
         assert store.get("a").index == longer.index + 500
-    assert "not up to date" in str(longer.put("s", pieces[0]))
+    assert "behind the leader" in str(longer.put("s", pieces[0]))
     copy.raise_index_offset(1000)
     assert restored(copy.snapshot()).index_offset == 1500
 
 
-def test_time_spent_restoring_counts_against_the_backups_ttls() -> None:
+def test_ttls_keep_counting_down_during_a_restore() -> None:
     restored = Restored()
     pieces = backup()
     restored.put("r", pieces[0])

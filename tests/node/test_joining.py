@@ -831,7 +831,7 @@ class OtherMachineTests(Joining):
         ):
             self.events.clear()
             assert self.joins(me, self.AWAY).endswith(
-                f"the cluster member is on another machine; set {option} on this "
+                f"cannot use a loopback address; set {option} on this "
                 "node to an "
                 f"address that other nodes can reach, instead of {address}"
             )

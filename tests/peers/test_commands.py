@@ -110,7 +110,7 @@ def test_largest_snapshot_chunk_fits_in_one_amp_box() -> None:
         {b"configuration": b'{"servers": []}'},
     ],
 )
-def test_impossible_snapshot_metadata_is_refused(change: dict[bytes, bytes]) -> None:
+def test_inconsistent_snapshot_metadata_is_refused(change: dict[bytes, bytes]) -> None:
     """A snapshot needs a non-zero size, index and term, and a valid configuration."""
     with pytest.raises(ValueError, match=r"configuration|invalid snapshot"):
         InstallSnapshot.question.read(request_box(install()) | change)

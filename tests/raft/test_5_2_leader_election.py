@@ -97,7 +97,7 @@ def test_candidate_needs_a_majority_to_become_leader(
     assert isinstance(core.role, Leader) is wins
 
 
-def test_jgroups_raft_24_duplicate_votes_are_counted_once() -> None:
+def test_duplicate_votes_are_counted_once() -> None:
     """A voter may respond twice, for example after a restart (jgroups-raft 24)."""
     core = server(voters="abcde")
     to_b, *_ = stand(core)
@@ -106,7 +106,7 @@ def test_jgroups_raft_24_duplicate_votes_are_counted_once() -> None:
     assert core.role == Candidate({"a", "b"})
 
 
-def test_akka_raft_49_votes_from_non_voters_do_not_count() -> None:
+def test_votes_from_non_voters_do_not_count() -> None:
     """Nor do votes from servers that have since been removed (akka-raft 49)."""
     core = server(voters="abcde")
     calls = stand(core)
@@ -130,7 +130,7 @@ def test_server_votes_for_one_candidate_per_term() -> None:
     assert core.handle(RequestVote(3, "c", 1, 1)) == RequestVoteResponse(3, YES)
 
 
-def test_ccf_8094_stepping_down_does_not_clear_the_vote() -> None:
+def test_stepping_down_does_not_clear_the_vote() -> None:
     """Otherwise a second leader could be elected in the same term (CCF 8094)."""
     candidate = server()
     stand(candidate)
@@ -202,7 +202,7 @@ def test_each_campaign_picks_a_new_random_timeout() -> None:
 
 
 @pytest.mark.parametrize("begin", [save, campaign, stand, lead])
-def test_every_role_but_an_active_leader_votes_in_a_later_term(begin) -> None:
+def test_any_server_except_an_active_leader_may_vote_in_a_later_term(begin) -> None:
     core = server()
     begin(core)
     is_leader = core.led_term is not None
@@ -271,7 +271,7 @@ def test_only_the_leader_tracks_match_indexes() -> None:
     assert core.match_index("b") == 1
 
 
-def test_ticks_to_election_counts_down_except_on_the_leader() -> None:
+def test_election_timer_counts_down_except_on_the_leader() -> None:
     core = server()
     left = core.ticks_to_election
     assert left is not None

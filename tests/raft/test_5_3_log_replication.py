@@ -89,7 +89,7 @@ def test_follower_appends_new_entries_and_replaces_conflicting_ones(
     assert terms(core) == result
 
 
-def test_akka_raft_66_delayed_short_request_does_not_truncate_the_log() -> None:
+def test_delayed_short_request_does_not_truncate_the_log() -> None:
     """Entries are deleted only if they conflict (akka-raft 66)."""
     core = server(term=2)
     long = [make(index, 2) for index in (2, 3, 4)]
@@ -99,7 +99,7 @@ def test_akka_raft_66_delayed_short_request_does_not_truncate_the_log() -> None:
     assert terms(core) == [1, 2, 2, 2]
 
 
-def test_copycat_265_heartbeat_commits_only_entries_known_to_match() -> None:
+def test_heartbeat_commits_only_entries_known_to_match() -> None:
     """The limit is the "index of last new entry" (figure 2; copycat 265)."""
     core = server(log=(1, 1, 2, 2))
     ask(core, (2, 1), commit=4)
@@ -136,7 +136,7 @@ def test_rejected_request_does_not_advance_the_commit_index() -> None:
     assert core.commit_index == 0
 
 
-def test_pysyncobj_166_commit_index_never_decreases() -> None:
+def test_commit_index_never_decreases() -> None:
     """Late messages lower neither commit nor match index (PySyncObj 166, 167)."""
     core = server(log=(1, 1, 2, 2))
     ask(core, (4, 2), commit=4)
@@ -156,7 +156,7 @@ def test_pysyncobj_166_commit_index_never_decreases() -> None:
     assert leader.role.progress["b"].next_index == 3
 
 
-def test_openraft_510_compacted_previous_entry_is_not_a_conflict() -> None:
+def test_compacted_previous_entry_is_not_a_conflict() -> None:
     """A request that starts before the snapshot deletes nothing (openraft 510)."""
     configuration = server().configuration
     snapshot = snapshot_of([b"state"], 5, 2, configuration)
@@ -200,7 +200,7 @@ def test_request_that_contradicts_a_committed_entry_is_refused() -> None:
         ((1, 1), [(3, 3)]),
     ],
 )
-def test_entries_with_impossible_terms_or_indexes_are_refused(
+def test_entries_with_invalid_terms_or_indexes_are_refused(
     prev: tuple[int, int], new: list[tuple[int, int]]
 ) -> None:
     """Terms never decrease or exceed the current term, and indexes have no gaps."""
@@ -290,7 +290,7 @@ def test_followers_at_the_same_index_share_one_batch() -> None:
     assert to_b.request.entries is to_c.request.entries
 
 
-def test_requests_are_filled_up_to_the_size_limit() -> None:
+def test_append_entries_requests_are_filled_up_to_the_size_limit() -> None:
     """A follower that is far behind gets its entries in several requests (MIT 2B)."""
     timing = Timing(max_append_bytes=3 * (ENTRY_OVERHEAD + 10))
     core = server(log=(1,) * 10, voters="ab", timing=timing)
@@ -322,7 +322,7 @@ def test_heartbeat_is_sent_while_a_request_is_in_flight() -> None:
     assert beats == [(n * interval, to) for n in (1, 2, 3) for to in "bc"]
 
 
-def test_failed_call_to_a_former_member_changes_nothing() -> None:
+def test_failed_rpc_to_a_former_member_changes_nothing() -> None:
     core = server()
     lead(core)
     stray = Call("x", AppendEntries(2, "a", 1, 1, (), 0))
@@ -332,7 +332,7 @@ def test_failed_call_to_a_former_member_changes_nothing() -> None:
     assert sorted(core.role.progress) == ["b", "c"]
 
 
-def test_openraft_1795_entries_are_not_sent_without_the_previous_entry() -> None:
+def test_entries_are_not_sent_without_the_previous_entry() -> None:
     """If the disk cannot be read, the leader sends only heartbeats (openraft 1795)."""
     core = server(log=(1, 1, 1, 1, 1), voters="ab")
     snapshot = snapshot_of([b"state"], 4, 1, core.configuration)
@@ -382,7 +382,7 @@ def test_committed_configuration_is_announced_immediately() -> None:
     ]
 
 
-def test_heartbeat_that_overtakes_an_entry_does_not_announce_its_commit() -> None:
+def test_heartbeat_does_not_commit_an_entry_that_is_still_in_flight() -> None:
     """Such a heartbeat commits nothing on the follower."""
     core = server()
     to_b, to_c = lead(core)

@@ -48,7 +48,7 @@ def test_entry_is_committed_once_a_majority_has_it(voters: str, needed: int) -> 
             assert core.commit_index == (2 if answers >= needed else 0)
 
 
-def test_ccf_only_entries_that_a_voter_accepted_count_towards_a_commit() -> None:
+def test_only_entries_that_a_voter_accepted_count_towards_a_commit() -> None:
     """Three bugs that the CCF paper describes."""
     # A rejection does not show which entries the follower has, whatever index it names.
     core = server(log=(1, 1))

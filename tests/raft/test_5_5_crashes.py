@@ -6,7 +6,7 @@ from hraftd.raft.messages import HardState, RequestVote, RequestVoteResponse
 from tests.raft.one_server import save, server
 
 
-def test_pysyncobj_84_a_vote_survives_a_restart() -> None:
+def test_a_vote_survives_a_restart() -> None:
     """Term and vote are saved before the response is sent (PySyncObj 84, 201)."""
     core = server()
     assert core.handle(RequestVote(2, "b", 1, 1)) == RequestVoteResponse(2, True)

@@ -35,7 +35,7 @@ def test_adding_an_existing_member_again_leaves_the_log_unchanged() -> None:
     assert leader.log.last_index == last
 
 
-def test_ongaro_2015_membership_change_waits_for_leaders_first_commit() -> None:
+def test_membership_change_waits_for_leaders_first_commit() -> None:
     """An earlier leader's change may be unfinished (Ongaro, raft-dev 2015)."""
     core = server()
     # The previous leader has told this server that its whole log is committed.
@@ -71,7 +71,7 @@ def test_learner_grants_a_vote_when_requested() -> None:
     assert core.handle(RequestVote(5, "x", 2, 1)).vote_granted
 
 
-def test_server_that_is_not_a_member_by_its_own_log_does_not_vote() -> None:
+def test_server_does_not_vote_unless_its_own_log_lists_it_as_a_member() -> None:
     """
     A removed server that returns with an empty disk does not vote.
 

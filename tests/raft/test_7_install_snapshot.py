@@ -219,7 +219,7 @@ def test_chunk_that_is_out_of_order_is_refused() -> None:
     assert [piece.data for piece in save(core).pieces] == [b"second", b"third"]
 
 
-def test_logcabin_174_transfer_starts_over_after_a_restart() -> None:
+def test_snapshot_transfer_starts_over_after_a_restart() -> None:
     """Chunks received before a restart are useless (LogCabin 174)."""
     first, second, third = requests(at(5, 2))
     core = server()
@@ -231,7 +231,7 @@ def test_logcabin_174_transfer_starts_over_after_a_restart() -> None:
     assert save(core).snapshot == at(5, 2)
 
 
-def test_smg_837_chunks_of_two_snapshots_are_not_mixed() -> None:
+def test_chunks_of_two_snapshots_are_not_mixed() -> None:
     """Only the first chunk of another snapshot starts a new transfer (smg 837)."""
     other_content = (b"FIRST", b"SECOND", b"THIRD")
     one, other = at(5, 2), at(5, 2, other_content)
@@ -296,7 +296,7 @@ def test_malformed_chunk_is_refused_and_aborts_the_transfer(
 
 
 @pytest.mark.parametrize("last", [(1, 1), (3, 2)])
-def test_hashicorp_ec99ca3_unneeded_snapshot_is_ignored(last: tuple[int, int]) -> None:
+def test_unneeded_snapshot_is_ignored(last: tuple[int, int]) -> None:
     """The response still reports it as installed (hashicorp ec99ca3)."""
     core = server(log=(1, 1, 2, 2), term=3)
     append(core, (4, 2), commit=3)
@@ -319,7 +319,7 @@ def test_partial_snapshot_is_dropped_when_entries_arrive_instead() -> None:
     assert send(core, later[1]) == [0]
 
 
-def test_camunda_3573_older_snapshot_does_not_replace_a_newer_one() -> None:
+def test_older_snapshot_does_not_replace_a_newer_one() -> None:
     """It would leave a gap between itself and the log (camunda 3573)."""
     core = server()
     send(core, *requests(at(9, 3)))
@@ -426,8 +426,8 @@ def test_server_can_become_leader_before_restoring_its_snapshot() -> None:
 # The log after a snapshot.
 
 
-def test_openraft_510_request_may_start_before_an_installed_snapshot() -> None:
-    """Entries older than the snapshot do not conflict, and new ones are appended."""
+def test_request_may_start_before_an_installed_snapshot() -> None:
+    """Entries older than the snapshot are not a conflict (openraft 510)."""
     core = server()
     send(core, *requests(at(5, 2)))
     save(core)
@@ -576,7 +576,7 @@ def test_response_about_another_snapshot_does_not_move_the_offset() -> None:
     assert (progress.match_index, progress.next_index) == (4, 5)
 
 
-def test_only_heartbeats_are_sent_after_a_failed_chunk() -> None:
+def test_only_heartbeats_are_sent_after_a_snapshot_chunk_fails() -> None:
     """The transfer resumes when the follower responds."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])

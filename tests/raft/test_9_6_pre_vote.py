@@ -81,7 +81,7 @@ def test_active_leader_refuses_to_vote(pre_vote: bool) -> None:
     assert core.led_term == 2
 
 
-def test_hashicorp_605_restarted_leader_can_be_elected_again() -> None:
+def test_restarted_leader_can_be_elected_again() -> None:
     """The lease on votes does not block the leader that holds it (hashicorp 605)."""
     core = server()
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
@@ -90,7 +90,7 @@ def test_hashicorp_605_restarted_leader_can_be_elected_again() -> None:
     assert core.handle(RequestVote(2, "b", 1, 1)) == RequestVoteResponse(2, True)
 
 
-def test_rabbitmq_ra_439_a_candidate_answers_pre_votes_of_its_own_term() -> None:
+def test_a_candidate_answers_pre_votes_for_its_own_term() -> None:
     """It reports its term and then agrees; otherwise nobody wins (rabbitmq/ra 439)."""
     core = server()
     stand(core)
@@ -101,7 +101,7 @@ def test_rabbitmq_ra_439_a_candidate_answers_pre_votes_of_its_own_term() -> None
     assert isinstance(core.role, Candidate)
 
 
-def test_canonical_raft_279_pre_vote_from_an_older_term_is_counted() -> None:
+def test_pre_vote_from_an_older_term_is_counted() -> None:
     """If it were treated as stale, no election could finish (canonical/raft 279)."""
     core = server(log=(1, 2, 5))
     [to_b, _] = campaign(core)

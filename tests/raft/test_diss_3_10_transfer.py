@@ -133,7 +133,7 @@ def test_learner_is_not_promoted_during_a_transfer() -> None:
     assert core.configuration.is_voter("d")
 
 
-def test_timeout_now_is_not_sent_to_a_target_that_never_catches_up() -> None:
+def test_lagging_target_is_never_told_to_start_an_election() -> None:
     """It could not win the election."""
     core = leading(silent="c")
     core.propose(b"x")
@@ -146,7 +146,7 @@ def test_timeout_now_is_not_sent_to_a_target_that_never_catches_up() -> None:
     assert told(core) == []
 
 
-def test_failed_timeout_now_ends_the_transfer_immediately() -> None:
+def test_transfer_ends_if_the_timeoutnow_rpc_fails() -> None:
     core = leading()
     core.transfer_leadership("b")
     [call] = save(core).early_calls
@@ -236,7 +236,7 @@ def test_removed_server_cannot_be_the_target() -> None:
 
 
 @pytest.mark.parametrize("leader", ["a", "c"])
-def test_raft_rs_234_late_timeout_now_is_ignored(leader: str) -> None:
+def test_late_timeoutnow_rpc_is_ignored(leader: str) -> None:
     """Its election would ignore the lease of a healthy leader (raft-rs 234)."""
     core = following()
     core.handle(AppendEntries(3, leader, 2, 2, (), 2))
@@ -247,7 +247,7 @@ def test_raft_rs_234_late_timeout_now_is_ignored(leader: str) -> None:
     assert save(core).calls == ()
 
 
-def test_timeout_now_is_ignored_after_the_server_was_suspended() -> None:
+def test_timeoutnow_rpc_is_ignored_after_the_server_was_suspended() -> None:
     """The leader may have given up the transfer long ago."""
     core = following()
     core.slept()
@@ -257,7 +257,7 @@ def test_timeout_now_is_ignored_after_the_server_was_suspended() -> None:
     assert core.handle(NOW) == TimeoutNowResponse(3)
 
 
-def test_duplicate_timeout_now_is_ignored() -> None:
+def test_duplicate_timeoutnow_rpc_is_ignored() -> None:
     """The first TimeoutNow has already started a new term."""
     core = following()
     core.handle(NOW)
@@ -267,7 +267,7 @@ def test_duplicate_timeout_now_is_ignored() -> None:
     assert not save(core).must_save
 
 
-def test_timeout_now_from_a_later_term_starts_no_election() -> None:
+def test_timeoutnow_rpc_from_a_later_term_starts_no_election() -> None:
     """The server lacks that leader's entries."""
     core = following()
     assert core.handle(TimeoutNow(5, "c")) == TimeoutNowResponse(2)
@@ -275,7 +275,7 @@ def test_timeout_now_from_a_later_term_starts_no_election() -> None:
     assert core.hard_state == HardState(2)
 
 
-def test_timeout_now_from_a_non_leader_starts_no_election() -> None:
+def test_timeoutnow_rpc_from_a_non_leader_starts_no_election() -> None:
     """A server that has not heard from this term's leader may lack entries."""
     core = following()
     with pytest.raises(ProtocolViolation, match="c claims to be the leader of term 2"):
@@ -287,14 +287,14 @@ def test_timeout_now_from_a_non_leader_starts_no_election() -> None:
     assert core.current_term == 2
 
 
-def test_server_without_a_vote_ignores_timeout_now() -> None:
+def test_non_voter_ignores_a_timeoutnow_rpc() -> None:
     core = server("d", (1, 2))
     core.handle(AppendEntries(2, "a", 2, 2, (), 2))
     assert core.handle(NOW) == TimeoutNowResponse(2)
     assert core.role == Follower("a")
 
 
-def test_canonical_raft_203_old_heartbeat_does_not_cancel_the_election() -> None:
+def test_late_heartbeat_does_not_cancel_the_transfer_targets_election() -> None:
     """The target is in a later term and refuses the heartbeat (canonical/raft 203)."""
     core = following()
     core.handle(NOW)

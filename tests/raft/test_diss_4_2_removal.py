@@ -324,7 +324,7 @@ def test_leader_does_not_notify_itself_of_its_own_removal() -> None:
 # The removed server's own behaviour.
 
 
-def test_cowsql_150_server_campaigns_while_its_removal_is_uncommitted() -> None:
+def test_server_campaigns_while_its_removal_is_uncommitted() -> None:
     """It may be needed "until the Cnew entry is committed" (4.2.2; cowsql 150)."""
     core = server("a", voters="abcd")
     removal = Entry(2, 1, configuration("bcd"))
@@ -347,7 +347,7 @@ def test_cowsql_150_server_campaigns_while_its_removal_is_uncommitted() -> None:
     assert core.commit_index == 3
 
 
-def test_cowsql_150_restarted_server_with_an_uncommitted_removal_campaigns() -> None:
+def test_restarted_server_with_an_uncommitted_removal_campaigns() -> None:
     """Of two servers, only the removed one has the removal on disk (cowsql 150)."""
     core = restarted("a", configuration("ab"), configuration("b"))
     other = restarted("b", configuration("ab"))
@@ -379,7 +379,7 @@ def test_demoted_server_does_not_campaign_once_the_demotion_is_committed() -> No
     assert core.leader_id is None
 
 
-def test_logcabin_56_removed_server_does_not_disrupt_the_cluster() -> None:
+def test_removed_server_does_not_disrupt_the_cluster() -> None:
     """While their leader is alive the others refuse it (4.2.3; LogCabin 56)."""
     core = leading()
     core.remove_server("c")

@@ -43,7 +43,7 @@ def test_last_index_of_an_empty_log_is_zero() -> None:
     assert empty.configuration_index == 0
 
 
-def test_term_at_returns_each_entrys_term_and_none_past_the_end() -> None:
+def test_term_lookup_returns_none_past_the_end_of_the_log() -> None:
     some = log(1, 1, 3)
     assert [some.term_at(index) for index in range(5)] == [0, 1, 1, 3, None]
     assert (some.last_index, some.last_term) == (3, 3)
@@ -52,7 +52,7 @@ def test_term_at_returns_each_entrys_term_and_none_past_the_end() -> None:
     assert not some.matches(4, 3)
 
 
-def test_etcd_76f1249_compacted_entries_have_no_known_term() -> None:
+def test_compacted_entries_have_no_known_term() -> None:
     """A compacted entry has no term, not even 0, that could match (etcd 76f1249)."""
     some = compacted(2, 3)
     for index in range(5):
@@ -276,7 +276,7 @@ def test_configuration_survives_compaction_of_its_entry() -> None:
     assert (some.configuration, some.configuration_index) == (ABCD, 3)
 
 
-def test_canonical_raft_250_configuration_at_an_index_ignores_later_ones() -> None:
+def test_configuration_at_an_index_ignores_later_ones() -> None:
     """A later one may never commit, so no snapshot may hold it (canonical/raft 250)."""
     some = Log([Entry(1, 1, ABC), Entry(2, 1, b"x"), Entry(3, 1, ABCD)])
     assert [some.configuration_at(index) for index in range(5)] == [
@@ -292,7 +292,7 @@ def test_canonical_raft_250_configuration_at_an_index_ignores_later_ones() -> No
         some.configuration_at(1)
 
 
-def test_pysyncobj_133_configurations_in_trailing_entries_are_ignored() -> None:
+def test_configurations_in_trailing_entries_are_ignored() -> None:
     """The snapshot has the members that count after a restart (PySyncObj 133)."""
     disk = [Entry(1, 1, ABC), Entry(2, 1, ABCD), Entry(3, 1, ABC), Entry(4, 1, b"x")]
     some = Log(disk, snapshot(4, 1, ABC))

@@ -72,7 +72,7 @@ def test_server_may_restart_empty_only_if_its_disk_was_wiped() -> None:
 
 
 @pytest.mark.parametrize("is_deposed", [True, False])
-def test_stale_match_index_for_a_wiped_server_is_allowed_only_if_deposed(
+def test_only_a_deposed_leader_may_keep_a_wiped_servers_match_index(
     is_deposed: bool,
 ) -> None:
     """Only a deposed leader may not have heard that a server was removed and wiped."""
@@ -183,7 +183,7 @@ def test_committed_entry_must_be_on_disk_on_a_majority_of_servers() -> None:
         observer.observe(a)
 
 
-def test_leader_commits_by_counting_only_entries_of_its_own_term() -> None:
+def test_leader_must_count_replicas_only_for_entries_of_its_own_term() -> None:
     """See figure 8."""
     observer, a, *_ = watched((1, 2), (1, 2), (1,))
     a._take_role(Leader(a))

@@ -85,8 +85,8 @@ def test_snapshot_must_end_at_a_committed_entry(
         observer.observe(b)
 
 
-def test_canonical_raft_250_a_snapshot_has_a_committed_configuration() -> None:
-    """It holds the configuration as of its last entry, not an earlier or later one."""
+def test_a_snapshot_has_a_committed_configuration() -> None:
+    """It is the one in effect at the last entry (canonical/raft 250)."""
     observer, a, b = history()
     older = a.configuration
     newer = older.with_server(member("d"))
@@ -134,7 +134,7 @@ def test_chunks_must_not_be_split_or_merged() -> None:
         observer.saved("b", evolve(NOTHING, pieces=(joined,), snapshot=snapshot))
 
 
-def test_smg_837_chunks_of_two_snapshots_are_not_mixed() -> None:
+def test_chunks_of_two_snapshots_are_not_mixed() -> None:
     """Each chunk follows the previous chunk of the same snapshot (smg 837)."""
     observer, a, _ = history()
     snapshot, (first, second) = snapshot_at(a, 4)
@@ -166,7 +166,7 @@ def test_partly_received_snapshot_must_not_be_resumed_after_a_restart() -> None:
         observer.saved("b", evolve(NOTHING, pieces=(second,)))
 
 
-def test_camunda_3573_older_snapshot_must_not_replace_a_newer_one() -> None:
+def test_older_snapshot_must_not_replace_a_newer_one() -> None:
     """It would leave a gap, whether on disk or in memory (camunda 3573)."""
     for last_index in (3, 4):
         observer, a, _ = history()

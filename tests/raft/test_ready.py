@@ -165,7 +165,7 @@ def test_majority_of_followers_commits_an_entry_before_the_leader_saves() -> Non
     assert core.ready().committed == (entry,)
 
 
-def test_etcd_14370_single_server_commits_only_after_its_own_save() -> None:
+def test_single_server_commits_only_after_its_own_save() -> None:
     """A leader that is a majority on its own waits for its own write (etcd 14370)."""
     core = server(voters="a")
     core.tick()
@@ -196,7 +196,7 @@ def test_candidate_counts_its_own_vote_only_once_it_is_saved() -> None:
     assert isinstance(core.role, Leader)
 
 
-def test_save_from_an_older_term_does_not_count_as_the_candidates_vote() -> None:
+def test_candidates_own_vote_is_not_confirmed_by_a_save_from_an_older_term() -> None:
     """Only the write that holds the vote makes it count."""
     core = server(voters="ab")
     core.handle(RequestVote(4, "b", 0, 0))
@@ -213,7 +213,7 @@ def test_save_from_an_older_term_does_not_count_as_the_candidates_vote() -> None
     assert core.role == Candidate({"a"})
 
 
-def test_etcd_897e1cf_saving_replaced_entries_does_not_make_new_ones_stable() -> None:
+def test_saving_old_entries_does_not_mark_their_replacements_as_saved() -> None:
     """The entries were truncated while the save was in progress (etcd 897e1cf)."""
     core = server()
     append(core, 2, (1, 1), make(2, 2), make(3, 2), make(4, 2))
@@ -229,7 +229,7 @@ def test_etcd_897e1cf_saving_replaced_entries_does_not_make_new_ones_stable() ->
     assert [entry.index for entry in core.ready().committed] == [3, 4, 5]
 
 
-def test_save_of_entirely_truncated_entries_makes_nothing_stable() -> None:
+def test_saving_entries_that_were_since_truncated_marks_nothing_as_saved() -> None:
     core = server(log=(1, 1))
     append(core, 2, (2, 1), make(3, 2), make(4, 2))
     old = core.ready()
@@ -239,7 +239,7 @@ def test_save_of_entirely_truncated_entries_makes_nothing_stable() -> None:
     assert save(core).entries == (make(2, 3),)
 
 
-def test_entries_replaced_and_restored_during_a_save_become_stable() -> None:
+def test_entries_truncated_and_reappended_during_a_save_count_as_saved() -> None:
     """In this ABA case, the entries are on disk after all."""
     core = server()
     append(core, 2, (1, 1), make(2, 2), make(3, 2))
@@ -251,7 +251,7 @@ def test_entries_replaced_and_restored_during_a_save_become_stable() -> None:
     assert save(core).entries == ()
 
 
-def test_stable_entries_that_are_replaced_and_restored_are_saved_again() -> None:
+def test_saved_entries_that_are_truncated_and_reappended_are_saved_again() -> None:
     """The disk may hold the replacement by then."""
     core = server(log=(1, 1, 1))
     append(core, 2, (1, 1), make(2, 2))

@@ -19,7 +19,7 @@ def users(*lines: str, admin: tuple[str, ...] = ()) -> Users:
     return Users.parse("".join(f"{line}\n" for line in lines), admin)
 
 
-def test_basic_auth_and_tokens_identify_the_same_user() -> None:
+def test_basic_and_bearer_auth_identify_the_same_user() -> None:
     """The forms are ``curl -u``, a bare token, and a token with an empty name."""
     password = new_password()
     known = users(user_line("app", password, ["write:app/"]))

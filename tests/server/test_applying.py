@@ -72,7 +72,9 @@ class LongCommandTests(SynchronousTestCase):
         for _ in range(count):
             self.group.clock.advance(STEP)
 
-    def test_commands_after_a_long_command_are_applied_in_order(self) -> None:
+    def test_commands_wait_for_a_long_running_command_and_keep_their_order(
+        self,
+    ) -> None:
         answers = self.propose(b"before", b"long" * 5, b"behind", b"long", b"end")
         [before, *others] = answers
         self.successResultOf(before)
@@ -86,7 +88,7 @@ class LongCommandTests(SynchronousTestCase):
         assert results == [Applied(first + number, 2 + number) for number in range(5)]
         assert self.server.counts.entries_applied == self.server.status().last_applied
 
-    def test_read_waits_for_the_last_step_of_a_long_command(self) -> None:
+    def test_read_waits_for_a_long_running_command_to_finish(self) -> None:
         [answer] = self.propose(b"long" * 5)
         index = self.server.status().last_applied + 1
         applied = self.server.until_applied(index)
@@ -97,7 +99,7 @@ class LongCommandTests(SynchronousTestCase):
         self.successResultOf(applied)
         self.successResultOf(fresh)
 
-    def test_snapshot_taken_during_a_long_command_excludes_it(self) -> None:
+    def test_snapshot_excludes_a_command_that_is_only_partly_applied(self) -> None:
         self.propose(b"before", b"long" * 300)
         before = self.server.status().last_applied
         taken = self.server.take_snapshot()
@@ -105,7 +107,7 @@ class LongCommandTests(SynchronousTestCase):
         assert self.successResultOf(taken).last_index == before
         assert self.journal.commands == [b"before"]
 
-    def test_follower_abandons_a_long_command_when_it_installs_a_snapshot(self) -> None:
+    def test_installing_a_snapshot_abandons_a_partly_applied_command(self) -> None:
         for name in "bc":
             self.group.join(name)
         journal = self.group.stores["b"]
@@ -126,7 +128,9 @@ class LongCommandTests(SynchronousTestCase):
         assert journal.given_up == 1
         assert not self.group.failures
 
-    def test_stopping_abandons_a_long_command_and_leaves_no_timer(self) -> None:
+    def test_stopping_abandons_a_partly_applied_command_and_leaves_no_timer(
+        self,
+    ) -> None:
         [answer, behind] = self.propose(b"long" * 5, b"long")
         self.successResultOf(self.group.settled(self.server.stopService()))
         self.failureResultOf(answer, LeadershipLost)
@@ -135,7 +139,7 @@ class LongCommandTests(SynchronousTestCase):
         assert not self.group.clock.getDelayedCalls()
         assert not self.journal.applied
 
-    def test_callback_of_the_previous_command_can_stop_the_server(self) -> None:
+    def test_server_can_be_stopped_between_two_commands(self) -> None:
         before = self.server.propose(b"before")
         before.addCallback(lambda _: self.server.stopService())
         [answer] = self.propose(b"long")

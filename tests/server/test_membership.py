@@ -141,7 +141,7 @@ class AddingTests(ChangesTestCase):
         self.group.ticks(100)
         self.failureResultOf(moving, Stopped)
 
-    def test_leader_refuses_another_servers_request_to_change_its_address(self) -> None:
+    def test_another_server_cannot_take_over_the_leaders_id(self) -> None:
         before = self.a.status().configuration
         elsewhere = AddServer(evolve(member("a"), raft="elsewhere:1"))
         asked = self.b.ask_leader(elsewhere, 5.0)

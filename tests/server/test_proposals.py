@@ -56,7 +56,7 @@ class AnswerTests(SynchronousTestCase):
         self.proposals.fail("no leader")
         self.failureResultOf(new, LeadershipLost)
 
-    def test_command_postponed_again_waits_for_the_next_resume(self) -> None:
+    def test_command_can_be_postponed_a_second_time(self) -> None:
         again: list[Deferred[None]] = []
         self.proposals.postpone(1).addCallback(
             lambda _: again.append(self.proposals.postpone(1))
@@ -76,7 +76,7 @@ class AnswerTests(SynchronousTestCase):
         self.failureResultOf(second[0], CancelledError)
         self.proposals.check_capacity(MAX_PENDING_BYTES)
 
-    def test_when_empty_fires_once_all_proposals_are_answered(self) -> None:
+    def test_drain_waiter_is_notified_once_all_proposals_are_answered(self) -> None:
         """Postponed proposals count too. It fires at once if none are pending."""
         self.successResultOf(self.proposals.when_empty())
         answer = wait(self.proposals, entry(1), 1)
@@ -89,14 +89,14 @@ class AnswerTests(SynchronousTestCase):
         self.successResultOf(postponed)
         self.successResultOf(empty)
 
-    def test_when_empty_fires_when_all_proposals_fail(self) -> None:
+    def test_drain_waiter_is_notified_when_all_proposals_fail(self) -> None:
         answer = wait(self.proposals, entry(1), 1)
         empty = self.proposals.when_empty()
         self.proposals.fail("gone")
         self.failureResultOf(answer, LeadershipLost)
         self.successResultOf(empty)
 
-    def test_cancelling_one_when_empty_call_does_not_affect_the_others(self) -> None:
+    def test_cancelling_one_drain_waiter_does_not_affect_the_others(self) -> None:
         answer = wait(self.proposals, entry(1), 1)
         cancelled = self.proposals.when_empty()
         empty = self.proposals.when_empty()
@@ -130,7 +130,7 @@ class CapacityTests(SynchronousTestCase):
         with pytest.raises(Overloaded):
             self.proposals.check_capacity(0)
 
-    def test_etcd_a370b6f_finished_proposals_release_their_bytes(self) -> None:
+    def test_finished_proposals_release_their_bytes(self) -> None:
         """
         A command's bytes are released however it ends (etcd a370b6f).
 

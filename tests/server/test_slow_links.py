@@ -124,7 +124,7 @@ def test_high_latency_is_reported_if_the_election_timeout_is_too_short(
 @pytest.mark.parametrize(
     ("round_trip", "gap"), [(0.0, None), (0.002, 0.0), (0.08, 0.002), (0.3, 0.005)]
 )
-def test_gap_between_batches_depends_on_the_round_trip_time(
+def test_interval_between_batches_depends_on_the_round_trip_time(
     round_trip: float, gap: float | None
 ) -> None:
     group = cluster()

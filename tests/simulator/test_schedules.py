@@ -44,7 +44,7 @@ def test_bootstrap_is_retried_if_the_first_entry_was_never_saved() -> None:
     assert schedule.transcript.seen["founded"] == 2
 
 
-def test_paused_candidate_winning_an_old_term_does_not_end_a_lease() -> None:
+def test_lease_survives_a_paused_candidate_winning_an_obsolete_term() -> None:
     """The lease belongs to the leader of a later term."""
     schedule = Schedule(
         169, is_traced=True, servers=5, only=("pause", "stale leader", "kill")
@@ -197,7 +197,7 @@ def test_schedule_fails_if_an_uncommitted_membership_change_is_confirmed(
     )
 
 
-def test_schedule_fails_if_the_extra_check_raises() -> None:
+def test_schedule_fails_if_a_custom_check_raises() -> None:
 
     def reject(operations: Sequence[object]) -> None:
         raise ValueError("not like this")

@@ -43,7 +43,7 @@ def disk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeDisk:
     return FakeDisk(monkeypatch, tmp_path / "reserve")
 
 
-def test_reserve_is_released_when_the_disk_fills_and_later_reclaimed(
+def test_reserved_space_is_released_on_a_full_disk_and_reclaimed_later(
     disk: FakeDisk,
 ) -> None:
     kept = Reserve(disk.file)
@@ -98,7 +98,9 @@ def test_sparse_file_does_not_count_as_reserved_space(
     )
 
 
-def test_reserve_is_released_at_startup_if_space_is_short(disk: FakeDisk) -> None:
+def test_reserved_space_is_released_at_startup_if_the_disk_is_nearly_full(
+    disk: FakeDisk,
+) -> None:
     kept = Reserve(disk.file)
     kept.open()
     assert kept.size is None
@@ -110,7 +112,7 @@ def test_reserve_is_released_at_startup_if_space_is_short(disk: FakeDisk) -> Non
     assert kept.size == 0
 
 
-def test_disk_is_not_reported_full_if_there_never_was_a_reserve(
+def test_disk_is_not_reported_full_if_no_space_was_ever_reserved(
     disk: FakeDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kept = Reserve(disk.file)

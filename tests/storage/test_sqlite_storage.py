@@ -283,9 +283,7 @@ class TestThread:
             busy.ask("long", 4.0)
         assert busy.finish() == ["long", "idle", "idle"] * 2 + ["long", "idle"]
 
-    def test_long_urgent_jobs_share_time_equally_with_normal_jobs(
-        self, busy: Busy
-    ) -> None:
+    def test_slow_urgent_jobs_do_not_starve_normal_jobs(self, busy: Busy) -> None:
         for _ in range(4):
             busy.ask("URGENT", 2.0)
             busy.ask("other", 1.0)

@@ -333,7 +333,7 @@ class TestReadingBack:
             *[(5, 12, 200, 6), (5, 12, 450, 8), (5, 6, 450, 6)],
         ],
     )
-    def test_entries_are_read_up_to_the_byte_limit_but_at_least_one(
+    def test_read_respects_the_byte_limit_but_returns_at_least_one_entry(
         self, disk: Disk, first: int, last: int, max_bytes: int, end: int
     ) -> None:
         entries = tuple(Entry(index, index, b"x" * 99) for index in range(1, 13))

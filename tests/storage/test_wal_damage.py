@@ -264,7 +264,7 @@ class TestDamage:
     @pytest.mark.slow
     @pytest.mark.parametrize("last", [-1, -2], ids=["large", "small"])
     @pytest.mark.parametrize("zero", [False, True], ids=["flipped", "zeroed"])
-    def test_changed_byte_is_refused_unless_it_is_in_the_last_transaction(
+    def test_corruption_is_detected_unless_it_is_in_the_last_transaction(
         self, crash: Crash, last: int, zero: bool
     ) -> None:
         """

@@ -289,7 +289,7 @@ class ExactlyOnceTests(SynchronousTestCase):
             assert (again.code, again.json) == (200, {"index": index})
         assert self.counted() == {index}
 
-    def test_retry_after_lost_leadership_runs_once(self) -> None:
+    def test_write_retried_after_a_leader_change_is_applied_once(self) -> None:
         """
         Openraft 2096: a leader that was cut off before it could replicate the write
         reports an unknown outcome. The retry is applied once, and the original entry is

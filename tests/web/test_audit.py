@@ -150,7 +150,9 @@ def test_denied_requests_are_logged_including_reads(secure: Audited) -> None:
     assert secure.send(request("GET /key/app/x", "app")) == []
 
 
-def test_passwords_tokens_and_values_are_never_logged(secure: Audited) -> None:
+def test_passwords_idempotency_keys_and_values_are_never_logged(
+    secure: Audited,
+) -> None:
     secret = f"app{SECRET}"
     head = f"Host: x\r\nContent-Length: 9000000\r\nIdempotency-Key: {secret}\r\n\r\n"
     for line in (

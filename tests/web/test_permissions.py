@@ -113,7 +113,7 @@ def test_user_without_rights_can_see_the_cluster_state(
 
 
 @pytest.mark.parametrize(("line", "body", "allowed"), ALLOWED)
-def test_request_without_the_required_right_gets_401_or_403(
+def test_request_without_the_required_permission_gets_401_or_403(
     nodes: SecureNodes, line: str, body: str, allowed: str
 ) -> None:
     for user in ("app", "reader", "writer", "prometheus", "admin"):
@@ -361,7 +361,7 @@ def test_follower_checks_rights_before_forwarding_a_request(nodes: SecureNodes) 
     assert group.stores["node0"].get("app/x").value == "1"
 
 
-def test_insecure_too_gives_full_access_to_plaintext_or_anonymous_clients() -> None:
+def test_insecure_too_option_allows_plaintext_and_anonymous_clients() -> None:
     nodes = SecureNodes(insecure_too=True, app="write:app/")
     body = '{"other/x": "1"}'
     for user in (None, "app", "app:wrong"):

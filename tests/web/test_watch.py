@@ -491,7 +491,7 @@ class KeepaliveTests(Watched):
         assert [one() for one in left] == [None] * 6
         assert self.flushLoggedErrors() == []
 
-    def test_watcher_is_removed_on_disconnect_even_without_stop_producing(self) -> None:
+    def test_watcher_is_removed_even_if_its_transport_never_stops_it(self) -> None:
         stream = self.watch()
         stream.channel._requestProducer = None
         stream.lose()

@@ -111,7 +111,7 @@ def test_helper_job_detects_overlapping_runs(
     assert job.events("overlap")
 
 
-def test_jobs_do_not_overlap_when_the_first_spawns_a_daemon(
+def test_jobs_do_not_overlap_if_one_of_them_spawns_a_daemon(
     contest: Contest, job: Job
 ) -> None:
     holder = contest.begin(ttl="10m")
