@@ -124,8 +124,8 @@ def parse_settings(
         words.append(os.path.abspath(os.path.expanduser(data)))
     else:
         raise ValueError(
-            "data must not be empty; pass a directory, or None to keep the data in "
-            "memory"
+            "the data argument is an empty string; pass the path of a directory, or "
+            "None to keep the data in memory"
         )
     try:
         options.parseOptions(words)

@@ -312,5 +312,5 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
                 continue
             return evolve(found, ends=min(found.ends, authority.not_valid_after_utc))
     raise SecurityError(
-        "the certificate in node.pem was not issued by the authority in ca.pem"
+        "the certificate in node.pem was not issued by the CA in ca.pem"
     )

@@ -138,7 +138,7 @@ def test_isolated_removed_node_suggests_rejoining_before_recovery(
     removed.start()
     told = until(lambda: removed.status()["leaderless"], "it says why", 20)
     first, _, last = told.partition("As a last resort")
-    assert "without this node, start this node with --join" in first
+    assert "this node was removed, restart it with --join" in first
     assert "hraftd recover" in last
     removed.stop()
     members = removed.directory / "members.json"

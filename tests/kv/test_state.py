@@ -176,7 +176,5 @@ def test_every_result_type_round_trips_through_its_encoding(result: Result) -> N
     ],
 )
 def test_malformed_results_are_refused(value: object) -> None:
-    with pytest.raises(
-        CodecError, match=r"invalid (command result|result for a write)"
-    ):
+    with pytest.raises(CodecError, match=r"invalid command result|result of a write"):
         result_of(value)

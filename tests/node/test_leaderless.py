@@ -105,7 +105,7 @@ class DiagnosisTests(SynchronousTestCase):
         self.group.cut(*"abc")
         self.network.sites.clear()
         self.seconds(LONG - 5)
-        assert "start this node with --join" in (self.c.status().leaderless or "")
+        assert "restart it with --join" in (self.c.status().leaderless or "")
         assert advice() == 0
         self.seconds(20)
         assert advice() == 1

@@ -84,7 +84,7 @@ def test_a_name_that_is_not_utf8_does_not_prevent_startup(directory: Path) -> No
 OWN = Authority()
 LINES = {
     "node.pem": {
-        "was not issued by the authority in ca.pem": Authority().issue(),
+        "was not issued by the CA in ca.pem": Authority().issue(),
         "expired on ": OWN.issue(days=-1),
         "must include the DNS name node.hraftd": OWN.issue(["localhost"]),
         "both for servers and for clients": OWN.issue(uses=SERVER),
