@@ -2,8 +2,8 @@
 Raft on Twisted: a replicated key-value store, written to teach Raft.
 
 PYTEST_DONT_REWRITE: this marker turns off pytest's assertion rewriting for this module.
-hraftd includes a pytest plugin, so pytest would otherwise try to rewrite it, and would
-warn whenever a program has imported hraftd before calling ``pytest.main``.
+hraftd includes a pytest plugin, so pytest would otherwise try to rewrite the module,
+and would warn whenever a program has imported hraftd before calling ``pytest.main``.
 """
 
 __version__ = "0.4.0.dev0"

@@ -1,9 +1,10 @@
 """
-Clocks that only go forward.
+Monotonic clocks, which are unaffected by changes to the system time.
 
-Twisted's reactors measure time with the wall clock. When that is set back, every
+Twisted's reactors measure time with the wall clock. When that clock is set back, every
 ``callLater`` waits that much longer: heartbeats and elections stop. When it is set
-forward, all timers fire at once: followers campaign against a healthy leader.
+forward, all timers fire at once: followers start elections although the leader is
+healthy.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ async def sleep_until(
     reactor: IReactorTime, seconds: Callable[[], float], time: float
 ) -> None:
     """
-    Wait until the clock ``seconds`` reaches ``time``.
+    Wait until the clock function ``seconds`` returns ``time`` or later.
 
     Timers stop while the machine is suspended, so this checks the clock every second.
     """

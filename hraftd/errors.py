@@ -2,9 +2,9 @@
 Errors for requests that a server refuses, or whose outcome it does not know.
 
 :mod:`hraftd.server.raft_server` raises these errors, :mod:`hraftd.peers` sends them
-from the leader to the server that asked on a client's behalf, and
+from the leader back to the server that forwarded the request, and
 :mod:`hraftd.server.refusals` says what each means for the client. The errors of the
-algorithm itself are in :mod:`hraftd.raft.errors`.
+Raft algorithm itself are in :mod:`hraftd.raft.errors`.
 
 The messages of these errors are written to be shown to users.
 """
@@ -64,7 +64,7 @@ class UnreachableServer(Exception):
 
 
 class OutdatedServer(Exception):
-    """A server speaks an older wire version than the cluster requires."""
+    """A server uses an older wire protocol version than the cluster requires."""
 
 
 class NoSuchServer(Exception):

@@ -71,7 +71,7 @@ def check_backup(options: Namespace, screen: Screen) -> None:
 
 
 def check_restore(options: Namespace, screen: Screen) -> None:
-    """Check the backup and ask for confirmation, or raise :exc:`CommandError`."""
+    """Check the backup file and confirm the restore, or raise :exc:`CommandError`."""
     if options.file == "-":
         if sys.stdin is None:
             raise CommandError(USAGE, "standard input is closed; specify a file")
@@ -99,7 +99,7 @@ def check_restore(options: Namespace, screen: Screen) -> None:
 
 
 def _check_header(name: str, header: bytes) -> None:
-    """Check that a file starts like a backup. The node validates the rest."""
+    """Check that a file has a backup header. The node validates the rest."""
     match header:
         case b"":
             reason = "is empty"

@@ -98,9 +98,8 @@ def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """
     Split the arguments into the options before the command, and the rest.
 
-    The rest is normally a command and its arguments. However, ``--secure`` is also an
-    option of a node, so the rest may instead be the remaining arguments for running a
-    node.
+    The rest is normally a command and its arguments. However, ``--secure`` is also used
+    when running a node, in which case the rest holds the node's remaining arguments.
     """
     position = 0
     while position < len(arguments):

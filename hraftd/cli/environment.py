@@ -24,7 +24,7 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
     """
     Return the endpoints from the environment, or the default address.
 
-    :raises CommandError: if the variable is invalid.
+    :raises CommandError: if the environment variable holds an invalid address.
     """
     # Imported here because it loads Twisted, which ``--help`` does not need.
     from hraftd.common.addresses import parse_addresses

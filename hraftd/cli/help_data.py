@@ -65,7 +65,7 @@ class Command:
 
     @property
     def runs_program(self) -> bool:
-        """Whether another command line may follow ``--``."""
+        """Whether the command accepts a program to run, given after ``--``."""
         return any(one.value == PROGRAM for one in self.arguments)
 
 

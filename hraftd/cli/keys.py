@@ -126,7 +126,11 @@ async def set_key(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 async def delete(client: Client, options: Namespace, screen: Screen) -> int:
-    """Delete a key or a prefix; raise :exc:`CommandError` for a missing key."""
+    """
+    Delete a key, or all keys with a prefix.
+
+    :raises CommandError: if a single key is given and it does not exist.
+    """
     if options.prefix:
         return await _delete_prefix(client, options, screen)
     done = await client.delete(options.key, if_index=options.if_index)
@@ -233,7 +237,7 @@ def _show_items(
 
 
 async def watch(client: Client, options: Namespace, screen: Screen) -> int:
-    """Show changes until Ctrl-C."""
+    """Print changes to keys as they happen, until Ctrl-C is pressed."""
     # A watch waits for nodes that are down, so first check that one is reachable.
     await client.status()
     async with client.watch(options.prefix, after=options.after) as changes:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def _escaped(text: str) -> str:
-    """Escape text for roff, so that it is shown verbatim and hyphens can be copied."""
+    """Escape text for roff, so that it renders verbatim, with ASCII hyphens."""
     text = text.replace("\\", "\\e").replace("-", "\\-")
     # roff treats a line that starts with one of these as a directive.
     return f"\\&{text}" if text.startswith((".", "'")) else text

@@ -26,7 +26,7 @@ _SILENT_MS = 500
 
 
 async def status(client: Client, options: Namespace, screen: Screen) -> int:
-    """Show each member's status; without a leader, raise :exc:`CommandError`."""
+    """Show each member's status; raise :exc:`CommandError` if there is no leader."""
     timeout = min(options.timeout, _STATUS_TIMEOUT)
     seen = await client.status(timeout=options.timeout)
     members = await _query_all(client, seen["members"], timeout, seen)
@@ -132,7 +132,7 @@ async def _query(
 
 
 def _leader(members: Iterable[Mapping[str, Any]]) -> Mapping[str, Any] | None:
-    """Return the leader's status; if there are several, the highest term wins."""
+    """Return the status of the member that claims leadership in the highest term."""
     leading = [
         own
         for member in members
@@ -222,7 +222,11 @@ def _show(
 def _slow_parts(
     members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
 ) -> list[str]:
-    """Describe each slow disk or link. For a disk, the leader's report is preferred."""
+    """
+    Describe each slow disk or network link.
+
+    If several members report the same slow disk, the leader's report is used.
+    """
     lines: dict[tuple[str, ...], str] = {}
     for own in filter(None, (*(member["status"] for member in members), leader)):
         for slow in own.get("slow", ()):
@@ -232,7 +236,7 @@ def _slow_parts(
 
 
 def _member_warnings(members: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return each member's problems, and any mismatch between their users files."""
+    """Return warnings about members' problems and about mismatched users files."""
     lines = []
     members_by_users: dict[str, list[str]] = {}
     for member in members:
@@ -281,7 +285,7 @@ def _ago(milliseconds: int) -> str:
 
 
 async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
-    """Print the members, as seen by the node that responds."""
+    """Print the cluster's members, as reported by the node that responds."""
     content = await client.nodes()
     if options.json:
         screen.json(content["nodes"])

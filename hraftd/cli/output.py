@@ -2,8 +2,8 @@
 The output of a command: tables and colours for people, plain text and JSON for scripts.
 
 Keys and values may contain any character, including terminal control characters. On a
-terminal, unprintable characters are shown as escapes. In a pipe everything is written
-unchanged, except for line breaks in a table.
+terminal, unprintable characters are shown as escapes. When the output is piped,
+everything is written unchanged, except for line breaks in a table.
 
 If the reader has closed the pipe, as ``head`` does, writing raises
 :exc:`BrokenPipeError` and :mod:`hraftd.cli.closed_pipe` ends the process. Any other
@@ -56,7 +56,7 @@ def printable(text: str, keep: str = "") -> str:
 
 
 def count_keys(keys: object) -> str:
-    """Return a number of keys with its noun: ``1 key`` or ``2 keys``."""
+    """Format a count of keys, such as ``1 key`` or ``2 keys``."""
     return f"{keys} key" if keys == 1 else f"{keys} keys"
 
 
@@ -81,7 +81,7 @@ def writing() -> Iterator[None]:
 
 
 def _new_console(out: TextIO) -> Console:
-    """Return a rich console that raises on a broken pipe instead of exiting."""
+    """Return a Rich console that raises on a broken pipe instead of exiting."""
     # Imported here because rich is slow to import, and most commands do not need it.
     from rich.console import Console
 
@@ -121,7 +121,7 @@ class Screen:
 
     @property
     def console(self) -> Console:
-        """The rich console, which writes colours and knows the terminal's width."""
+        """The Rich console, used for coloured output and the terminal's width."""
         if self._console is None:
             self._console = _new_console(self.out)
         return self._console
@@ -150,7 +150,7 @@ class Screen:
         return answer.strip() == "yes"
 
     def lines(self, texts: Iterable[str]) -> None:
-        """Write each string on its own line; escape them only on a terminal."""
+        """Write each string on its own line, escaped if the output is a terminal."""
         if self.is_terminal:
             texts = map(printable, texts)
         self.exact("".join(f"{text}\n" for text in texts))
@@ -217,7 +217,11 @@ class Screen:
             self.out.write(line + "\n")
 
     def readable(self, text: str) -> str:
-        """Escape text for a single line; in a pipe, only line breaks are escaped."""
+        """
+        Escape text so that it prints on one line.
+
+        If the output is not a terminal, only line breaks are escaped.
+        """
         if self.is_terminal:
             return printable(text)
         return text.replace("\n", "\\n").replace("\r", "\\r")

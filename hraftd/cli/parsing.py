@@ -218,7 +218,11 @@ def _watch(parser: ArgumentParser) -> None:
 
 
 def _program(parser: ArgumentParser, about: str, nargs: str | None = None) -> None:
-    """Add hraftd's options for running a program, but not the program's arguments."""
+    """
+    Add the arguments shared by the commands that run another program.
+
+    That program's own arguments are not parsed here.
+    """
     about = f"{about}; it is started without a shell"
     action = parser.add_argument("command", metavar=PROGRAM, nargs=nargs, help=about)
     action.required = False
@@ -395,8 +399,8 @@ def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
     """
     Reject options that start with a typographic dash instead of hyphens.
 
-    They would otherwise be mistaken for a key or a value. After ``--`` they are
-    accepted as keys and values.
+    Such options would otherwise be mistaken for a key or a value. After ``--``, they
+    are accepted as keys and values.
     """
     options = re.findall(r"--[a-z-]+", parser.format_usage())
     for argument in arguments:
@@ -432,7 +436,7 @@ def _parse(parser: ArgumentParser, arguments: Sequence[str]) -> Namespace:
 def _parse_with_program(
     name: str, parser: ArgumentParser, arguments: Sequence[str]
 ) -> Namespace:
-    """Parse a command line in which everything after ``--`` is a program."""
+    """Parse a command line that ends with ``--`` and a program to run."""
     end = arguments.index("--") if "--" in arguments else len(arguments)
     own, program = arguments[:end], list(arguments[end + 1 :])
     if name == "run" and not own and not program:

@@ -112,7 +112,11 @@ def _run_on_reactor(name: str, options: Namespace, screen: Screen) -> int:
 
 
 def _interrupted(name: str) -> int:
-    """Return the exit status after Ctrl-C, or raise if the outcome is unknown."""
+    """
+    Return the exit status after Ctrl-C.
+
+    :raises CommandError: if the interrupted command may have made a change.
+    """
     if name == "watch":
         return DONE
     if name in CHANGES:

@@ -2,9 +2,9 @@
 The ``hraftd recover`` command: its checks, its prompt and its output.
 
 The command replaces the cluster membership stored by a stopped node;
-:mod:`hraftd.node.recovery` does the work. The command first checks whether the node's
-other members still have a leader. If they do, the cluster has not lost its majority,
-and recovering the node would create a second cluster with the same id.
+:mod:`hraftd.node.recovery` does the work. The command first checks whether the
+cluster's other members still have a leader. If they do, the cluster has not lost its
+majority, and recovering the node would create a second cluster with the same id.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def recover(options: Namespace, screen: Screen) -> int:
 
 
 def _check_leaderless(node: StoppedNode) -> None:
-    """Refuse to recover if another member is ready, which means it has a leader."""
+    """Refuse to recover if another member is ready, since a leader then exists."""
     for server in node.configuration.servers:
         if server.http and server.id != node.id and _is_ready(server):
             raise CannotRecover(

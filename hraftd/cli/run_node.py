@@ -4,8 +4,8 @@ Runs a node in the foreground, as the ``hraftd`` command does.
 It starts ``twistd hraftd``, with these differences:
 
 - There is no pid file, so that several nodes can run in one directory.
-- ``twistd`` does not search for plugins. The search is slow, and it complains if it
-  cannot write its plugin cache, as in a read-only installation.
+- ``twistd`` does not search for plugins. The search is slow, and Twisted complains if
+  it cannot write its plugin cache, as in a read-only installation.
 """
 
 from __future__ import annotations

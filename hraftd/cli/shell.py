@@ -1,8 +1,8 @@
 """
 ``hraftd shell``: runs a sequence of commands in one process.
 
-Commands are typed at a prompt or read from the standard input. The program starts only
-once and keeps its connections open, so a command costs no more than its requests.
+Commands are typed at a prompt or read from the standard input. hraftd starts only once
+and keeps its connections open, so each command takes only as long as its requests.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ class _Shell:
 
 def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
     """
-    Yield the words of each command, and the number of its last line.
+    Yield each command's words, with the line number on which it ends.
 
     :raises CommandError: if a line is not UTF-8, or a quote is never closed.
     """

@@ -2,8 +2,8 @@
 The ``hraftd`` plugin for ``twistd``: a node's service and its process-wide setup.
 
 The options of a node are in :mod:`hraftd.cli.node_options`. This module is for a node
-that has a process to itself. Programs that embed a :class:`~hraftd.node.node.Node` set
-up logging, signals and threads themselves.
+that runs in a dedicated process. Programs that embed a :class:`~hraftd.node.node.Node`
+set up logging, signals and threads themselves.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ STOP_TIMEOUT = 1.6
 
 class _LookupThread(Thread):
     """
-    A thread in the reactor's pool that does not delay the exit of the process.
+    A daemon thread for the reactor's pool, so that it cannot delay process exit.
 
     The pool resolves host names. A lookup cannot be cancelled, and takes a long time if
     a DNS server does not respond.
@@ -79,7 +79,7 @@ class _NodeService(Node):
         on_failure: Callable[[str], object],
         log: LogLines | None,
     ) -> None:
-        """Prepare a node; if ``log`` is ``None``, ``twistd`` chooses an observer."""
+        """Prepare a node; if ``log`` is ``None``, ``twistd`` sets up logging."""
         super().__init__(settings, reactor, on_failure)
         self._log_lines = log
 

@@ -187,7 +187,7 @@ class BackupUpload:
 
     def over(self) -> None:
         """
-        Stop reading: the request has been answered, or has failed.
+        Stop reading the backup, because the request was answered or has failed.
 
         A node may respond before the whole body has been sent, and Twisted does not
         stop the producer in that case.

@@ -50,10 +50,11 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
     """
     A client of one cluster. Any number of tasks may use it at the same time.
 
-    Its methods return Deferreds, which can be awaited. Cancelling one closes its
-    connection and ends its retries. They fail with the errors of
-    :mod:`hraftd.client.errors` within ``timeout`` seconds, which each method can
-    override. Invalid arguments raise ``TypeError`` or ``ValueError`` immediately.
+    Its methods return Deferreds, which can be awaited. Cancelling a Deferred closes the
+    request's connection and stops its retries. A failing request raises one of the
+    errors in :mod:`hraftd.client.errors` within ``timeout`` seconds; each call can
+    override that timeout. Invalid arguments raise ``TypeError`` or ``ValueError``
+    immediately.
 
     Use the client as an asynchronous context manager, or call ``close``.
     """
@@ -92,7 +93,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             Otherwise it fails immediately.
         :param ca: the path of a secure cluster's ``ca.pem``, which is reloaded when it
             changes. Without it, the client trusts the system's certificate authorities.
-        :param user: ``NAME:PASSWORD``.
+        :param user: the credentials for a secure cluster, as ``NAME:PASSWORD``.
         :param secure: a secure cluster's directory, instead of ``ca`` and ``user``. The
             client then authenticates as the administrator.
         :raises ValueError: if an argument is invalid.
@@ -140,9 +141,9 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param name: the key that represents the lock.
         :param ttl: seconds until the lock is released if its holder dies.
         :param holder: a name for the holder, shown to programs that wait for the lock.
-        :param wait: seconds after which acquiring the lock fails, with
-            :exc:`~hraftd.client.errors.NotAcquired` if others hold it; 0 tries once,
-            and ``None`` has no limit.
+        :param wait: how many seconds to wait for the lock; 0 tries once, and ``None``
+            waits indefinitely. If another program still holds the lock then, acquiring
+            it fails with :exc:`~hraftd.client.errors.NotAcquired`.
         """
         return Lock(self, name, ttl, holder, wait)
 
@@ -150,7 +151,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         """
         Return a context manager that keeps a key set during an ``async with`` block.
 
-        When the block ends, the key is removed. If the program dies, it expires.
+        When the block ends, the key is removed. If the program dies, the key expires.
 
         :param ttl: seconds after which the key expires; it is renewed three times per
             TTL.

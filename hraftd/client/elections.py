@@ -51,7 +51,7 @@ class Election(Lock):
         )
 
     async def observe(self) -> AsyncGenerator[Elected, None]:
-        """Iterate over the leaders: the current one, then each new one."""
+        """Yield the current leader, then each new leader as it is elected."""
         name = self.name
         has_yielded = False
         value: str | None = None

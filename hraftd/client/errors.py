@@ -1,10 +1,10 @@
 """
 The errors of the client.
 
-What a program can do next depends on the base class: after :exc:`Failed`, nothing has
-happened and nothing will. After :exc:`OutcomeUnknown`, a write may have happened, may
-still happen, or may never happen. A read changes nothing, so it never ends with
-:exc:`OutcomeUnknown`.
+What a program can do next depends on the base class: after :exc:`Failed`, the request
+has had no effect and never will. After :exc:`OutcomeUnknown`, a write may have
+happened, may still happen, or may never happen. A read changes nothing, so it never
+ends with :exc:`OutcomeUnknown`.
 
 A Deferred that is cancelled fails with Twisted's
 :exc:`~twisted.internet.defer.CancelledError`. The outcome of a write that was cancelled
@@ -58,7 +58,7 @@ class Failed(HraftdError):
 
 class PreconditionFailed(Failed):
     """
-    A condition does not hold: another client has changed the key, or created it first.
+    A condition failed because another client changed or created the key first.
 
     :ivar found: the current value of the key; ``None`` if there is no such key.
     """

@@ -1,5 +1,5 @@
 """
-HTTP/1.1 messages as bytes, without any I/O (RFC 9112).
+Serializes and parses HTTP/1.1 messages (RFC 9112), without doing any I/O.
 
 This is as much of the protocol as a client needs to talk to a node, directly or through
 a proxy: one request at a time, and a response that fits in memory.
@@ -82,7 +82,7 @@ class ResponseParser:
     """
     Parses one response, which may arrive in chunks of any size.
 
-    :ivar has_head: whether the head of the final (not 1xx) response has arrived.
+    :ivar has_head: whether the headers of the final (not 1xx) response have arrived.
     """
 
     def __init__(self, max_body_bytes: int) -> None:
@@ -95,12 +95,12 @@ class ResponseParser:
 
     def feed(self, data: bytes) -> Response | None:
         """
-        Feed bytes from the connection; empty bytes mean that it was closed.
+        Feed bytes from the connection; pass ``b""`` once it has been closed.
 
         :return: the response once it is complete, and ``None`` until then. Do not call
             this again after a response or an error.
         :raises NoResponse: if the connection was closed before the first byte.
-        :raises TruncatedResponse: if it was closed later, but too early.
+        :raises TruncatedResponse: if it was closed in the middle of the response.
         :raises NotHttp: if the server speaks another protocol.
         :raises InvalidResponse: if the response is malformed or too long.
         """
@@ -247,7 +247,11 @@ def _allows_reuse(minor_version: int, headers: dict[str, str]) -> bool:
 
 
 def _decompress(body: bytearray, encoding: str, limit: int) -> bytearray:
-    """Decompress gzip, which some proxies add unrequested; ignore other encodings."""
+    """
+    Decompress a gzip body; leave any other encoding unchanged.
+
+    Some proxies compress responses even when the client did not ask for compression.
+    """
     if encoding.lower() != "gzip":
         return body
     decompressor = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)

@@ -2,7 +2,7 @@
 Renews and removes the keys of ``Client.lock`` and ``Client.present``.
 
 A lock is released even if a timeout or Ctrl-C interrupts the wait for the release.
-Otherwise it would keep other programs out for its whole TTL.
+Otherwise other programs could not acquire the lock until its TTL ran out.
 """
 
 from __future__ import annotations
@@ -67,14 +67,14 @@ async def renew(
 
 
 def shield(pending: Deferred[_T]) -> Deferred[_T]:
-    """Wrap ``pending`` in a Deferred that can be cancelled without affecting it."""
+    """Return a cancellable wrapper that shields ``pending`` from cancellation."""
     waiting: Deferred[_T] = Deferred()
     pending.addBoth(waiting.callback)
     return waiting
 
 
 def await_at_shutdown(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
-    """Make the reactor wait briefly for a Deferred at shutdown, and return it."""
+    """Delay reactor shutdown briefly until ``pending`` fires; return ``pending``."""
     stopping: Any = reactor
     if pending.called or not IReactorCore(stopping, None):
         return pending

@@ -72,7 +72,7 @@ class QueueEntry:
         self.key = f"{self._queue_prefix}{index:016x}-{token_hex(8)}"
 
     def renewed(self) -> list[Set]:
-        """Return the operation that creates or renews the entry, if a key is chosen."""
+        """Return the operations to create or renew the entry; empty if not queued."""
         return (
             [Set(self.key, self._holder, self._renewal_interval * 3)]
             if self.key
@@ -80,12 +80,12 @@ class QueueEntry:
         )
 
     def removed(self) -> list[Delete]:
-        """Return the operation that removes the entry, if a key is chosen."""
+        """Return the operations to remove the entry; empty if not queued."""
         return [Delete(self.key)] if self.key else []
 
     async def wait(self, index: int, seconds: float) -> None:
         """
-        Wait until it may be this program's turn, or the entry needs renewing.
+        Wait until the lock may be available, or the queue entry needs renewing.
 
         :param index: a log index at which another program held the lock.
         :param seconds: the longest time to wait.
@@ -98,7 +98,11 @@ class QueueEntry:
         await with_timeout(self._reactor, seconds, self._woken, lambda: None)
 
     async def _until_next(self, index: int) -> None:
-        """Wait for the preceding waiter to leave, or for the holder if none."""
+        """
+        Wait for the preceding waiter to leave the queue.
+
+        If this program is first in the queue, wait for the lock to be released instead.
+        """
         try:
             page = await self._client.list(
                 self._queue_prefix, limit=1000, level="linearizable"
@@ -121,7 +125,7 @@ class QueueEntry:
             self._woken.callback(None)
 
     def leave(self) -> None:
-        """Stop waiting."""
+        """Stop waiting for the lock."""
         self.key = ""
         # A coroutine that still awaits the old Deferred is being closed, and must not
         # be resumed.

@@ -2,16 +2,16 @@
 Locks with fencing tokens.
 
 A lock is a key with a TTL. The program that creates the key holds the lock, and renews
-it three times per TTL. If the holder dies, is cut off or hangs, the key expires and the
-lock is free.
+it three times per TTL. If the holder dies, hangs or is partitioned from the cluster,
+the key expires and the lock is free.
 
 A holder may be paused at any point and for any length of time, and then resume without
 noticing that its lock has expired. No distributed lock can prevent that, but two
 mechanisms limit the harm:
 
-- ``token``, the *fencing token*: the index of the entry that set the key. Each new
-  holder has a larger one. A resource that remembers the largest token it has seen, and
-  refuses smaller ones, is safe whatever happens to a holder.
+- ``token``, the *fencing token*: the index of the log entry that set the key. Each new
+  holder gets a larger token. A resource that remembers the largest token it has seen,
+  and refuses smaller ones, is safe whatever happens to a holder.
 - The holder's own clock. The holder considers the lock lost as soon as the key could
   have expired, without asking the cluster. ``is_held``, ``check``, ``lost`` and
   ``guard`` report that.
@@ -93,9 +93,9 @@ class Lock:
 
     Use it as an asynchronous context manager. It can be reused after the block exits.
 
-    :ivar name: its key.
-    :ivar token: the fencing token; grows from holder to holder. ``None`` before the
-        lock is first acquired.
+    :ivar name: the key that represents the lock.
+    :ivar token: the fencing token, which increases with each new holder. ``None``
+        before the lock is first acquired.
     """
 
     #: Typed as a number, which it always is inside the block.
@@ -146,7 +146,8 @@ class Lock:
         """
         Wait until the lock is held.
 
-        :raises NotAcquired: if others have held it for too long.
+        :raises NotAcquired: if another program still holds the lock when the wait times
+            out.
         :raises HraftdError: if the cluster does not respond. After
             :exc:`~hraftd.client.errors.OutcomeUnknown` or a cancellation, the lock may
             stay unavailable to everyone until its TTL runs out.
@@ -385,7 +386,7 @@ class Lock:
 
     def _removal(self) -> Callable[[], Coroutine[Any, Any, None]]:
         """
-        Leave the queue.
+        Stop waiting for the lock, and return a cleanup function.
 
         :return: a function that removes the queue entry, and the lock's key if this
             program set it.

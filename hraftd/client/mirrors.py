@@ -112,8 +112,8 @@ class Mirror(Mirrored):
 
         Starting a mirror that is already running does nothing.
 
-        :return: fires with this mirror when it has the keys.
-        :raises Unavailable: if no node answers in time; you can start it again.
+        :return: fires with this mirror once the keys are loaded.
+        :raises Unavailable: if no node responds in time; you can call ``start`` again.
         :raises Closed: if the mirror or its client is closed.
         """
         return Deferred.fromCoroutine(self.__aenter__())
@@ -128,7 +128,11 @@ class Mirror(Mirrored):
         await self.close()
 
     def _inherit(self, parent: Mirror) -> bool:
-        """Take over from the parent process's mirror; return whether it had started."""
+        """
+        Copy the state of the parent process's mirror after a fork.
+
+        :return: whether the parent's mirror had started.
+        """
         self._error = parent._error
         self._inherited = parent._inherited if parent._pid is None else parent._values
         return self._inherited is not None

@@ -1,4 +1,4 @@
-"""Keys that exist as long as a program runs, to announce it to others."""
+"""Keys that exist only while a program runs, so that others can discover it."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ def is_running(reactor: Any) -> bool:
 
 
 def warn_if_never_sent(reactor: Any, pending: Deferred[Any]) -> None:
-    """Warn at the end of the program if the reactor has not run by then."""
+    """Warn at exit if the reactor was never started to send the request."""
     if not _unsent:
         reactor.callWhenRunning(_unsent.clear)
         atexit.unregister(_warn)

@@ -34,7 +34,7 @@ class RequestKind(Enum):
 
 @frozen
 class Request:
-    """A request that can be sent to any node, to be handled or forwarded."""
+    """An HTTP request that any node can either handle or forward to the leader."""
 
     kind: RequestKind
     method: str
@@ -47,17 +47,17 @@ class Request:
 
     @property
     def is_mutating(self) -> bool:
-        """Whether it may change state, in which case its outcome can be unknown."""
+        """Whether the request may change state, so its outcome can be unknown."""
         return self.kind in (RequestKind.WRITE, RequestKind.CHANGE)
 
     @property
     def is_idempotent(self) -> bool:
-        """Whether sending it twice has the same effect as sending it once."""
+        """Whether sending the request twice has the same effect as sending it once."""
         return self.kind is not RequestKind.CHANGE
 
     @property
     def target(self) -> str:
-        """The path and the query."""
+        """The HTTP request target: the path and the query string."""
         if not self.query:
             return self.path
         return f"{self.path}?{urlencode(self.query, quote_via=quote)}"

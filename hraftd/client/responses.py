@@ -2,7 +2,7 @@
 Nodes' responses as Python objects, and how they are parsed from JSON.
 
 Parsing is strict. It raises :exc:`InvalidResponse` for a response that does not come
-from hraftd, or that comes from a much later version.
+from hraftd, or that comes from a much newer version of hraftd.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ async def pages(
     """
     Yield all pages of a listing, reading each on demand.
 
-    :param read: reads the page after a key; the first page for ``None``.
+    :param read: a function that reads the page following a given key, or the first page
+        when given ``None``.
     """
     page = await read(None)
     yield page

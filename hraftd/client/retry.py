@@ -168,7 +168,7 @@ class RetryingRequest(Generic[_T]):
 
     async def make(self) -> _T:
         """
-        Try the nodes in turn, until one responds or the timeout expires.
+        Try the nodes one by one, until one responds or the timeout expires.
 
         :raises HraftdError: any error of :mod:`hraftd.client.errors`.
         """
@@ -221,7 +221,7 @@ class RetryingRequest(Generic[_T]):
         """
         Make a single attempt at one particular node.
 
-        :raises HraftdError: as :meth:`make`.
+        :raises HraftdError: the same errors as :meth:`make`.
         """
         self._head_timeout = inf
         try:
@@ -242,8 +242,9 @@ class RetryingRequest(Generic[_T]):
         :param others_left: whether other nodes remain in this round. If so, this node
             gets only half of the remaining time, and has to begin its response
             promptly.
-        :raises _RedirectToLeader: if it is not the leader.
-        :raises _RetryLater: if it is unreachable, or cannot handle the request now.
+        :raises _RedirectToLeader: if the node is not the leader.
+        :raises _RetryLater: if the node is unreachable, or cannot handle the request
+            now.
         :raises HraftdError: if there is nothing left to try.
         """
         request, session = self._request, self._session
@@ -382,7 +383,7 @@ class Session:
 
     :ivar seconds: a monotonic clock, in seconds.
     :ivar timeout: the default timeout for a request, in seconds.
-    :ivar waiter: for requests that are made in the reactor's thread.
+    :ivar waiter: the waiter for requests that are made in the reactor's thread.
     :ivar watches: the watches to close along with the client.
     """
 

@@ -1,8 +1,8 @@
 """
 The transport for ordinary requests: it runs in the caller's thread or event loop.
 
-It takes a connection from the pool or has one opened, sends a request, and reads the
-whole response. It never retries: :mod:`hraftd.client.retry` decides that.
+It takes a connection from the pool or opens a new one, sends a request, and reads the
+whole response. It never retries; retries are left to :mod:`hraftd.client.retry`.
 """
 
 from __future__ import annotations

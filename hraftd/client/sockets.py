@@ -74,11 +74,15 @@ class Connection:
         self.is_reused = False
 
     def close(self) -> None:
-        """Close the socket without shutting it down: a forked process may share it."""
+        """Close the socket without ``shutdown``, as a forked process may share it."""
         self._socket.close()
 
     def __del__(self) -> None:
-        """Close a connection whose request was cancelled just as it was opened."""
+        """
+        Close the socket on garbage collection.
+
+        This is needed when a request is cancelled just as its connection is opened.
+        """
         self.close()
 
     def is_idle(self) -> bool:
@@ -128,7 +132,7 @@ class Connection:
 
     def _read_available(self) -> bytes | None:
         """
-        Like :meth:`_read`, but continue until the socket is empty.
+        Like :meth:`_read`, but keep reading until no more data is available.
 
         Each wait for the socket takes one iteration of the caller's event loop. On a
         busy loop, reading only once per iteration would make a large response time out.

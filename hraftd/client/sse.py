@@ -1,8 +1,8 @@
 """
 Parses the server-sent events (``text/event-stream``) of ``GET /watch`` into changes.
 
-One log entry may change several keys. Its events are buffered until the last one
-arrives; that event carries the entry's index as its id. Because entries are only
+One log entry may change several keys. The entry's events are buffered until the last
+one arrives; that event carries the entry's index as its id. Because entries are only
 delivered whole, a watch that resumes after that index on another connection neither
 repeats nor misses a change.
 """
@@ -59,7 +59,7 @@ class EventStreamParser:
         :return: ``(changes, index)`` pairs: the changes of one log entry (possibly
             none), and the index up to which all changes have arrived.
         :raises InvalidResponse: if the stream is malformed, or an event is too long.
-        :raises Compacted: if the node does not have the next changes any more.
+        :raises Compacted: if the node has already discarded the requested changes.
         """
         self._rest += piece
         begin = 0
@@ -81,7 +81,7 @@ class EventStreamParser:
             raise InvalidResponse("the server sent a watch event that is too long")
 
     def _add(self, line: bytes) -> None:
-        """Add a line to the message. Comments and unknown fields are ignored."""
+        """Add a line to the current event, ignoring comments and unknown fields."""
         try:
             name, _, value = line.decode("utf-8").partition(":")
         except UnicodeDecodeError:
@@ -94,7 +94,7 @@ class EventStreamParser:
         self._fields[name] = value
 
     def _read(self, message: dict[str, str]) -> int | None:
-        """Read a message, and return its id, if it has one."""
+        """Parse one server-sent event, and return its id if it has one."""
         kind = message.get("event")
         content: Any = {}
         if "data" in message:

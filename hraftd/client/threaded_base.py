@@ -139,7 +139,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         """
         Call a method of the Twisted client. Runs in the reactor's thread.
 
-        :param tell: sends calls of any callback arguments to the caller's thread.
+        :param tell: forwards callback invocations to the caller's thread.
         """
 
         def proxied(argument: Any) -> Any:
@@ -160,13 +160,13 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
 
 
 def _closed(failure: Failure) -> Failure:
-    """Raise ``Closed`` in place of the cancellation that closing a client causes."""
+    """Convert the ``CancelledError`` from closing a client into ``Closed``."""
     failure.trap(CancelledError)
     return Failure(closed_error(may_have_happened=False))
 
 
 def reads(work: Callable[[], Awaitable[_T]]) -> Callable[[], Deferred[_T]]:
-    """Wrap read-only work so that closing the client raises ``Closed``."""
+    """Wrap read-only work so that it fails with ``Closed`` if the client closes."""
 
     async def waited() -> _T:
         return await work()
@@ -218,8 +218,8 @@ class BaseWatch:
         """
         The index up to which all changes have been returned; ``None`` if unknown.
 
-        A program that stores it, along with :attr:`cluster`, can later resume with
-        ``after``.
+        A program can store this index and :attr:`cluster`, and later resume the watch
+        by passing the index as ``after``.
         """
         return self._watch.index
 
@@ -256,7 +256,7 @@ class LocalMirror:
     successors: dict[Background, LocalMirror] = field(factory=dict)
 
     def is_shutdown(self, error: BaseException) -> bool:
-        """Return whether an error is due to closing the mirror or exiting."""
+        """Return whether an error was caused by mirror closure or program exit."""
         is_exiting = isinstance(error, Closed) and not self.background.is_usable
         return is_exiting or self.mirror.is_shutdown(error)
 

@@ -83,7 +83,7 @@ class Delete:
 
 @frozen
 class Get:
-    """Read a key, as it is at this point of the transaction."""
+    """Read a key, seeing the effects of the transaction's earlier operations."""
 
     key: str
 
@@ -114,7 +114,7 @@ def as_body(
     Return the body of the request for a transaction.
 
     :raises TypeError: if a condition, operation, key or value has the wrong type.
-    :raises ValueError: for a TTL that no node accepts.
+    :raises ValueError: if a TTL is outside the range that nodes accept.
     """
     return in_json(
         {

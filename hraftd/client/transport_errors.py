@@ -3,7 +3,8 @@ The ways in which a request to one node can fail, with either transport.
 
 For a write, the difference between the two outcomes matters: after :exc:`NotSent` the
 node has certainly not received the request, and after :exc:`ResponseLost` it may have.
-The other exceptions here are causes, which :func:`classify` turns into an outcome.
+The other exceptions here are underlying causes, which :func:`classify` converts to one
+of those two.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from hraftd.client.responses import InvalidResponse
 
 class _NoReply(Exception):
     """
-    A request without a usable response. The message says why.
+    A request received no usable response. The error message says why.
 
     :ivar is_late: whether the request failed only because it timed out.
     :ivar is_not_a_node: whether there appears to be no node at this address: nothing
@@ -68,7 +69,7 @@ def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
     Return the error for a request that timed out after ``seconds``.
 
-    :param is_unsent: whether the node has certainly not received it.
+    :param is_unsent: whether the node has certainly not received the request.
     """
     kind = NotSent if is_unsent else ResponseLost
     outcome = kind(f"no response within {seconds:.3g} seconds")
@@ -80,7 +81,7 @@ def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost
     """
     Return the ``NotSent`` or ``ResponseLost`` error for a failed request.
 
-    :param is_unsent: whether the node has certainly not received it.
+    :param is_unsent: whether the node has certainly not received the request.
     """
     kind = NotSent if is_unsent else ResponseLost
     outcome = kind(_describe(cause))

@@ -24,7 +24,7 @@ def utf8(value: object, what: str) -> bytes:
     """
     Encode a string as UTF-8; ``what`` names the argument in errors.
 
-    :raises TypeError: if it is not a string.
+    :raises TypeError: if ``value`` is not a string.
     :raises ValueError: if it contains an unpaired surrogate.
     """
     if not isinstance(value, str):
@@ -125,7 +125,8 @@ def renewable(ttl: Duration) -> float:
     """
     Return the TTL in seconds for a key that is renewed three times per TTL.
 
-    :raises ValueError: if it is too short for that, or no node accepts it.
+    :raises ValueError: if the TTL is too short to be renewed that often, or is outside
+        the range that nodes accept.
     """
     seconds = checked_ttl(ttl)
     if seconds < _SHORTEST_RENEWABLE:

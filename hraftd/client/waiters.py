@@ -35,7 +35,7 @@ class Waiter(Protocol):
         self, sock: socket, seconds: float, *, sending: bool
     ) -> Awaitable[None]:
         """
-        Wait until a socket is readable, for at most ``seconds``. It may return early.
+        Wait up to ``seconds`` for a socket to be readable. This may return early.
 
         :param sending: whether to return when the socket is writable, too.
         """

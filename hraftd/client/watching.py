@@ -52,7 +52,7 @@ _CLUSTER = "Hraftd-Cluster"
 
 @frozen
 class _Cursor:
-    """Where a watch resumes: an index and its cluster. Either may be unknown."""
+    """A watch's resume position: a log index and a cluster id, each if known."""
 
     index: int | None
     cluster: str | None
@@ -73,7 +73,7 @@ class _Listing:
     indexes: list[int]
 
     def includes(self, event: Event) -> bool:
-        """Return whether the page that covers the event's key already reflects it."""
+        """Return whether the listing already reflects this event's change."""
         return event.index <= self.indexes[bisect_left(self.boundaries, event.key)]
 
 
@@ -103,7 +103,7 @@ class Watch:
         """
         Prepare to watch; the other arguments are the same as for ``Client.watch``.
 
-        :param list_keys: the client's method ``list``.
+        :param list_keys: the client's ``list`` method.
         """
         utf8(prefix, "a prefix")
         if cluster is not None:
@@ -149,8 +149,8 @@ class Watch:
         The index up to which all changes have been returned; ``None`` if unknown.
 
         The index advances only once all changes of a transaction have been returned. A
-        program that stores the index, along with :attr:`cluster`, can later resume with
-        ``after``.
+        program can store this index and :attr:`cluster`, and later resume the watch by
+        passing the index as ``after``.
         """
         return self._cursor.index
 
@@ -352,7 +352,7 @@ class Watch:
 
     async def _begin(self, after: _Cursor) -> None:
         """
-        Connect to a node that has the changes after a cursor.
+        Connect to a node that can stream the changes following ``after``.
 
         :raises Compacted: if those changes are no longer available.
         """
@@ -378,7 +378,7 @@ class Watch:
 
     def _route(self) -> list[str]:
         """
-        Return the nodes to try: the given ones, then the leader if it is known.
+        Return the nodes to try: the configured ones, then the leader if known.
 
         The node whose stream was just lost comes last. A node that is partitioned from
         its cluster still accepts new streams, so if it came first, the watch would keep
@@ -434,7 +434,7 @@ class Watch:
 
 
 def _raise_for_status(reply: Reply) -> NoReturn:
-    """Raise the error for a response that is not a stream of changes."""
+    """Raise the appropriate error for a response that is not an event stream."""
     if reply.status == 410 and reply.is_error:
         first = None
         if "first" in reply.content:

@@ -85,7 +85,8 @@ def client_warnings(
 
     Warnings never include a value, which may be a password.
 
-    :param has_endpoints: whether an option or an argument names the cluster.
+    :param has_endpoints: whether the cluster's addresses were given explicitly, as an
+        option or an argument.
     """
     variable = endpoints_variable(environment)
     uses_default = variable is None and not has_endpoints

@@ -57,7 +57,7 @@ class LogThrottle:
         """
         Log a line, unless this peer has reached its limit for this error category.
 
-        :param who: the remote peer's host, and also its id if its connection was
+        :param who: the remote peer's host, and also the peer's id if its connection was
             accepted.
         :param kind: the error category. It must not be controlled by the peer, which
             could otherwise evade the limit by varying it.

@@ -1,8 +1,8 @@
 """
-Parses values as people write them: durations, booleans, integers, read levels.
+Parses user-supplied values: durations, booleans, integers and read levels.
 
-Options, queries, commands, files and clients all use these, so that ``30s`` means the
-same everywhere. Addresses are in :mod:`hraftd.common.addresses`.
+Options, queries, commands, files and clients all use these parsers, so that ``30s``
+means the same everywhere. Addresses are parsed in :mod:`hraftd.common.addresses`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Timeouts for Deferreds: one at a time, or thousands that share a timer."""
+"""Timeouts for Deferreds, either individually or with one timer for thousands."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def with_timeout(
     Wait for a Deferred, but not longer than a timeout.
 
     When the timeout expires, or the returned Deferred is cancelled, ``pending`` is
-    cancelled too. Whatever it fires with after that is ignored: HTTP clients, for
-    example, report a cancelled request by many different errors.
+    cancelled too. Any later result of ``pending`` is ignored, because HTTP clients, for
+    example, report a cancelled request with many different errors.
 
     :param seconds: the timeout; ``None`` for no limit.
     :param on_timeout: called when the timeout expires. Returns the result to fire with
@@ -118,10 +118,11 @@ class TimeoutQueue:
         self, pending: Deferred[_T], on_timeout: Callable[[], Exception]
     ) -> Deferred[_T]:
         """
-        Wait for an outcome until the timeout expires.
+        Wait for the result of ``pending``, or fail when the timeout expires.
 
         ``pending`` is cancelled when the timeout expires, or when the returned Deferred
-        is cancelled. If it then fails for another reason, the failure is logged.
+        is cancelled. If ``pending`` then fails with an error other than cancellation,
+        that failure is logged.
 
         :param on_timeout: returns the error to fail with if the timeout expires.
         """

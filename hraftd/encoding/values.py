@@ -8,12 +8,12 @@ its size is known in advance, whereas JSON writes some characters as six bytes. 
 that may have to be returned again, for a retried request, is stored in the same
 encoding (:mod:`hraftd.kv.idempotency`).
 
-A value is one letter for its kind, and its content. Numbers are big-endian; lengths and
-counts are unsigned and have 32 bits::
+A value is encoded as one letter for its type, followed by its content. Numbers are
+big-endian; lengths and counts are unsigned 32-bit integers::
 
     n   None            t, f  true, false
-    i   a whole number, signed, of 64 bits
-    r   any other number, a double of IEEE 754
+    i   a signed 64-bit integer
+    r   any other number, as an IEEE 754 double
     s   length  text in UTF-8
     l   count   (value) * count
     o   count   (length  name  value) * count

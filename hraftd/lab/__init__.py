@@ -1,5 +1,5 @@
 """
-``hraftd dev``: a local cluster to experiment with, and a page that shows it at work.
+``hraftd dev``: a local cluster for experiments, visualized on a web page.
 
 The package has three parts: the parent process, the nodes and the page.
 
@@ -15,11 +15,11 @@ and :mod:`~hraftd.lab.event_merger` puts the nodes' reports in order.
 :mod:`hraftd.lab.node`: an ordinary node, instrumented to report what it does and to
 simulate network and disk faults.
 
-**The page**, also called the stage, consists of the HTML, CSS and scripts in
-``hraftd/lab/page``. It draws the reports, and lets the user kill nodes, cut the
-connections ("wires") between them and slow down their disks.
-:mod:`~hraftd.lab.stage_files` finds these files, and can bundle them with a recording
-into a single file.
+**The page** (called the *stage* in the code) consists of the HTML, CSS and scripts in
+``hraftd/lab/page``. It visualizes the nodes' reports, and lets the user kill nodes, cut
+the connections ("wires") between them and slow down their disks.
+:mod:`~hraftd.lab.stage_files` finds the page's files, and can bundle them with a
+recording into a single file.
 
 This is not for production: if the machine fails, all nodes fail.
 """

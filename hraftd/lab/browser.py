@@ -1,4 +1,4 @@
-"""Opens pages in a browser, if the user would be able to see it."""
+"""Opens pages in a web browser, if the user can see one on this machine."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _DISPLAYS = ("DISPLAY", "WAYLAND_DISPLAY")
 
 
 def can_show_browser(environment: Mapping[str, str], *, is_terminal: bool) -> bool:
-    """Return whether the user who typed the command would see a browser open."""
+    """Return whether a browser opened here would be visible to the user."""
     if not is_terminal or any(environment.get(name) for name in _REMOTE):
         return False
     has_display = any(environment.get(name) for name in _DISPLAYS)
@@ -39,7 +39,7 @@ def open_browser(address: str) -> None:
 
 
 def play(number: int, screen: Screen, in_browser: bool) -> int:
-    """Write a page that replays a simulated violation of Raft, and show it."""
+    """Write and open a page that replays a simulated violation of a Raft rule."""
     descriptor, name = tempfile.mkstemp(".html", f"hraftd-puzzle-{number}-")
     os.close(descriptor)
     program = [sys.executable, "-P", "-m", "hraftd.simulator.puzzles", str(number)]

@@ -185,7 +185,7 @@ class Child:
 
     def order(self, **wanted: object) -> None:
         """
-        Tell the node to change a simulated connection, its disk or its speed.
+        Change the node's simulated disk, a connection or its slow-motion factor.
 
         :param wanted: the change to make. Pass ``other`` (a peer's id) and ``state``
             for a connection, ``disk`` for the disk's state, or ``times`` for the
@@ -237,7 +237,7 @@ class Child:
 
 @define(eq=False)
 class Nodes:
-    """The nodes of one cluster, and the latest process of each."""
+    """The nodes of one cluster, with the most recent child process of each node."""
 
     places: tuple[NodePlan, ...]
     directory: Path
@@ -262,7 +262,7 @@ class Nodes:
         return [child for child in self.children.values() if child.is_running]
 
     def arguments(self, place: NodePlan) -> list[str]:
-        """Return the command line of ``hraftd`` that runs a node."""
+        """Return the ``hraftd`` command-line arguments for running a node."""
         return place.arguments(self.directory, self.places[0], self.security)
 
     def start(self, place: NodePlan) -> None:
@@ -277,6 +277,6 @@ class Nodes:
         self.killed.discard(place.id)
 
     def kill(self, name: str) -> None:
-        """Kill a node; it stays down until it is restarted from the page."""
+        """Kill a node; it stays down until the user restarts it from the web page."""
         self.killed.add(name)
         self.children[name].kill()

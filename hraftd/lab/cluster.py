@@ -1,10 +1,10 @@
 """
 Runs the nodes of a development cluster, from startup to shutdown.
 
-A single loop prints the nodes' log lines, checks whether they have formed a cluster,
-and ends on Ctrl-C. Only a paused terminal can block it for long. A separate thread
-serves the page (:mod:`hraftd.lab.page_server`), from which the user can kill and
-restart nodes.
+A single loop prints the nodes' log lines, checks whether the nodes have formed a
+cluster, and ends on Ctrl-C. Only a paused terminal can block the loop for long. A
+separate thread serves the web page (:mod:`hraftd.lab.page_server`), from which the user
+can kill and restart nodes.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def run(wanted: DevOptions, screen: Screen) -> int:
     """
     Run a cluster until Ctrl-C.
 
-    :raises CommandError: if it cannot be started, or all nodes have exited.
+    :raises CommandError: if the cluster cannot be started, or all nodes have exited.
     """
     is_seen = can_show_browser(os.environ, is_terminal=screen.is_terminal)
     in_browser = wanted.browser and is_seen
@@ -154,7 +154,7 @@ class DevCluster:
     _is_stopping: bool = False
 
     def open_page(self, in_browser: bool) -> None:
-        """Print the address of the page, before anything else."""
+        """Print the web page's URL, ahead of any other output."""
         self._page = PageServer(self.nodes, self.wanted.slow)
         self._line("Open this page to watch the cluster and try to break it:")
         self._line("")
@@ -167,7 +167,8 @@ class DevCluster:
         """
         Start the nodes, and return after Ctrl-C.
 
-        :raises CommandError: if they do not form a cluster, or all of them have exited.
+        :raises CommandError: if the nodes do not form a cluster, or all of them have
+            exited.
         """
         for place in self.nodes.places:
             try:
@@ -205,7 +206,7 @@ class DevCluster:
         """
         Stop all nodes.
 
-        Kill the nodes that take too long, or all of them after a second Ctrl-C.
+        Nodes that take too long to stop are killed. A second Ctrl-C kills all nodes.
         """
         self._is_stopping = True
         self._page.stop()
@@ -232,7 +233,7 @@ class DevCluster:
             self._line("all nodes stopped; their data was removed")
 
     def _leader(self) -> NodePlan | None:
-        """Return the leader, if all nodes agree on it and know each other."""
+        """Return the leader, if all nodes agree on it and list all nodes as voters."""
         names = frozenset(place.id for place in self.nodes.places)
         states = [child.state for child in self.nodes.children.values()]
         views = {one and (frozenset(one["voters"]), one["leader"]) for one in states}

@@ -51,7 +51,8 @@ class EventMerger:
         """
         Remove and return the events that have been buffered for long enough.
 
-        :param now: in milliseconds, by the clock of the reports.
+        :param now: the current time in milliseconds, on the same clock as the reports'
+            timestamps.
         """
         count = sum(one["at"] <= now - HELD_BACK for one in self._held)
         reports, self._held = self._held[:count], self._held[count:]
@@ -90,7 +91,7 @@ class EventMerger:
                 return report
 
     def _as_sent(self, arrived: Moment) -> Moment:
-        """Return the sender's report for a received message, and its send time."""
+        """Return the sender's report of a received message, including its send time."""
         sent = self._sent[arrived["from"], arrived["to"]]
         same = ("what", "term", "words")
         for position, one in enumerate(sent):

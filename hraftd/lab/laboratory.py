@@ -1,5 +1,5 @@
 """
-The laboratory: the cluster state that the page shows, and the faults it can inject.
+The cluster state and fault injection behind the ``hraftd dev`` web page.
 
 The nodes report their own activity. This module adds events for changes to processes,
 disks and the simulated connections ("wires") between nodes.
@@ -53,7 +53,7 @@ def now() -> float:
 @define(eq=False)
 class Laboratory:
     """
-    The state of a cluster, and the operations that the page can perform on it.
+    A development cluster's state, and the operations that its web page offers.
 
     Methods raise :exc:`LabError` if an operation is invalid or fails.
     """
@@ -106,7 +106,7 @@ class Laboratory:
         return self._latest.get(name, _NOTHING)
 
     def status(self) -> Moment:
-        """Return the state of the cluster, in the format that the page expects."""
+        """Return the state of the cluster, in the format that the web page expects."""
         at = now()
         return {
             "kind": "status",

@@ -1,5 +1,5 @@
 """
-Serves the laboratory's page, in a thread of the parent process.
+Serves the ``hraftd dev`` web page from a thread of the parent process.
 
 The thread runs its own reactor. The socket is bound before the slow import of Twisted,
 so the address is known at once; early connections wait in the listen backlog.
@@ -25,7 +25,7 @@ _STOP_TIMEOUT = 5.0
 
 
 class PageServer:
-    """Serves the page at a URL that contains a secret token."""
+    """Serves the ``hraftd dev`` page at a URL that contains a secret access token."""
 
     def __init__(self, nodes: Nodes, times: int) -> None:
         """
@@ -50,7 +50,7 @@ class PageServer:
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop serving the page, so that it can no longer change the cluster."""
+        """Stop the server, so that the web page can no longer change the cluster."""
         self._is_stopping = True
         if self._thread.is_alive():
             self._thread.join(_STOP_TIMEOUT)

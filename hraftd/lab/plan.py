@@ -62,7 +62,7 @@ class Plan:
 
 @frozen
 class NodePlan:
-    """A node and its ports."""
+    """The id and ports assigned to one node of a development cluster."""
 
     id: str
     http_port: int
@@ -197,7 +197,11 @@ def _check_matches_saved(wanted: DevOptions, saved: Plan) -> None:
 
 
 def _read_plan(directory: Path) -> Plan | None:
-    """Return the plan stored in a directory; ``None`` if it is missing or empty."""
+    """
+    Return the plan stored in a directory.
+
+    :return: ``None`` if the directory is missing or empty.
+    """
     try:
         text = (directory / NOTE).read_text("utf-8")
     except FileNotFoundError:

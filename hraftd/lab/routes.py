@@ -6,11 +6,11 @@ The HTTP API behind the ``hraftd dev`` page.
 ``GET /save``                the page as one file, for saving a recording
 ``GET /events``              past and new events, as server-sent events
 ``POST /process``            kills, pauses and starts a process
-``POST /wires``              cuts, slows down and restores wires
+``POST /wires``              cuts, slows down and restores connections between nodes
 ``POST /disk``               makes a node's disk slow, hung or healthy
-``POST /speed``              slow motion
-``POST /nodes/ID/txn``       a write at one particular node
-``POST /txn``                a write at the leader, or at any node
+``POST /speed``              sets the slow-motion factor
+``POST /nodes/ID/txn``       sends a write to one particular node
+``POST /txn``                sends a write to the leader, or to any node
 ===========================  ===========================================================
 
 Every path is prefixed with a secret, which :class:`Guard` checks. Other programs and
@@ -71,7 +71,7 @@ def _event(moment: Moment) -> bytes:
 
 
 class Guard(Resource):
-    """Rejects requests that lack the secret or come from another site's page."""
+    """Rejects cross-site requests, and requests whose path lacks the secret."""
 
     isLeaf = True
 
@@ -150,7 +150,7 @@ class Routes:
         self, laboratory: Laboratory, reactor: IReactorTime, access: Latest | None
     ) -> None:
         """
-        Serve a laboratory.
+        Create the routes that show and control a development cluster.
 
         :param access: the administrator's credentials, if the cluster is secure.
         """
@@ -199,7 +199,7 @@ class Routes:
         return b"".join(map(_event, past))
 
     def begin(self) -> None:
-        """Start showing the cluster, now that it is ready."""
+        """Mark the cluster as ready, and send its past events to the open pages."""
         self.is_ready = True
         self._broadcast(self._past())
 

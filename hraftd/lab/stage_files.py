@@ -1,11 +1,11 @@
 """
 Locates the files of the ``hraftd dev`` page, and bundles them into one file.
 
-The page's own files are in ``hraftd/lab/page``, and nodes do not serve them. It also
-uses some scripts from the status page that each node serves. Users can save a session
-as a *recording*, which must be a single file that opens without a server. Browsers load
-JavaScript modules only from servers, so :func:`as_one_file` combines the modules into
-one script.
+The page's own files are in ``hraftd/lab/page``, and nodes do not serve them. The page
+also uses some scripts from the status page that each node serves. Users can save a
+session as a *recording*, which must be a single file that opens without a server.
+Browsers load JavaScript modules only from servers, so :func:`as_one_file` combines the
+modules into one script.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _hash(text: str) -> str:
 
 
 def _modules(name: str, done: dict[str, None]) -> list[str]:
-    """Return a module wrapped in a function, preceded by the modules it imports."""
+    """Return a JavaScript module wrapped in a function, preceded by its imports."""
     if name in done:
         return []
     done[name] = None

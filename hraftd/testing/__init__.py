@@ -3,7 +3,8 @@ Throwaway stores for the tests of programs that use hraftd.
 
 :mod:`~hraftd.testing.plugin` has the pytest fixtures. Each test gets a new in-memory
 node on new ports, so nothing has to be cleaned between tests. Starting Python for each
-node would be slow, so one process (:mod:`~hraftd.testing.host`) runs them one after
-another, controlled by :mod:`~hraftd.testing.controller`. Being a separate process, it
-is not affected by the suite's reactor, event loop, mocks or frozen clock.
+node would be slow, so one host process (:mod:`~hraftd.testing.host`) runs the nodes one
+after another, controlled by :mod:`~hraftd.testing.controller`. Because the host is a
+separate process, it is not affected by the suite's reactor, event loop, mocks or frozen
+clock.
 """

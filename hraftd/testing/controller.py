@@ -77,7 +77,12 @@ class _HostProcess:
         self._responses.put(None)
 
     def request(self, request: str) -> str:
-        """Return the response, or raise :exc:`HostError` with the host's output."""
+        """
+        Send a request to the host process, and return its response.
+
+        :raises HostError: if the process exits or does not respond. The message
+            includes the process's output.
+        """
         # If the host has exited, the end of its output says so.
         with suppress(OSError):
             os.write(self._process.stdin.fileno(), f"{request}\n".encode())

@@ -69,7 +69,11 @@ def _respond(response: str) -> None:
 
 
 def _read_requests(reactor: Any, requests: DeferredQueue[str]) -> None:
-    """Pass requests to the reactor; exit on any other line, or at end of file."""
+    """
+    Pass start and stop requests from the standard input to the reactor.
+
+    The process exits on any other input, or at end of file.
+    """
     # Avoid sys.stdin: the interpreter would wait for its lock at exit.
     with open(0, "rb", buffering=0) as pipe:
         while (request := pipe.readline().decode().strip()) in (START, STOP):
@@ -78,7 +82,7 @@ def _read_requests(reactor: Any, requests: DeferredQueue[str]) -> None:
 
 
 async def _until_ready(reactor: Any, node: Node) -> None:
-    """Wait until the node is a ready leader, so that the first write is not retried."""
+    """Wait until the node is a ready leader, so that the first write needs no retry."""
     [server] = (service for service in node if isinstance(service, RaftServer))
     while not (server.leads and server.has_caught_up):
         await deferLater(reactor, _POLL_INTERVAL)

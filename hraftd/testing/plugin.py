@@ -1,8 +1,8 @@
 """
 The pytest fixtures ``hraftd_client`` and ``hraftd_endpoint``.
 
-pytest imports this module for every suite wherever hraftd is installed, so everything
-else is imported inside the fixtures.
+When hraftd is installed, pytest imports this module for every test suite, so all other
+imports are deferred until a fixture is used.
 """
 
 from __future__ import annotations
@@ -42,8 +42,9 @@ def hraftd_endpoint(
     """
     Run an empty hraftd store for this test, and return its ``host:port``.
 
-    During the test ``HRAFTD_ENDPOINTS`` has this address, and all other ``HRAFTD_``
-    variables are unset, so ``Client.from_env()`` and the ``hraftd`` command use it.
+    During the test ``HRAFTD_ENDPOINTS`` is set to this address, and all other
+    ``HRAFTD_`` variables are unset, so ``Client.from_env()`` and the ``hraftd`` command
+    connect to this store.
     """
     from hraftd.common.environment import ENDPOINTS
     from hraftd.testing.controller import HostError

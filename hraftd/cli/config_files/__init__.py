@@ -1,5 +1,5 @@
 """
-``hraftd import`` and ``hraftd export``: configuration files as keys.
+``hraftd import`` and ``hraftd export``: convert between config files and keys.
 
 An import passes through these modules, in this order:
 

@@ -1,4 +1,4 @@
-"""Runs ``import`` and ``export``."""
+"""Implements the ``hraftd import`` and ``hraftd export`` commands."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ async def import_keys(client: Client, options: Namespace, screen: Screen) -> int
 
 
 async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
-    """Import the keys; return the plan and, if anything was written, its index."""
+    """Import the keys; return the plan and the log index of the write, if any."""
     from hraftd.cli.config_files.changes import make_plan
 
     values = {key: setting.value for key, setting in options.settings.items()}

@@ -55,7 +55,8 @@ async def make_plan(
     """
     Read the store, and plan the import of these values.
 
-    :param prune_prefix: delete all other keys with this prefix.
+    :param prune_prefix: if given, keys with this prefix that are not in ``values`` are
+        deleted.
     :raises InvalidFile: if the changes do not fit into a transaction.
     """
     if prune_prefix is None:

@@ -7,9 +7,9 @@ fetches the changes between the first page's index and the last page's, and thes
 applied to the listed keys. Unlike retrying the listing, this finishes no matter how
 busy the cluster is.
 
-The watch has seen all of those changes once its node reports that it has reached the
-last page's index. A node sends such a progress report as soon as a watch has caught up,
-but after that only every 15 seconds. So if the reported index is too low, the watch is
+The watch has seen all of those changes once the node reports progress up to the last
+page's index. A node sends such a progress report as soon as a watch has caught up, but
+after that only every 15 seconds. So if the reported index is too low, the watch is
 reopened to get a new report sooner.
 """
 
@@ -80,7 +80,11 @@ def _merge(listed: list[Page], events: list[Event]) -> dict[str, str]:
 async def _collect(
     events: list[Event], last: int, watch: Watch, clock: IReactorTime, silence: float
 ) -> int:
-    """Collect events until the watch reaches ``last`` or stalls; return its index."""
+    """
+    Collect events until the watch reaches index ``last`` or stalls.
+
+    :return: the index that the watch reached.
+    """
 
     async def collect() -> None:
         async for event in watch:

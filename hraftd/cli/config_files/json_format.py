@@ -1,4 +1,4 @@
-"""Parses JSON, preserving how numbers are written and each name's line number."""
+"""Parses JSON, preserving the text of numbers and the line number of each key."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _lines_of_names(text: str) -> list[int]:
     """
     Return the line number of each member name, which :mod:`json` does not report.
 
-    :raises InvalidFile: if the text is too deep or too large to be parsed.
+    :raises InvalidFile: if the JSON is too deeply nested or too large to parse.
     """
     lines = []
     line, counted, depth, nodes = 1, 0, 0, 0

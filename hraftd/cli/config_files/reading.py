@@ -98,7 +98,7 @@ def _decode(data: bytes) -> str:
 
 
 def _format_of(file: str, text: str) -> str:
-    """Detect the format from the file's extensions, or else recognize JSON text."""
+    """Detect a file's format from its extensions, falling back to its content."""
     _, *extensions = Path(file).name.lower().split(".")
     for extension in reversed(extensions):
         if extension in _EXTENSIONS:

@@ -102,8 +102,8 @@ def _line_of(item: items.Item, document: Container) -> int:
     """
     Return an item's line number.
 
-    tomlkit does not record positions, so this marks the item, serializes the document
-    and searches for the mark.
+    tomlkit does not record positions, so this temporarily inserts a NUL character
+    before the item, serializes the document and searches for that character.
     """
     if isinstance(item, items.AoT):
         item = item.body[0]

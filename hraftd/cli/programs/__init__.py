@@ -7,8 +7,8 @@ Each run of a program involves three levels of processes::
       guard       enforces the deadline, and notices when hraftd dies
         program   with all of its descendants: the *tree*
 
-The guard is a separate process so that the tree is stopped in time even if hraftd is
-paused or killed. If the guard is killed instead, hraftd stops the tree.
+The guard is a separate process so that the process tree is stopped in time even if
+hraftd is paused or killed. If the guard is killed instead, hraftd stops the tree.
 
 The commands are in ``lock``, ``run`` and ``watch``, and ``actions`` chooses among them.
 They use ``supervisor`` to run a program, ``signals`` to receive signals, ``debounce``

@@ -9,11 +9,11 @@ From hraftd:
 ``["start", arguments, environment, grace, keep_leftovers, deadline]``
     Start the program. The deadline is ``null`` or ``[terminate_at, kill_at]``.
 ``["deadline", terminate_at, kill_at]``
-    Replace the deadline. This has no effect on a stop that has already begun.
+    Replace the deadline. This has no effect if the program is already being stopped.
 ``["signal", number, from_terminal]``
     Forward a signal to the program, unless the terminal has delivered it already.
 ``["stop"]``
-    Terminate the tree, and kill it after the grace period.
+    Ask the process tree to exit, and kill it after the grace period.
 
 From the guard:
 
@@ -22,7 +22,7 @@ From the guard:
 ``["started", pid]``
     The program's process exists.
 ``["ended", status, expired, error]``
-    The tree is gone. The fields are those of ``supervisor.Outcome``.
+    The process tree has exited. The fields are those of ``supervisor.Outcome``.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ def now() -> float:
     """
     Return the time in seconds on a system-wide clock that includes suspend time.
 
-    This duplicates :func:`hraftd.clock.boottime_clock`. The guard process cannot import
-    that module, because it depends on Twisted.
+    This duplicates :func:`hraftd.clock.boottime_clock`, which depends on Twisted and so
+    cannot be imported by the guard process.
     """
     if sys.platform == "linux":
         return time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -70,7 +70,11 @@ def adopt(number: int) -> int:
 
 
 class Channel:
-    """One end of the pipes. One thread may send while another receives."""
+    """
+    One end of the two-way channel between hraftd and its guard process.
+
+    One thread may send while another receives.
+    """
 
     def __init__(self, incoming: int, outgoing: int) -> None:
         self._incoming = os.fdopen(incoming, "rb")

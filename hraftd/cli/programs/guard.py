@@ -1,9 +1,9 @@
 """
 The guard process: runs one program, and stops its process tree when required.
 
-The tree is stopped when the deadline arrives, when hraftd asks for it or dies, and when
-the program has ended but has left other processes behind. The messages are described in
-:mod:`hraftd.cli.programs.channel`.
+The process tree is stopped when the deadline arrives, when hraftd requests a stop or
+dies, and when the program exits but leaves other processes behind. The messages
+exchanged with hraftd are described in :mod:`hraftd.cli.programs.channel`.
 """
 
 from __future__ import annotations
@@ -52,7 +52,11 @@ class Tree(Protocol):
         """Ask all processes in the tree to exit."""
 
     def kill(self) -> None:
-        """Kill all processes; any that are still starting may need a second call."""
+        """
+        Kill all processes in the tree.
+
+        A second call may be needed to kill processes that were just starting.
+        """
 
     def close(self) -> None:
         """Clean up, and leave any remaining processes running."""

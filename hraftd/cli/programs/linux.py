@@ -39,7 +39,7 @@ def without_coerced_locale(environment: Mapping[str, str]) -> dict[str, str]:
 
 def become_subreaper() -> bool:
     """
-    Adopt orphaned descendants from now on, so that they remain descendants.
+    Become a subreaper, so that this process adopts its orphaned descendants.
 
     :return: whether the system supports subreapers. If it does, :func:`descendants`
         also finds orphaned processes.

@@ -39,7 +39,7 @@ _POLL_SECONDS = 0.02
 
 async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     """
-    Run the program under the lock, and return its exit status.
+    Run the program while holding the lock, and return its exit status.
 
     :raises CommandError: if the lock is not acquired or is lost, or the program cannot
         be started.

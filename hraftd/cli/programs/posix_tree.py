@@ -1,13 +1,13 @@
 """
-A program and its descendants on Linux, macOS and the BSDs.
+Manages a program and its descendants on Linux, macOS and the BSDs.
 
 On Linux the guard process is a subreaper (it adopts orphaned processes), so the
 program's process tree consists of all the guard's descendants. If there is a terminal,
 the program stays in hraftd's process group, so that terminal input, Ctrl-C, Ctrl-Z and
 pipelines work as they do without hraftd.
 
-On other systems the tree is a separate process group, which takes over the terminal
-while it runs.
+On other systems the process tree is a separate process group, which is the terminal's
+foreground group while the program runs.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ def _group_exists(leader: int) -> bool:
 
 
 def kill_adopted(excluded: Collection[int]) -> None:
-    """Kill the descendants of a subreaper, and wait until they are gone."""
+    """Kill this subreaper process's descendants, and wait for them to exit."""
     while pids := linux.descendants(excluded):
         _send(pids, signal.SIGKILL)
         time.sleep(0.005)

@@ -33,7 +33,8 @@ async def run_with_keys(client: Client, options: Namespace, screen: Screen) -> i
     """
     Run the program, and return its exit status.
 
-    :raises CommandError: if the keys are unusable, or the program cannot be started.
+    :raises CommandError: if the keys cannot be converted to environment variables, or
+        the program cannot be started.
     """
     return await _Runner(client, options, screen).run()
 
@@ -115,7 +116,7 @@ class _Runner:
                 self._environment = self._current_environment()
 
     async def _restart_on_change(self, supervisor: Supervisor) -> None:
-        """Stop the program when its variables change, provided that they are valid."""
+        """Stop the program for a restart once its variables change to valid values."""
         while True:
             await self._changes.wait()
             try:

@@ -93,7 +93,8 @@ class Signals:
         """
         Run a coroutine, and cancel it when a signal requests termination.
 
-        :raises CommandError: with the signal's status, if the coroutine was cancelled.
+        :raises CommandError: if the coroutine was cancelled. The error carries the exit
+            status for that signal.
         """
         running = Deferred.fromCoroutine(work)
 

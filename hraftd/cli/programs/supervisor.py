@@ -1,4 +1,4 @@
-"""Runs a program under a guard process, from the reactor."""
+"""Runs a program under a guard process, without blocking the reactor."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Outcome:
     error: str | None = None
 
     def exit_status(self, name: str) -> int:
-        """Return the exit status; raise :exc:`CommandError` if running it failed."""
+        """Return the exit status, or raise :exc:`CommandError` if the run failed."""
         status = NOT_RUN if self.status is None else self.status
         if self.error is not None:
             raise CommandError(status, f"{name}: {self.error}")
@@ -51,7 +51,7 @@ class Outcome:
 
 class Supervisor:
     """
-    Runs a program once, forwarding any signals that hraftd receives to it.
+    Runs a program once, and forwards hraftd's signals to that program.
 
     The program inherits hraftd's standard streams and other open files.
     """
@@ -68,8 +68,8 @@ class Supervisor:
         Prepare to run a program.
 
         :param grace: seconds between SIGTERM and SIGKILL.
-        :param keep_leftovers: whether other processes of the tree may keep running
-            after the program has ended without a signal.
+        :param keep_leftovers: whether the program's descendants may keep running after
+            the program has ended without a signal.
         """
         self._reactor = reactor
         self._signals = signals
@@ -112,7 +112,7 @@ class Supervisor:
         return self._ended
 
     def set_deadline(self, terminate_at: float, kill_at: float) -> None:
-        """Set the deadline for the process tree, on the ``channel.now`` clock."""
+        """Set when to terminate and kill the processes, as ``channel.now`` times."""
         self._deadline = terminate_at, kill_at
         self._send("deadline", terminate_at, kill_at)
 
@@ -159,7 +159,11 @@ class Supervisor:
         channel: Channel,
         unrelated: Sequence[int] | None,
     ) -> None:
-        """Read the guard's reports, and clean up if it dies. Runs in a thread."""
+        """
+        Read the guard process's reports, and clean up if that process dies.
+
+        This runs in a separate thread.
+        """
         pid = outcome = None
         while message := channel.receive():
             match message:

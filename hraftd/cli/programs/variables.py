@@ -28,7 +28,11 @@ _HEADROOM = 4096
 
 
 class UnusableKeys(Exception):
-    """The keys cannot be turned into variables. The message never includes values."""
+    """
+    The keys cannot be converted to environment variables.
+
+    The error message never includes the keys' values.
+    """
 
 
 def directory_prefix(prefix: str) -> str:
@@ -52,7 +56,7 @@ def to_variables(
     values: Mapping[str, str], prefix: str, allowed: Collection[str] = ()
 ) -> dict[str, str]:
     """
-    Return the variables for the keys with a prefix.
+    Return the environment variables for the keys under ``prefix``.
 
     :param allowed: the protected variables that keys are explicitly allowed to set.
     :raises UnusableKeys: if a key cannot be used. The message names the first such key.
@@ -98,7 +102,7 @@ def _native(value: str) -> str:
 
 
 def check_total_size(arguments: Sequence[str], environment: Mapping[str, str]) -> None:
-    """Raise :exc:`UnusableKeys` if the system would refuse to start the program."""
+    """Raise :exc:`UnusableKeys` if the arguments and environment are too large."""
     if sys.platform == "win32":
         return
     strings = [*arguments, *map("=".join, environment.items())]

@@ -61,7 +61,7 @@ async def _connect(client: Client, watch: Watch) -> None:
 
 
 async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
-    """Run the program after each burst of changes, until interrupted or closed."""
+    """Run the program after each burst of changes, until a signal or an error."""
     changes = Debouncer(options.reactor, options.debounce)
     failures: list[Failure] = []
 

@@ -149,7 +149,7 @@ class WindowsTree:
         """Do nothing: on Windows the console delivers its signals to every process."""
 
     def terminate(self) -> None:
-        """Kill the tree, as Windows has no general way to ask a process to end."""
+        """Kill the process tree; Windows has no general way to request an exit."""
         self.kill()
 
     def kill(self) -> None:

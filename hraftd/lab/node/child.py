@@ -2,10 +2,11 @@
 A node of ``hraftd dev``, as a child process that never outlives its parent.
 
 The standard input is a pipe on which the parent sends one line of JSON for each change
-to the disk, the wires to other nodes, or the speed. The node stops when the pipe is
-closed, either deliberately or because the parent has exited or been killed. This works
-the same on all systems, including Windows, which has no suitable signals. The node
-deletes its temporary data itself, because the parent may no longer exist.
+to the simulated disk, the simulated connections to other nodes, or the slow-motion
+factor. The node stops when the pipe is closed, either deliberately or because the
+parent has exited or been killed. This works the same on all systems, including Windows,
+which has no suitable signals. The node deletes its temporary data itself, because the
+parent may no longer exist.
 
 The standard error is a pipe for reports to the parent (see :mod:`hraftd.lab.node`).
 Anything that would normally be written there goes to the standard output, along with

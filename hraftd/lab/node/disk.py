@@ -33,9 +33,9 @@ class DiskState(Enum):
 @define(eq=False)
 class Disk:
     """
-    The disk of one node. Any thread may call its methods.
+    The simulated disk of one node. Any thread may call its methods.
 
-    A change also applies to a save that is already waiting.
+    A change to the disk's state also applies to a save that is already waiting.
     """
 
     _state: DiskState = DiskState.HEALTHY

@@ -77,7 +77,7 @@ class Wires:
         return self.times * (slow + _USUAL_SECONDS * length)
 
     def appears_connected(self, other: str) -> bool:
-        """Return whether a connection is intact, or was cut too recently to notice."""
+        """Return whether a connection is intact, or its loss is not yet detectable."""
         since = self.clock.seconds() - self._cut_at.get(other, 0.0)
         return self[other] is not Wire.CUT or since < ANSWER_SECONDS
 
@@ -85,8 +85,8 @@ class Wires:
         """
         Return a Deferred for a request whose message or response is lost.
 
-        :param seconds: the timeout, after which it fails.
-        :param error: the exception with which it fails.
+        :param seconds: the timeout after which the Deferred fails.
+        :param error: the exception with which the Deferred fails.
         """
         answer: Deferred[_T] = Deferred()
         timeout = self.clock.callLater(seconds, answer.errback, error)
@@ -111,7 +111,7 @@ class Wires:
         Send a request over a simulated connection, and return its response.
 
         :param send: sends the request, and returns the response.
-        :param seconds: the timeout if either message is lost.
+        :param seconds: the timeout that applies if the request or the response is lost.
         :param error: the exception to fail with after that timeout.
         """
 

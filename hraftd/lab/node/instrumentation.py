@@ -1,8 +1,9 @@
 """
 Node components that report their activity and use a simulated network.
 
-They are thin subclasses of the ordinary components, so the page shows what a real node
-does. :meth:`Instrumentation.instrument` substitutes them before the node is created.
+They are thin subclasses of the ordinary components, so the ``hraftd dev`` page shows
+what a real node does. :meth:`Instrumentation.instrument` installs the subclasses before
+the node is created.
 """
 
 from __future__ import annotations
@@ -80,9 +81,10 @@ class Instrumentation:
         self, other: str = "", state: str = "", times: int | None = None, disk: str = ""
     ) -> None:
         """
-        Apply a change to the disk, a simulated connection or the speed.
+        Change the simulated disk, a connection or the slow-motion factor.
 
-        Connection and speed changes wait until the connections have been created.
+        Changes to a connection or to the slow-motion factor block until the simulated
+        connections have been created.
 
         Call this from a thread other than the reactor's.
 
@@ -130,9 +132,9 @@ class Instrumentation:
         """
         Report that a message was sent, received or lost.
 
-        Messages without a label are not reported, except for heartbeats. A heartbeat's
-        arrival is always reported. Its departure is reported only if it is delayed, as
-        in slow motion, so that the page can show it in flight.
+        Messages without a label are not reported, except for heartbeats. Receiving a
+        heartbeat is always reported. Sending one is reported only if the heartbeat is
+        delayed, as in slow motion, so that the web page can show it in flight.
         """
         what, words = shown
         if kind != "arrived":

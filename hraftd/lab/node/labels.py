@@ -1,4 +1,4 @@
-"""Describes servers and messages for the page: log contents and arrow labels."""
+"""Formats server state, log entries and message labels for the ``hraftd dev`` page."""
 
 from __future__ import annotations
 
