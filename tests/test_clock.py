@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_scheduled_timers_keep_their_delay_on_switching_to_monotonic_time(
+def test_timers_keep_their_delay_when_the_reactor_switches_to_monotonic_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Timers that were already scheduled keep their delay."""
@@ -53,7 +53,7 @@ class WithTimeoutTests(SynchronousTestCase):
         """No timer is left behind, however the waiting has ended."""
         assert self.clock.getDelayedCalls() == []
 
-    def test_with_timeout_returns_a_result_that_arrives_in_time(self) -> None:
+    def test_timeout_wrapper_returns_a_result_that_arrives_in_time(self) -> None:
         """So is a result that was already available."""
         self.clock.advance(9.9)
         self.assertNoResult(self.outcome)
@@ -62,23 +62,25 @@ class WithTimeoutTests(SynchronousTestCase):
         outcome = with_timeout(self.clock, 10, succeed("result"), lambda: "too late")
         assert self.successResultOf(outcome) == "result"
 
-    def test_with_timeout_propagates_an_error_that_arrives_in_time(self) -> None:
+    def test_timeout_wrapper_propagates_an_error_that_arrives_in_time(self) -> None:
         self.pending.errback(ZeroDivisionError())
         self.failureResultOf(self.outcome, ZeroDivisionError)
 
-    def test_with_timeout_cancels_the_operation_and_returns_the_fallback(self) -> None:
+    def test_timeout_wrapper_cancels_a_late_operation_and_returns_the_fallback(
+        self,
+    ) -> None:
         self.clock.advance(10)
         assert self.successResultOf(self.outcome) == "too late"
         assert self.cancelled == [self.pending]
 
-    def test_with_timeout_fails_if_the_fallback_returns_a_failure(self) -> None:
+    def test_timeout_wrapper_fails_if_the_fallback_returns_a_failure(self) -> None:
         self.pending.callback(None)
         late = Failure(ZeroDivisionError())
         outcome = with_timeout(self.clock, 0, Deferred(), lambda: late)
         self.clock.advance(0)
         assert self.failureResultOf(outcome) is late
 
-    def test_cancelling_with_timeout_always_raises_cancelled_error(self) -> None:
+    def test_cancelling_the_timeout_wrapper_always_raises_cancelled_error(self) -> None:
         """It does not matter how the work reacts to being cancelled."""
         for end in (lambda it: it.errback(ZeroDivisionError()), lambda it: None):
             outcome = with_timeout(self.clock, None, Deferred(end), lambda: "too late")

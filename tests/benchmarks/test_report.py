@@ -87,7 +87,7 @@ def test_ratios_compare_results_from_the_same_round() -> None:
         ("txn", OTHER_CHECKOUT, 1.0, "-"),
     ],
 )
-def test_verdict_names_the_winner_or_says_if_the_target_is_met(
+def test_comparison_row_names_the_faster_system_or_says_if_the_target_is_met(
     name: str, other: str, rate: float, verdict: str
 ) -> None:
     found = results(turn(name, "hraftd", rate=rate), turn(name, other, rate=1000.0))

@@ -118,7 +118,7 @@ def test_full_run_uses_the_baseline_checkout_only_for_regression_checks(
     assert compared == ["post", "get", "single-client"]
 
 
-def test_baseline_checkout_is_included_in_explicitly_named_measurements(
+def test_baseline_checkout_is_included_in_every_measurement_requested_by_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     options = ("--systems", "hraftd", "--beside", str(ROOT))
@@ -253,7 +253,9 @@ def test_cpu_time_and_memory_are_measured_for_the_right_process(tmp_path: Path) 
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("wrk") is None, reason=INSTALL)
-def test_tiny_run_produces_a_report_that_can_be_regenerated(tmp_path: Path) -> None:
+def test_minimal_benchmark_run_produces_a_report_that_can_be_regenerated(
+    tmp_path: Path,
+) -> None:
     output = tmp_path / "output"
     done = subprocess.run(
         [

@@ -80,7 +80,9 @@ def test_bandwidth_limited_link_queues_data_and_allows_no_bursts() -> None:
     assert last_delivery(one_second, 10) == pytest.approx(11.25)
 
 
-def test_infinite_outage_is_stored_in_json_as_never(tmp_path: Path) -> None:
+def test_outage_that_never_ends_is_stored_in_json_as_the_string_never(
+    tmp_path: Path,
+) -> None:
     class Endless(Scenario):
         def run(self, system: System, trial: Trial) -> dict[str, float]:
             return {"outage_s": math.inf, "elections": 2}

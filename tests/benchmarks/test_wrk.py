@@ -116,7 +116,9 @@ def test_write_request_has_the_expected_content_length_keys_and_values(
         (Kind.LINEARIZABLE_READ, "?level=linearizable"),
     ],
 )
-def test_read_request_has_its_key_and_level_in_the_url(kind: Kind, words: str) -> None:
+def test_read_request_has_its_key_and_consistency_level_in_the_url(
+    kind: Kind, words: str
+) -> None:
     """It has no body."""
     request = SYSTEMS["hraftd"].request(kind, "")
     lines, body = split(request.pattern().with_keys([42]))

@@ -83,7 +83,9 @@ def test_dash_as_the_file_name_selects_stdout_or_stdin(
     assert shell.run("get a").out == "b\n"
 
 
-def test_partitioned_node_serves_a_stale_backup_only_on_request(tmp_path: Path) -> None:
+def test_partitioned_node_serves_a_backup_only_if_stale_reads_are_allowed(
+    tmp_path: Path,
+) -> None:
     shell = Shell()
     shell.run("set a b")
     shell.group.cut("node2")

@@ -117,7 +117,7 @@ def test_import_writes_only_the_keys_that_changed(shell: Shell) -> None:
     }
 
 
-def test_import_compares_correctly_when_other_keys_are_interleaved(
+def test_import_counts_changes_correctly_if_the_store_also_holds_unrelated_keys(
     shell: Shell,
 ) -> None:
     load(shell, {f"{letter}{digit}": 1 for letter in "abc" for digit in range(7)})
@@ -215,7 +215,7 @@ def test_import_starts_over_after_a_concurrent_write(
     assert stored(shell) == document
 
 
-def test_import_gives_up_on_a_contended_key(
+def test_import_gives_up_if_another_client_keeps_changing_a_key(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before_each(monkeypatch, "transact", lambda client, _: client.set("a", "other"))
@@ -255,7 +255,7 @@ def test_oversized_key_or_value_is_reported_with_its_line_number(
     assert stored(shell) == {}
 
 
-def test_export_is_consistent_despite_a_write_before_every_page(
+def test_export_is_consistent_even_if_keys_change_between_pages(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     load(shell, dict.fromkeys("bcdefg", "old"), "--prefix p/")

@@ -144,7 +144,7 @@ def test_commands_give_the_output_and_exit_status_that_scripts_expect(
         ("2>&-", ["get", "no/such"], CONDITION_FAILED, ""),
     ],
 )
-def test_full_or_closed_standard_stream_prints_at_most_one_error_line(
+def test_unwritable_or_closed_standard_stream_causes_at_most_one_error_line(
     cluster: tuple[Process, str], streams: str, words: list[str], status: int, said: str
 ) -> None:
     line = shlex.join(command(*words, "--endpoint", cluster[1]))
@@ -244,7 +244,7 @@ def test_ctrl_c_stops_all_nodes_cleanly_even_if_one_was_killed(
 
 @needs_signals
 @pytest.mark.parametrize("module", ["hraftd.cli.process", "hraftd.lab.cluster"])
-def test_ctrl_c_during_imports_exits_quietly(module: str) -> None:
+def test_ctrl_c_while_python_modules_are_loading_exits_quietly(module: str) -> None:
     interrupted = (
         "import os, signal, sys\n"
         "class Importer:\n"

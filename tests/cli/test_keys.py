@@ -36,7 +36,7 @@ def test_value_set_on_one_node_can_be_read_on_another(shell: Shell) -> None:
     assert read == Ran(0, "hello world\n", "")
 
 
-def test_get_raw_prints_only_the_value(shell: Shell) -> None:
+def test_get_with_the_raw_option_prints_only_the_value(shell: Shell) -> None:
     shell.run("set raw 'a\n\nb\t'")
     assert shell.run("get raw --raw").out == "a\n\nb\t"
     assert shell.run("get raw").out == "a\n\nb\t\n"
@@ -57,7 +57,9 @@ def test_json_output_is_one_line_with_all_fields(shell: Shell) -> None:
     assert deleted == {"index": deleted["index"], "deleted": True}
 
 
-def test_missing_key_exits_with_3_and_prints_nothing_to_stdout(shell: Shell) -> None:
+def test_missing_key_exits_with_status_3_and_prints_nothing_to_stdout(
+    shell: Shell,
+) -> None:
     assert shell.run("get nothing") == Ran(
         CONDITION_FAILED, "", "key 'nothing' not found"
     )
@@ -68,7 +70,7 @@ def test_missing_key_exits_with_3_and_prints_nothing_to_stdout(shell: Shell) -> 
     assert gone.err == "key 'nothing' not found"
 
 
-def test_failed_condition_exits_with_3_and_reports_the_current_index(
+def test_failed_condition_exits_with_status_3_and_reports_the_current_index(
     shell: Shell,
 ) -> None:
     index = json.loads(shell.run("set lock node1 --if-absent --json").out)["index"]
@@ -221,7 +223,7 @@ def test_command_fails_fast_when_no_node_is_listening(
     )
 
 
-def test_write_without_a_majority_exits_with_4_or_5() -> None:
+def test_write_without_a_majority_exits_with_status_4_or_5() -> None:
     """The status is 4 if the outcome is unknown, and 5 if nothing was written."""
     shell = Shell()
     for name in ("node1", "node2"):
@@ -331,7 +333,7 @@ def test_ttl_can_be_displayed_changed_and_preserved_on_set() -> None:
     assert "TTL" not in shell.run("list").out
 
 
-def test_get_wait_blocks_until_the_key_exists(shell: Shell) -> None:
+def test_get_with_the_wait_option_blocks_until_the_key_exists(shell: Shell) -> None:
     late = shell.run("get ready --wait 1s")
     assert late == Ran(CONDITION_FAILED, "", "key 'ready' not found after 1 s")
     waiting = shell.begin("get ready --wait 60s")
@@ -342,7 +344,7 @@ def test_get_wait_blocks_until_the_key_exists(shell: Shell) -> None:
     assert shell.ended(waiting) == Ran(0, "yes\n", "")
 
 
-def test_get_wait_keeps_retrying_while_the_cluster_is_unreachable() -> None:
+def test_get_with_the_wait_option_retries_while_the_cluster_is_unreachable() -> None:
     shell = Shell()
     shell.run("set ready yes")
     site = shell.network.sites.pop("localhost:11000")

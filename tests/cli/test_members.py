@@ -135,7 +135,7 @@ def test_status_fits_80_columns_and_colours_the_leader(
     assert reason.startswith("node2: ")
 
 
-def test_status_without_a_leader_prints_the_table_and_exits_with_5() -> None:
+def test_status_without_a_leader_prints_the_table_and_exits_with_code_5() -> None:
     shell = Shell()
     shell.lose(0)
     shell.lose(1)
@@ -167,7 +167,7 @@ def test_status_names_the_leader_even_if_its_http_port_is_unreachable() -> None:
     assert "according to" not in ran.out
 
 
-def test_status_says_no_cluster_yet_before_the_node_has_joined() -> None:
+def test_status_reports_that_a_joining_node_has_no_cluster_yet() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status |= {"cluster": None, "leader": None, "role": "learner", "members": []}
@@ -176,7 +176,7 @@ def test_status_says_no_cluster_yet_before_the_node_has_joined() -> None:
     assert shell.run("status").out.startswith("No cluster yet\nLeader: none")
 
 
-def test_status_picks_the_leader_with_the_higher_term_if_two_claim_it() -> None:
+def test_status_picks_the_higher_term_if_two_nodes_claim_to_be_the_leader() -> None:
     shell = Shell()
     old = json.loads(shell.run("status --json").out)["members"][0]["status"]
     assert old["role"] == "leader"
@@ -351,7 +351,7 @@ def test_transfer_moves_leadership_with_or_without_a_named_target() -> None:
     assert refused.status == FAILED
 
 
-def test_remove_exits_with_4_when_the_response_is_lost() -> None:
+def test_remove_exits_with_status_4_when_the_response_is_lost() -> None:
     """The member may have been removed before the connection broke."""
     shell = Shell()
     connect = shell.network.connect

@@ -71,7 +71,9 @@ class TestSettings:
             "--expect", "no", "--join", "a:1"
         )
 
-    def test_dead_after_and_forget_after_options_set_the_vote_policy(self) -> None:
+    def test_dead_after_and_forget_after_options_set_demotion_and_removal_delays(
+        self,
+    ) -> None:
         """They say when a silent member is demoted and removed; 0 means never."""
         settings = settings_of("--dead-after", "5m", "--forget-after", "0")
         assert settings.votes == VotePolicy(300, 0)
@@ -114,7 +116,9 @@ class TestSettings:
         assert settings.limits.max_value_bytes == 200
         assert settings.data_dir == Path("/data")
 
-    def test_allow_origin_is_repeatable_and_refuses_a_path(self) -> None:
+    def test_allow_origin_option_is_repeatable_and_refuses_a_url_with_a_path(
+        self,
+    ) -> None:
         settings = settings_of(
             *("--allow-origin", "http://localhost:3000/"),
             *("--allow-origin", "https://Example.org:443"),
@@ -127,7 +131,9 @@ class TestSettings:
         with pytest.raises(SystemExit, match="invalid origin 'localhost'"):
             settings_of("--allow-origin", "localhost")
 
-    def test_trust_proxy_accepts_addresses_and_networks_but_not_names(self) -> None:
+    def test_trust_proxy_option_accepts_ip_addresses_and_networks_but_not_host_names(
+        self,
+    ) -> None:
         typed = "--trust-proxy", "10.0.0.5, fd00::1", "--trust-proxy", "10.1.0.0/24"
         proxies = settings_of(*typed).trusted_proxies
         found = [str(each) for each in proxies]
@@ -173,7 +179,7 @@ class TestSettings:
     ) -> None:
         assert Options().normalize_go_options(typed.split()) == meant.split()
 
-    def test_bare_name_is_accepted_for_an_existing_or_default_data_directory(
+    def test_bare_word_is_a_data_directory_only_if_it_exists_or_is_the_default(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.chdir(tmp_path)
@@ -375,7 +381,7 @@ class TestEnvironment:
             ("HRAFTD_OPTS", "HRAFTD_OPTIONS=..."),
         ],
     )
-    def test_unsupported_variable_is_an_error_even_if_empty(
+    def test_unsupported_environment_variable_is_an_error_even_if_empty(
         self, monkeypatch: pytest.MonkeyPatch, name: str, said: str
     ) -> None:
         monkeypatch.setenv(name, "")
@@ -399,7 +405,7 @@ class TestEnvironment:
             *("HRAFTD_0_SERVICE_HOST", "HRAFTD_0_PORT_11000_TCP_PROTO", "HRAFTD_NAME"),
         ],
     )
-    def test_systemd_client_and_container_variables_are_accepted(
+    def test_environment_variables_for_systemd_clients_and_containers_are_accepted(
         self, monkeypatch: pytest.MonkeyPatch, name: str
     ) -> None:
         monkeypatch.setenv(name, "x")
@@ -417,7 +423,7 @@ class TestEnvironment:
             ),
         ],
     )
-    def test_systemd_variable_causes_a_warning_unless_passed_as_an_option(
+    def test_systemd_unit_variable_warns_unless_its_value_is_also_given_as_an_option(
         self, monkeypatch: pytest.MonkeyPatch, name, value, arguments
     ) -> None:
         monkeypatch.setenv(name, value)

@@ -203,7 +203,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
         ("./gets", "node: ./gets"),
     ],
 )
-def test_arguments_select_between_running_a_command_and_starting_a_node(
+def test_arguments_determine_whether_to_run_a_command_or_start_a_node(
     monkeypatch: pytest.MonkeyPatch, typed: str, meant: str | None
 ) -> None:
     meant = meant or "get: " + typed.replace(" get", "")
@@ -270,7 +270,7 @@ def test_unknown_command_gets_a_hint_unless_it_names_a_directory(
 
 
 @pytest.mark.parametrize("name", __main__._NEWER_COMMANDS)
-def test_existing_data_directory_may_have_the_name_of_a_newer_command(
+def test_existing_data_directory_named_like_a_new_command_still_starts_a_node(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -164,7 +164,7 @@ def test_recover_changes_nothing_unless_the_user_answers_yes(
     assert operator.members is None
 
 
-def test_recover_refuses_a_node_missing_from_the_new_members(
+def test_recover_refuses_a_member_list_that_omits_the_local_node(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
     operator.writes(Configuration((Server("node1", "new:12001"),)))

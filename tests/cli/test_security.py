@@ -91,7 +91,9 @@ def test_user_command_prints_credentials_without_storing_the_password(
     assert json.loads(run("user", str(directory), "c", "--json").out)["name"] == "c"
 
 
-def test_adding_a_password_warns_that_it_revokes_no_rights(directory: Path) -> None:
+def test_adding_a_second_password_warns_that_the_first_keeps_its_rights(
+    directory: Path,
+) -> None:
     """The message also explains how to revoke them."""
     where = str(directory)
     run("user", where, "app", "write")
@@ -212,7 +214,7 @@ def test_secure_directory_gives_admin_access_by_option_or_variable(
     assert ask("get", "x", "--secure", str(secure), **told).status == DONE
 
 
-def test_ca_and_user_variables_give_access_with_that_users_rights(
+def test_ca_and_user_environment_variables_give_access_with_the_users_rights(
     ask: Ask, secure: Path
 ) -> None:
     told = {"CA": secure / "ca.pem", "USER": secure.with_name("app").read_text()}

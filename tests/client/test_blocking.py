@@ -89,7 +89,7 @@ def test_cluster_admin_methods_return_results_or_raise_refused(
         client.transfer("nobody")
 
 
-def test_errors_match_the_twisted_client_and_keep_the_callers_traceback(
+def test_blocking_client_raises_the_usual_errors_with_the_callers_traceback(
     client: blocking.Client,
 ) -> None:
     client.set("there", "1")
@@ -225,7 +225,7 @@ def test_watch_is_an_iterator_that_another_thread_can_close(
     assert {event.key for event in rest[0]} <= {"w/3"}
 
 
-def test_lock_is_a_context_manager_that_reports_its_loss(
+def test_lock_works_as_a_context_manager_and_raises_lock_lost_when_lost(
     client: blocking.Client,
 ) -> None:
     with client.lock("lock", 6, holder="first") as lock:

@@ -140,7 +140,7 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 
 
 @pytest.mark.slow
-def test_standby_acquires_the_lock_even_if_its_node_is_partitioned(
+def test_waiter_acquires_the_lock_even_if_the_node_it_uses_is_partitioned(
     tmp_path: Path,
 ) -> None:
     """A watch also resumes on another node."""

@@ -70,7 +70,7 @@ async def follow(client: Any, pause: Callable[[], Awaitable[Any]]) -> None:
         len(keys)
 
 
-def test_asyncio_mirror_keeps_running_when_on_change_fails(
+def test_asyncio_mirror_keeps_running_when_the_on_change_callback_raises(
     address: str, caplog: Any
 ) -> None:
     async def main() -> None:
@@ -82,7 +82,9 @@ def test_asyncio_mirror_keeps_running_when_on_change_fails(
 
 
 @pytest_twisted.ensureDeferred
-async def test_twisted_mirror_keeps_running_when_on_change_fails(address: str) -> None:
+async def test_twisted_mirror_keeps_running_when_the_on_change_callback_raises(
+    address: str,
+) -> None:
     with capturedLogs() as events:
         async with Client(address) as client:
             await follow(client, lambda: deferLater(reactor, 0.001))
@@ -136,7 +138,9 @@ async def change_three_times(put):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", FAILING_CALLBACKS)
-def test_on_change_exceptions_are_printed_by_default(address: str, kind: str) -> None:
+def test_exceptions_in_the_on_change_callback_are_printed_by_default(
+    address: str, kind: str
+) -> None:
     program = [sys.executable, "-c", PRELUDE + FAILING_CALLBACKS[kind], address, kind]
     ran = subprocess.run(program, capture_output=True, text=True, timeout=60)
     assert ran.returncode == 0, ran.stderr
@@ -158,7 +162,7 @@ def test_mirror_logs_a_fatal_error_and_raises_it_on_access() -> None:
         len(mirror)
 
 
-def test_on_change_can_safely_call_sys_exit_or_read_a_closed_mirror(
+def test_on_change_callback_can_safely_call_sys_exit_or_read_a_closed_mirror(
     address: str, monkeypatch: Any
 ) -> None:
     reported: list[type] = []
@@ -183,7 +187,9 @@ def test_on_change_can_safely_call_sys_exit_or_read_a_closed_mirror(
     assert (reported, thread.is_alive()) == ([SystemExit], False)
 
 
-def test_cancelled_error_in_on_change_does_not_stop_the_mirror(address: str) -> None:
+def test_cancelled_error_in_the_on_change_callback_does_not_stop_the_mirror(
+    address: str,
+) -> None:
     async def main() -> None:
         reported = asyncio.Queue()
         loop = asyncio.get_running_loop()
@@ -263,7 +269,7 @@ def test_from_env_reads_the_endpoints_from_the_environment(
             kind.from_env()
 
 
-def test_from_env_accepts_singular_endpoint_and_warns_of_misspellings(
+def test_from_env_accepts_hraftd_endpoint_and_warns_about_misspelled_variables(
     address: str, monkeypatch: Any
 ) -> None:
     monkeypatch.setenv("HRAFTD_ENDPOINT", address)

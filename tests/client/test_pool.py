@@ -93,7 +93,7 @@ def test_membership_change_does_not_reuse_a_pooled_connection(world: World) -> N
     assert [each.is_open for each in world[A].connections] == [True, False]
 
 
-def test_unexpected_bytes_on_a_reused_connection_raise_outcome_unknown(
+def test_malformed_response_on_a_reused_connection_raises_outcome_unknown(
     world: World,
 ) -> None:
     """Such bytes do not prove that the server speaks another protocol."""

@@ -104,7 +104,7 @@ CONDITION_FAILED = FakeResponse(412, {"error": "not met", "value": "w", "index":
         (write, {A: [FakeResponse(200, {})]}, OutcomeUnknown, None),
     ],
 )
-def test_client_retries_succeeds_or_fails_according_to_node_responses(
+def test_node_responses_determine_whether_a_request_succeeds_fails_or_is_retried(
     request_: Callable[[Client], Any],
     nodes: dict[str, list[Any]],
     outcome: Any,
@@ -379,7 +379,7 @@ def test_ipv6_and_international_hosts_and_keys_are_encoded() -> None:
         assert "accept-encoding" not in world.asked[0].headers
 
 
-def test_local_reads_go_to_the_nearest_node_and_others_to_the_leader() -> None:
+def test_local_reads_go_to_the_nearest_node_and_other_reads_go_to_the_leader() -> None:
     world = World(A, B)
     world[A].script.append(led_by(B))
     world[A].otherwise = world[B].otherwise = lambda asked: (

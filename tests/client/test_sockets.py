@@ -376,7 +376,7 @@ def test_event_loop_stall_while_connecting_does_not_cause_a_failover(
 
 
 @not_on_windows
-def test_a_write_is_not_sent_if_the_loop_was_blocked_past_its_timeout(
+def test_write_is_not_sent_if_it_timed_out_while_the_event_loop_was_blocked(
     listener: Listener, clock: Clock
 ) -> None:
     async def main() -> None:

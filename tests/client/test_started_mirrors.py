@@ -160,7 +160,7 @@ def test_a_mirror_continues_in_both_processes_after_a_fork(
 
 
 @forks
-def test_on_change_reports_changes_that_a_forked_child_missed(
+def test_on_change_callback_is_called_for_changes_that_a_forked_child_missed(
     client: blocking.Client,
 ) -> None:
     parent, changed = os.getpid(), threading.Event()
@@ -194,7 +194,7 @@ def test_twisted_mirror_raises_a_clear_error_after_a_fork() -> None:
     assert "not updated after a fork" in in_child(mirror.items)
 
 
-def test_a_forked_child_keeps_the_inherited_keys_until_an_outage_ends() -> None:
+def test_mirror_in_a_forked_child_serves_the_inherited_keys_during_an_outage() -> None:
     world = World(A)
     world[A].script.extend([HEAD, page("1")])
     world[A].otherwise = "lost"

@@ -233,7 +233,7 @@ def test_watch_that_cannot_start_raises_unavailable_within_the_timeout() -> None
         world.result_of(world.client.watch().__anext__(), 3.5)
 
 
-def test_started_watch_reconnects_forever_or_until_its_reconnect_timeout() -> None:
+def test_started_watch_keeps_reconnecting_unless_a_reconnect_timeout_expires() -> None:
     for patience in (None, 5.0):
         world = World(A, timeout=3.0)
         world[A].otherwise = HEAD
@@ -285,7 +285,7 @@ def test_node_without_watch_support_is_not_retried_forever() -> None:
         world.result_of(world.client.watch().__anext__(), 0.1)
 
 
-def test_cancelling_closes_the_connection_and_the_next_call_resumes() -> None:
+def test_cancelled_watch_disconnects_and_resumes_on_the_next_iteration() -> None:
     world = World(A)
     world[A].otherwise = HEAD
     watch = world.client.watch("p/", after=3)

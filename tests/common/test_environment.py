@@ -43,7 +43,7 @@ def test_haddr_variable_causes_no_warning_if_endpoints_are_given():
     assert not warnings(has_endpoints=True, HRAFTD_HADDR="a:1")
 
 
-def test_hraftd_endpoints_takes_precedence_over_hraftd_endpoint():
+def test_plural_endpoints_variable_takes_precedence_over_the_singular_one():
     both = {"HRAFTD_ENDPOINT": "a:1", "HRAFTD_ENDPOINTS": "b:2"}
     assert endpoints_variable(both) == "HRAFTD_ENDPOINTS"
     [warning] = warnings(**both)

@@ -331,7 +331,7 @@ def test_connection_closed_earlier_in_the_same_iteration_is_not_read(
     assert sorted([len(one.ends), len(other.ends)]) == [0, 1]
 
 
-def test_peers_and_starved_clients_are_read_first_after_a_slow_iteration(
+def test_peers_and_skipped_clients_are_read_first_after_a_slow_reactor_iteration(
     reactor: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes: list[Receiver] = []

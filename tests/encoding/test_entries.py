@@ -55,7 +55,9 @@ class TestPayload:
 
     @given(PAYLOADS)
     @settings(max_examples=150, deadline=None)
-    def test_payload_round_trips_and_has_one_encoding(self, payload: object) -> None:
+    def test_payload_round_trips_and_its_encoding_is_canonical(
+        self, payload: object
+    ) -> None:
         data = encode_payload(payload)
         assert decode_payload(data) == payload
         assert encode_payload(decode_payload(data)) == data
@@ -133,7 +135,9 @@ class TestPayload:
         with pytest.raises(CodecError, match=why):
             decode_payload(b"M" + text.encode())
 
-    def test_standalone_configuration_uses_the_same_encoding(self) -> None:
+    def test_configuration_has_the_same_encoding_inside_and_outside_a_log_entry(
+        self,
+    ) -> None:
         """That is how it appears alongside a snapshot and on the wire."""
         members = Configuration(
             (*MEMBERS.servers, Server("n3", "c:1", "c:2", Suffrage.NONVOTER))

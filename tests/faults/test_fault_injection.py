@@ -142,7 +142,7 @@ def test_stalled_link_also_delays_closing_the_connection(
     assert caller.recv(1) == b""
 
 
-def test_lossy_link_drops_data_and_resets_when_healed(
+def test_lossy_link_drops_data_and_resets_the_connection_when_healed(
     wires: Wires, caller: socket.socket, echo: Echo
 ) -> None:
     wires.set([THERE], Lost())
@@ -190,7 +190,7 @@ def test_connection_cut_mid_stream_delivers_only_part_of_the_data(
     assert len(heard) < 1000
 
 
-def test_link_set_to_refuse_breaks_existing_and_new_connections(
+def test_link_in_the_refused_state_closes_existing_and_new_connections(
     wires: Wires, caller: socket.socket
 ) -> None:
     gate = caller.getpeername()

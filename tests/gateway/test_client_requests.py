@@ -125,7 +125,9 @@ class ForwardTests(Scripted):
         assert steps > 2
         assert not store.free_garbage()
 
-    def test_forwarded_backup_chunk_is_left_for_the_leader_to_timestamp(self) -> None:
+    def test_forwarded_backup_chunk_has_a_blank_timestamp_for_the_leader_to_fill_in(
+        self,
+    ) -> None:
         """A 0.1.0 leader only fills in a timestamp; it does not add the field."""
         self.server.leaders_outcome = Applied(42, {"keys": 1})
         piece = BackupPiece("r", 0, b"piece")
@@ -134,7 +136,9 @@ class ForwardTests(Scripted):
             _, (request, _), _ = self.server.asked[-1]
             assert request == ClientRequest(encode_command(Timestamped(0, piece)))
 
-    def test_write_applied_by_the_leader_succeeds_even_if_follower_stops(self) -> None:
+    def test_write_applied_by_the_leader_succeeds_even_if_the_follower_stops(
+        self,
+    ) -> None:
         self.server.leaders_outcome = Applied(42, False)
         for error in (Stopped("this server is stopping"), Overloaded("too many wait")):
             seen = Deferred()
@@ -144,7 +148,9 @@ class ForwardTests(Scripted):
             seen.errback(error)
             assert self.successResultOf(outcome) == Applied(42, False)
 
-    def test_time_spent_waiting_for_a_transfer_counts_toward_the_timeout(self) -> None:
+    def test_time_spent_waiting_for_a_leadership_transfer_counts_toward_the_timeout(
+        self,
+    ) -> None:
         self.server.outcome = None
         outcome = self.requests.write(SET)
         self.clock.advance(4)

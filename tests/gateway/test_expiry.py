@@ -160,7 +160,9 @@ class TTLTests(SynchronousTestCase):
         assert self.cluster.length == length
         assert self.cluster.polling_servers == []
 
-    def test_leader_appends_one_timestamp_per_second_while_no_key_is_due(self) -> None:
+    def test_leader_appends_one_timestamp_per_second_while_no_key_is_due_to_expire(
+        self,
+    ) -> None:
         self.cluster.put("a", 1000)
         for name in "bc":
             self.group.servers[name].propose = None

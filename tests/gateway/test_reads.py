@@ -74,7 +74,7 @@ class ReadBatcherTests(SynchronousTestCase):
         self.failureResultOf(second, Refusal)
         assert [question.called for question in self.questions] == [True, True]
 
-    def test_read_batches_to_a_distant_leader_are_pipelined(self) -> None:
+    def test_read_requests_are_pipelined_if_latency_to_the_leader_is_high(self) -> None:
         self.turns.batch_gap = 0.002
         [first] = self.add(1)
         self.turns.take()
@@ -88,7 +88,7 @@ class ReadBatcherTests(SynchronousTestCase):
         for read in second:
             self.successResultOf(read)
 
-    def test_number_of_requests_in_flight_is_limited(self) -> None:
+    def test_number_of_read_requests_in_flight_is_limited(self) -> None:
         self.turns.batch_gap = 0.0
         for _ in range(MAX_BARRIERS_IN_FLIGHT + 5):
             self.add(1)
@@ -98,7 +98,7 @@ class ReadBatcherTests(SynchronousTestCase):
         self.turns.take()
         assert len(self.questions) == MAX_BARRIERS_IN_FLIGHT + 1
 
-    def test_reads_arriving_during_a_leader_request_are_batched_into_the_next(
+    def test_reads_that_arrive_while_a_request_is_in_flight_share_the_next_request(
         self,
     ) -> None:
         first = self.add(3)
@@ -130,7 +130,9 @@ class ReadBatcherTests(SynchronousTestCase):
         self.questions[1].callback(None)
         self.successResultOf(second)
 
-    def test_request_is_dropped_when_all_of_its_reads_are_cancelled(self) -> None:
+    def test_request_to_the_leader_is_dropped_when_all_of_its_reads_are_cancelled(
+        self,
+    ) -> None:
         """It is cancelled if it is in flight, and otherwise never sent."""
         [gone] = self.add(1)
         gone.cancel()

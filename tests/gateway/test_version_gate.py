@@ -54,7 +54,9 @@ class GateTests(Cluster):
         assert self.entries_for_two_deletes() == 1
         assert self.required() == [4, 4, 4]
 
-    def test_simple_set_commands_are_batched_even_with_old_members(self) -> None:
+    def test_plain_set_commands_are_batched_even_if_members_run_an_old_version(
+        self,
+    ) -> None:
         self.seen["a"]["c"] = self.seen["b"]["c"] = 1
         for at in "ab":
             for key in "kl":
@@ -62,7 +64,7 @@ class GateTests(Cluster):
             assert len({outcome.index for outcome in self.finish()}) == 1
         assert self.required() == [1, 1, 1]
 
-    def test_followers_writes_are_not_batched_if_the_leader_sees_an_old_member(
+    def test_forwarded_writes_are_not_batched_if_any_member_runs_an_old_version(
         self,
     ) -> None:
         """The clients do not notice."""
@@ -74,7 +76,7 @@ class GateTests(Cluster):
         self.group.join("d")
         assert self.entries_for_two_deletes() == 2
 
-    def test_leader_raises_the_required_version_before_the_batch_commits(
+    def test_leader_raises_the_minimum_peer_version_before_a_batch_commits(
         self,
     ) -> None:
         self.group.holds = lambda _: True
@@ -84,7 +86,7 @@ class GateTests(Cluster):
         assert self.group.stores["a"].version == 1
         assert self.gates["a"].required == 4
 
-    def test_required_version_survives_snapshots_and_restarts(self) -> None:
+    def test_minimum_peer_version_survives_snapshots_and_restarts(self) -> None:
         """As a result, a member that is down no longer prevents batching."""
         self.entries_for_two_deletes()
         self.group.ticks(8)
@@ -110,7 +112,9 @@ class GateTests(Cluster):
         putting = restoring(None).put(self.new_backup())
         return self.group.settled(Deferred.fromCoroutine(putting))
 
-    def test_new_backup_format_is_refused_while_a_member_is_old(self) -> None:
+    def test_new_backup_format_is_refused_while_a_member_runs_an_old_version(
+        self,
+    ) -> None:
         """Old members would reject its chunks while the others accepted them."""
         self.seen["a"]["c"] = 3
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
@@ -123,7 +127,9 @@ class GateTests(Cluster):
         self.successResultOf(self.begin_restore())
         assert self.required() == [4, 4, 4]
 
-    def test_newer_backup_format_is_ignored_if_an_old_leader_proposes_it(self) -> None:
+    def test_new_backup_format_is_rejected_if_an_old_version_leader_proposes_it(
+        self,
+    ) -> None:
         """An old leader has no gate, so the chunk is logged and all nodes reject it."""
         before = list(self.group.stores["b"].snapshot())
         piece = BackupPiece("name", 0, self.new_backup())

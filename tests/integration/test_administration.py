@@ -132,7 +132,7 @@ def test_trust_proxy_and_allow_origin_options_take_effect(
     assert line["address"] == "10.1.2.3"
 
 
-def test_member_with_a_new_address_needs_the_join_option_to_update_it(
+def test_member_announces_its_new_address_only_if_started_with_the_join_option(
     processes: Processes,
 ) -> None:
     """Without ``--join`` it cannot hear from the leader, and says why."""

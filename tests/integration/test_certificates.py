@@ -32,7 +32,7 @@ pytestmark = pytest.mark.usefixtures("as_tls_admin")
 PUBLIC = "kv.example.com"
 
 
-def test_nodes_and_commands_connect_despite_a_public_http_certificate(
+def test_nodes_and_cli_connect_even_if_the_http_certificate_is_from_a_public_ca(
     processes: Processes, secure_directory: Path
 ) -> None:
     """Nodes and commands connect by address, whatever names the certificate has."""

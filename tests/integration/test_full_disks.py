@@ -52,7 +52,7 @@ def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
         processes.end()
 
 
-def test_cluster_restarts_with_all_disks_full_by_using_reserved_space(
+def test_cluster_uses_reserved_space_to_restart_when_all_disks_are_full(
     processes: Processes, disks: dict[str, SmallDisk]
 ) -> None:
     """The operator does not have to free any space first."""
@@ -123,7 +123,9 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
     until_caught_up(nodes)
 
 
-def test_deletes_and_a_snapshot_free_a_disk_full_of_keys(processes: Processes) -> None:
+def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
+    processes: Processes,
+) -> None:
     """
     That works however often the node has to restart, and however many snapshots were
     refused before.

@@ -115,7 +115,7 @@ def test_fencing_tokens_and_terms_increase_after_each_recovery_from_a_copy(
         assert list(values) == sorted(set(values))
 
 
-def test_recovery_is_refused_while_the_others_have_a_leader(
+def test_recovery_is_refused_while_the_other_members_have_a_leader(
     processes: Processes, tmp_path: Path
 ) -> None:
     """Otherwise the node would become a second cluster."""

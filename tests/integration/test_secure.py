@@ -278,7 +278,7 @@ def test_unreadable_users_file_is_reported(
     assert b"\nhraftd_security_outdated 1" in node.ask("GET", "/metrics").body
 
 
-def test_users_have_separate_idempotency_keys_and_are_audited(
+def test_idempotency_keys_are_per_user_and_the_audit_log_names_each_user(
     processes: Processes, secure_directory: Path
 ) -> None:
     options = ("--secure", str(secure_directory), "--audit-log", "audit")

@@ -179,7 +179,7 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         assert "Traceback" not in node.log
 
 
-def test_old_nodes_are_refused_once_writes_were_batched(
+def test_nodes_of_an_old_version_are_refused_once_the_log_contains_a_batch(
     processes: Processes, released: Path
 ) -> None:
     """Both joining and returning nodes are refused, even after a restart."""
@@ -225,7 +225,7 @@ def test_upgraded_node_serves_requests_after_restart_under_an_old_leader(
 
 
 @pytest.mark.parametrize("released", ["0.2.0"], indirect=True)
-def test_old_and_new_nodes_with_an_http_certificate_join_each_other(
+def test_old_and_new_versions_form_a_cluster_when_an_http_certificate_is_set(
     processes: Processes, released: Path, secure_directory: Path
 ) -> None:
     """The old nodes present ``http.pem`` to every client, including other nodes."""
@@ -275,7 +275,7 @@ task.react(lambda reactor: defer.ensureDeferred(main(reactor)))
 """
 
 
-def test_old_and_new_clients_can_share_a_lock(
+def test_old_and_new_client_versions_can_share_a_lock(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
     """

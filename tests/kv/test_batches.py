@@ -102,7 +102,7 @@ def test_batch_with_a_malformed_write_is_refused(write: list) -> None:
         decode_command(b"B" + msgspec.msgpack.encode([[write], 0]))
 
 
-def test_require_version_encoding_is_stable() -> None:
+def test_require_version_command_has_a_stable_encoding() -> None:
     encoded = encode_command(RequireVersion(4))
     assert (encoded, version_of(encoded)) == (b"U\0\0\0\4", 4)
     assert decode_command(encoded) == RequireVersion(4)
@@ -143,7 +143,7 @@ def test_batched_write_has_the_same_outcome_as_an_unbatched_write(before, candid
             assert result_of(retry) == RecordedResult(10, result_of(result))
 
 
-def test_skipped_write_changes_nothing_and_keeps_its_idempotency_key() -> None:
+def test_skipped_write_changes_nothing_and_leaves_its_idempotency_key_unused() -> None:
     store = KeyValueStore()
     store.apply(1, encode_command(Set((("large", "x" * 92),))))
     writes = [
@@ -181,7 +181,7 @@ def test_idempotency_tokens_from_one_entry_are_evicted_together(monkeypatch) -> 
         assert len(known) == store.tokens <= 16
 
 
-def test_snapshots_keep_the_old_format_until_the_first_batch() -> None:
+def test_snapshots_keep_the_old_format_until_a_batch_command_is_applied() -> None:
     store = KeyValueStore()
     store.apply(1, encode_command(Idempotent("t", Delete("k"))))
     old = list(store.snapshot())

@@ -119,7 +119,7 @@ def test_any_command_round_trips(command: Command) -> None:
 
 @given(LINES)
 @settings(max_examples=150, deadline=None)
-def test_pairs_in_the_line_encoding_round_trip(
+def test_newline_separated_keys_and_values_round_trip(
     pairs: tuple[tuple[str, str], ...],
 ) -> None:
     """A store reads them just as it reads other pairs."""
@@ -135,7 +135,7 @@ def test_pairs_in_the_line_encoding_round_trip(
     ("key", "value", "kind"),
     [("k", "é", b"P"), ("k\n", "v", b"S"), ("k", "\n", b"S"), ("", "", b"P")],
 )
-def test_many_pairs_use_the_line_encoding_unless_they_contain_a_newline(
+def test_large_set_command_is_newline_separated_unless_its_data_contains_a_newline(
     key: str, value: str, kind: bytes
 ) -> None:
     command = Set((*((str(number), "x") for number in range(99)), (key, value)))

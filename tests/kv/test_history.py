@@ -124,7 +124,9 @@ class TestBounds:
         history.record(101, ("key",), (record_of(101, "x"),))
         assert told(history, 100) == [(101, "key", "x")]
 
-    def test_reader_cannot_resume_from_a_partly_dropped_entry(self) -> None:
+    def test_reader_cannot_resume_from_an_entry_whose_changes_were_partly_evicted(
+        self,
+    ) -> None:
         history = History(max_changes=32)
         for _ in range(20):
             history.record(1, ("key",), (None,))

@@ -103,7 +103,7 @@ def test_idempotency_table_chunks_stay_within_the_byte_limit() -> None:
     assert len(sizes) == 5
 
 
-def test_restored_node_evicts_the_same_idempotency_tokens(
+def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_tokens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its chunks start at the same idempotency tokens as the original's."""

@@ -73,7 +73,7 @@ def test_journal_ignores_delayed_entries_from_before_a_restore():
 @pytest.mark.parametrize(
     "source", [store_with(), store_with(b"x", application="Other")]
 )
-def test_backup_without_this_applications_journal_is_refused(source):
+def test_backup_without_the_journal_of_the_clusters_application_is_refused(source):
     store = store_with(b"1")
     assert "but this cluster holds App" in str(restore_backup(store, source))
     assert store.journal.entries == [b"1"]

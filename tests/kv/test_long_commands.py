@@ -188,7 +188,7 @@ def test_incremental_encoding_matches_one_shot_encoding(command: Command) -> Non
     assert encoded == [encode_command(command)]
 
 
-def test_line_encoding_is_never_used_inside_another_command() -> None:
+def test_newline_separated_format_is_never_used_inside_another_command() -> None:
     command = Timestamped(1, Set((("a", ""), ("b", ""))))
     assert decode_command(encode_command(command)) == command
 

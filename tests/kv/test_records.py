@@ -78,7 +78,7 @@ _TEXT = st.text("abc", max_size=3)
     st.integers(0, 20),
 )
 @settings(max_examples=300, deadline=None)
-def test_changes_to_a_working_copy_are_invisible_until_it_is_adopted(
+def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
     held: list[tuple[str, bytes]],
     changes: list[tuple[str, bytes | None]],
     viewed_at: int,
@@ -236,7 +236,7 @@ def test_listing_stops_at_the_key_or_byte_limit_and_sets_the_more_flag() -> None
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_frozen_copy_is_unaffected_by_later_writes_and_views() -> None:
+def test_frozen_copy_is_unaffected_by_later_writes_and_read_views() -> None:
     records, rng = OrderedRecords(), Random(2)
     frozen: list[tuple[OrderedRecords, list]] = []
     view = None

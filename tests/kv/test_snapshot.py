@@ -345,7 +345,7 @@ def test_truncated_chunk_is_refused_at_every_length(
                 restoration.add(piece[:length])
 
 
-def test_flipped_bit_is_rejected_or_affects_only_the_stored_data(
+def test_flipped_bit_is_rejected_or_alters_only_a_key_value_or_index(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The data is a name, a value or an index."""

@@ -75,7 +75,7 @@ def test_restore_carries_over_indexes_idempotency_keys_and_ttls() -> None:
     assert anew["first"] == restored.index
 
 
-def test_indexes_continue_after_those_of_a_backup_from_a_longer_log() -> None:
+def test_indexes_stay_above_those_in_a_restored_backup_that_had_a_longer_log() -> None:
     """Indexes never decrease."""
     longer = Restored()
     pieces = backup()

@@ -186,7 +186,9 @@ def test_replaced_state_is_freed_incrementally_after_a_restore(held: _Held) -> N
     held.assert_freed_incrementally()
 
 
-def test_old_state_is_freed_by_the_next_restore(held: _Held) -> None:
+def test_state_replaced_by_one_restore_is_freed_during_the_next_restore(
+    held: _Held,
+) -> None:
     """States must not pile up if only snapshots arrive, and no commands."""
     restore(held.store, KeyValueStore().snapshot())
     held.poll()

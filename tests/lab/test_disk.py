@@ -23,7 +23,7 @@ if TYPE_CHECKING:
         (DiskState.HUNG, None),
     ],
 )
-def test_slow_motion_scales_the_delay_of_a_slow_disk_only(
+def test_slow_motion_scales_the_disk_delay_only_if_the_disk_is_set_to_slow(
     state: DiskState, delay: float | None
 ) -> None:
     disk = Disk()
@@ -64,7 +64,7 @@ def test_changing_the_disk_state_unblocks_a_hung_save(
             disk.release()
 
 
-def test_disk_ignores_the_hung_state_after_it_is_released() -> None:
+def test_released_disk_can_no_longer_be_made_to_hang() -> None:
     disk = Disk()
     disk.release()
     disk.change(DiskState.HUNG)

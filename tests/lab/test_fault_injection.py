@@ -87,7 +87,7 @@ def test_link_can_be_cut_before_the_node_has_finished_starting() -> None:
     assert wires["b"] is Wire.CUT
 
 
-def test_node_does_not_block_when_its_parent_stops_reading_reports() -> None:
+def test_node_does_not_block_if_its_parent_process_stops_reading_reports() -> None:
     out, into = os.pipe()
     reports = Reports(into)
 

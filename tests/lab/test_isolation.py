@@ -12,7 +12,7 @@ from tests.project.test_layers import CODE, modules
 _LABORATORY = "hraftd.lab"
 
 
-def test_ordinary_node_does_not_import_the_lab() -> None:
+def test_ordinary_node_does_not_import_the_dev_cluster_package() -> None:
     """Neither the node's components nor its command line import it."""
     program = (
         "import sys, hraftd.__main__, hraftd.cli.tap, hraftd.cli.run_node\n"
@@ -40,7 +40,7 @@ def test_fault_injection_is_reachable_only_through_hraftd_dev() -> None:
     assert users == set()
 
 
-def test_nodes_do_not_serve_the_labs_scripts() -> None:
+def test_ordinary_nodes_do_not_serve_the_fault_injection_scripts() -> None:
     """A node's page must not load scripts that work only in the laboratory."""
     harmful = {
         name for name, path in FILES.items() if "act.wires" in path.read_text("utf-8")

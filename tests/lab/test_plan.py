@@ -66,7 +66,7 @@ def test_error_reports_which_required_port_is_in_use(taken: int) -> None:
     assert "--free-ports" in stop.line
 
 
-def test_free_ports_option_picks_the_next_free_range_or_fails() -> None:
+def test_free_ports_option_picks_the_next_free_range_or_fails_if_none_exists() -> None:
     busy = {11000, 12011}
     assert (
         choose(DevOptions(free_ports=True), lambda port: port not in busy).port == 11020

@@ -92,7 +92,7 @@ def laboratory() -> Iterator[Laboratory]:
         *(("POST", path) for path in ("txn", "nodes/node0/txn")),
     ],
 )
-def test_requests_without_the_secret_or_from_another_origin_are_refused(
+def test_requests_without_the_url_secret_or_from_another_origin_are_refused(
     laboratory: Laboratory, method: str, path: str
 ) -> None:
     ask = laboratory.ask
@@ -121,7 +121,7 @@ def test_invalid_requests_get_an_error_message(laboratory: Laboratory) -> None:
         assert (found, len(answer["error"]) > 5) == (status, True), (path, content)
 
 
-def test_nodes_do_not_serve_the_lab_routes(laboratory: Laboratory) -> None:
+def test_nodes_do_not_serve_the_fault_injection_routes(laboratory: Laboratory) -> None:
     """Only the parent process serves them, even for nodes in a laboratory."""
     [http] = re.findall(r"node0  http://(\S+)", laboratory.dev.text)
     for path in ("/process", "/wires", "/disk", "/nodes/node0/txn", "/page/ring.js"):
@@ -164,7 +164,7 @@ def test_nodes_can_be_killed_restarted_paused_and_resumed(
     assert "Traceback" not in laboratory.dev.text
 
 
-def test_node_with_hung_disk_can_be_killed_healed_and_stopped() -> None:
+def test_node_with_a_hung_disk_can_be_killed_repaired_or_stopped() -> None:
     laboratory = Laboratory()
     members = laboratory.status()["members"]
     name = next(member["id"] for member in members if member["role"] == "follower")
@@ -216,7 +216,7 @@ def test_killing_the_parent_stops_all_nodes_even_a_paused_one() -> None:
     until(lambda: not any(map(is_running, pids.values())), "all ended")
 
 
-def test_secure_lab_accepts_writes_from_its_ui_and_its_curl_example() -> None:
+def test_secure_dev_cluster_accepts_writes_from_its_ui_and_its_curl_example() -> None:
     laboratory = Laboratory("--nodes", "1", "--secure", "--no-browser")
     try:
         write = {"then": [{"set": "k", "value": "v"}]}

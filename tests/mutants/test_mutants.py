@@ -27,7 +27,7 @@ def test_simulator_finds_the_mutant_and_reports_the_seed(mutant: Mutant) -> None
     assert verdict.sentence
 
 
-def test_failing_schedule_passes_without_the_mutant() -> None:
+def test_simulation_that_catches_a_mutant_passes_on_the_unmodified_code() -> None:
     check_passes_without_bug(MUTANTS[0], hunt(MUTANTS[0], 0, 60).seed or 0)
 
 

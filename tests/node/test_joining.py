@@ -289,7 +289,9 @@ class JoinedTests(Joining):
         assert len(self.joined) == 1
         assert self.warnings == []
 
-    def test_join_target_name_may_also_resolve_to_the_node_itself(self) -> None:
+    def test_node_joins_even_if_the_join_host_name_also_resolves_to_itself(
+        self,
+    ) -> None:
         itself = HttpSite(
             Gateway(self.newcomer, KeyValueStore(), self.clock),
             self.newcomer,
@@ -423,7 +425,9 @@ class NotJoinedTests(Joining):
     def test_refused_connection_is_logged_as_a_warning(self) -> None:
         assert "connection refused" in self.warned()
 
-    def test_warning_quotes_the_leaders_refusal_or_gives_advice(self) -> None:
+    def test_failed_join_warning_quotes_the_leaders_refusal_or_suggests_a_fix(
+        self,
+    ) -> None:
         for outcome, words in (
             (MembershipConflict("node2 is a member, at x:1"), "node2 is a member, at"),
             (NotLeader(evolve(LEADER, http="")), "pass the leader's address"),
@@ -531,7 +535,9 @@ class MovingTests(Joining):
         member.server.configuration = Configuration((ME, LEADER, NEWCOMER))
         return member
 
-    def test_address_change_completes_when_it_appears_in_the_nodes_log(self) -> None:
+    def test_address_change_completes_once_the_nodes_configuration_includes_it(
+        self,
+    ) -> None:
         member = self.member()
         member.server.outcome = 42
         self.joiner(me=MOVED)
@@ -561,7 +567,7 @@ class MovingTests(Joining):
             self.network.settle(0.1)
             self.stop(joiner)
 
-    def test_address_change_keeps_the_voting_status_despite_nonvoter_option(
+    def test_address_change_keeps_the_voting_status_regardless_of_nonvoter_option(
         self,
     ) -> None:
         for known, told, asked in (
@@ -579,7 +585,7 @@ class MovingTests(Joining):
             self.successResultOf(joiner.stopService())
             self.network.settle()
 
-    def test_moved_node_recognizes_itself_as_the_join_target(
+    def test_node_with_a_new_address_warns_if_the_join_target_is_itself(
         self,
     ) -> None:
         requests = Gateway(self.newcomer, KeyValueStore(), self.clock)
@@ -589,7 +595,9 @@ class MovingTests(Joining):
         [warning] = self.warnings
         assert "points to the joining node itself" in warning
 
-    def test_leader_changes_its_own_addresses(self) -> None:
+    def test_leader_updates_its_own_addresses_without_sending_a_join_request(
+        self,
+    ) -> None:
         """No other node could make the change."""
         member = self.member()
         self.newcomer.role = "leader"
@@ -634,7 +642,9 @@ class MovingTests(Joining):
 
 
 class MemberTests(Joining):
-    def test_nonvoter_restarted_at_the_same_addresses_sends_no_request(self) -> None:
+    def test_nonvoter_restarted_at_the_same_addresses_sends_no_join_request(
+        self,
+    ) -> None:
         """It is already a member, and does not want a vote."""
         me = evolve(NEWCOMER, suffrage=Suffrage.NONVOTER)
         member = self.member()
@@ -836,7 +846,9 @@ class OtherMachineTests(Joining):
                 f"address that other nodes can reach, instead of {address}"
             )
 
-    def test_node_does_not_join_a_remote_member_with_a_loopback_address(self) -> None:
+    def test_node_does_not_join_a_remote_member_that_advertises_a_loopback_address(
+        self,
+    ) -> None:
         """The node could not reach that member afterwards."""
         there = evolve(self.AWAY, raft="localhost:12000")
         assert "set --raddr on away to an address" in self.joins(self.HERE, there)
@@ -877,7 +889,7 @@ ADDRESSES = {
 }
 
 
-def test_host_name_with_several_addresses_expands_to_one_target_each(
+def test_each_ip_address_of_a_host_name_becomes_a_join_target(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The name itself also remains a target."""

@@ -72,7 +72,9 @@ class DiagnosisTests(SynchronousTestCase):
     def seconds(self, seconds: float) -> None:
         self.network.settle(*[0.025] * round(seconds * 40))
 
-    def test_node_removed_while_partitioned_learns_it_from_its_peers(self) -> None:
+    def test_node_removed_while_partitioned_learns_of_its_removal_from_its_peers(
+        self,
+    ) -> None:
         """The diagnosis lasts until the node is a member again."""
         self.group.cut("c")
         self.seconds(PATIENCE + 2)

@@ -260,7 +260,7 @@ reactor.run()
 """
 
 
-def test_node_serves_requests_before_importing_unneeded_modules() -> None:
+def test_node_serves_key_requests_without_importing_modules_they_do_not_need() -> None:
     """Modules that only other requests need are imported later."""
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],
@@ -448,7 +448,7 @@ class TestOnDisk:
         self.run(evolve(removed, join=("localhost:9",)))
         assert any("node0 is joining a cluster" in event for event in events)
 
-    def test_node_that_never_became_a_member_needs_the_join_option(
+    def test_node_that_never_became_a_member_cannot_restart_without_the_join_option(
         self, settings: Settings
     ) -> None:
         assert settings.data_dir is not None

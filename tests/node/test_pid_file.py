@@ -20,7 +20,9 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize("content", ["{own}", "{own}\n", "", "\0\0"])
-def test_pid_file_with_own_pid_or_no_pid_is_stale(tmp_path: Path, content: str) -> None:
+def test_pid_file_is_removed_if_it_holds_the_current_pid_or_no_pid(
+    tmp_path: Path, content: str
+) -> None:
     """A power failure can leave the file without a pid."""
     file = tmp_path / "twistd.pid"
     file.write_text(content.format(own=os.getpid()))

@@ -231,7 +231,7 @@ def test_recovery_uses_the_whole_log_and_the_latest_configuration(
 @pytest.mark.parametrize(
     ("last_index", "trailing"), [(0, 0), (4, 0), (4, 2), (5, 100), (7, 0), (7, 3)]
 )
-def test_recovered_node_has_the_new_members_all_data_and_a_later_term(
+def test_recovered_node_keeps_all_data_and_gets_the_new_members_and_a_higher_term(
     tmp_path: Path, last_index: int, trailing: int
 ) -> None:
     """

@@ -38,7 +38,9 @@ def opened(directory: Path, **options: Any) -> Any:
     return open_security(settings, MemoryReactorClock())
 
 
-def test_certificate_covers_all_addresses_and_the_names_file(directory: Path) -> None:
+def test_certificate_covers_all_node_addresses_and_the_hosts_in_the_names_file(
+    directory: Path,
+) -> None:
     (directory / "names").write_text("# a load balancer\nkeys.example.org\n10.0.0.9\n")
     security = opened(
         directory,

@@ -198,7 +198,7 @@ def test_failed_save_is_distinguished_from_an_unknown_outcome(
     page.complaints.clear()
 
 
-def test_page_updates_when_keys_and_member_addresses_become_known(
+def test_page_updates_when_keys_become_readable_or_a_member_address_changes(
     new_page: Callable[..., Any], node: Node
 ) -> None:
     node.set(first="1")

@@ -98,7 +98,7 @@ def test_layout_has_no_overlaps_with_few_or_many_servers(
         check_appearance(page, f"stage-{servers}-{moment}")
 
 
-def test_quiz_reveals_the_answer_and_jumps_to_the_violation(
+def test_quiz_reveals_the_answer_and_moves_playback_to_the_safety_violation(
     new_page: Callable[..., Any], tmp_path: Path
 ) -> None:
     question = {

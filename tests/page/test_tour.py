@@ -223,7 +223,7 @@ def test_tutorial_repeats_a_question_if_the_leader_steps_down(
     page.complaints.clear()
 
 
-def test_tutorial_can_still_replace_the_leader_after_skipped_questions(
+def test_tutorial_leader_change_step_works_after_earlier_questions_are_skipped(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
     """One of the skipped questions would have repaired the links."""
@@ -340,7 +340,7 @@ def test_slow_and_hung_disks_are_displayed_and_can_be_repaired(
     page.complaints[:] = [said for said in page.complaints if "status of" not in said]
 
 
-def test_tutorial_explains_a_commit_made_without_the_leaders_disk(
+def test_tutorial_explains_a_commit_that_did_not_wait_for_the_leaders_disk(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
     address, nodes = start()

@@ -70,7 +70,7 @@ def test_every_request_round_trips(request_: interfaces.LeaderRequest) -> None:
         (interfaces.TransferLeadership("n4"), 9),
     ],
 )
-def test_any_json_outcome_round_trips_whatever_its_length(
+def test_any_json_result_round_trips_whatever_its_length(
     request_: interfaces.LeaderRequest, outcome: Applied | int
 ) -> None:
     answer = CLIENT_COMMANDS[type(request_)].answer
@@ -134,7 +134,7 @@ def test_malformed_outcomes_are_refused_however_deeply_nested(result: bytes) -> 
         ChangeInProgress(""),
     ],
 )
-def test_refusal_round_trips_with_its_class_and_message_or_leader(
+def test_refusal_keeps_its_class_message_and_leader_through_encoding(
     error: Exception,
 ) -> None:
     assert isinstance(error, DECLINED)
@@ -196,7 +196,7 @@ def test_malformed_leader_in_a_refusal_is_rejected(text: str) -> None:
         decode_refusal(LeaderElsewhere(text))
 
 
-def test_forwarded_requests_cannot_exhaust_a_peers_read_limit() -> None:
+def test_forwarded_requests_alone_cannot_make_a_peer_stop_reading() -> None:
     """However many requests are forwarded, the peer still reads vote requests."""
     pairs = 3 + MAX_FORWARDED_BYTES // amp.MAX_VALUE_LENGTH
     many = MAX_FORWARDED_BYTES + MAX_FORWARDED * (

@@ -350,7 +350,9 @@ class ReconnectTests(LinksTestCase):
         assert len(self.network.dialled) < 30
         assert "12002 closed the connection" in self.logged()[0]
 
-    def test_refusal_is_logged_once_per_side_and_retried_until_it_clears(self) -> None:
+    def test_refused_link_is_logged_once_on_each_side_and_retried_until_accepted(
+        self,
+    ) -> None:
         self.raft_server.cluster_id = "cluster-2"
         links = self.links(*servers(n2=12002))
         self.network.advance(10)
@@ -534,7 +536,9 @@ class StopTests(LinksTestCase):
         self.network.settle()
         self.successResultOf(self.ask(links, vote()))
 
-    def test_stopping_cancels_connecting_handshaking_and_backoff(self) -> None:
+    def test_stopping_cancels_connection_attempts_handshakes_and_backoff_timers(
+        self,
+    ) -> None:
 
         def silent() -> None:
             self.network.silent.add(12002)

@@ -40,7 +40,7 @@ def by_twisted(**arguments: object) -> bytes:
         max_size=6,
     )
 )
-def test_boxes_are_encoded_exactly_as_twisted_encodes_them(
+def test_amp_boxes_are_encoded_exactly_as_twisted_encodes_them(
     said: list[dict[str, object]],
 ) -> None:
     """They also round-trip, whatever values are cached from earlier boxes."""
@@ -55,7 +55,7 @@ def test_boxes_are_encoded_exactly_as_twisted_encodes_them(
 
 
 @pytest.mark.parametrize("size", [0, 1, 65_535, 65_536, 12 * 65_535, 12 * 65_535 + 1])
-def test_long_values_are_split_across_keys_in_the_same_order_as_twisted(
+def test_long_values_are_split_across_amp_keys_in_the_same_order_as_in_twisted(
     size: int,
 ) -> None:
     written = QUESTION.write(b"1", ClientRequest(bytes(size)))

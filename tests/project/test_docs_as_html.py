@@ -94,7 +94,7 @@ def test_html_docs_have_no_broken_internal_links(pages: dict[Path, Page]) -> Non
     assert count > 2000
 
 
-def test_code_tour_and_paper_map_link_to_source_lines(
+def test_code_tour_and_paper_to_code_pages_link_to_source_lines(
     pages: dict[Path, Page], html: Path
 ) -> None:
     """Names and quotations in the tour, and in the map of the paper, are links."""

@@ -460,7 +460,7 @@ class TestLongHistories:
 
     @pytest.mark.parametrize("action", [unique_values, few_values])
     @pytest.mark.parametrize("indexes", [False, True])
-    def test_10_000_operations_on_20_keys_are_checked_within_budget(
+    def test_history_of_10_000_operations_on_20_keys_is_checked_within_the_step_limit(
         self, action: Callable[[random.Random, int], Action], indexes: bool
     ) -> None:
         """Two configurations for each of the 500 operations on a key suffice."""
@@ -471,7 +471,7 @@ class TestLongHistories:
         assert check(operations, budget=1_000) is None
 
     @pytest.mark.parametrize("indexes", [False, True])
-    def test_30_clients_on_one_key_are_checked_within_budget(
+    def test_history_of_30_clients_on_one_key_is_checked_within_the_step_limit(
         self, indexes: bool
     ) -> None:
         """At most 4 steps per operation are needed, even on a single key."""
@@ -480,7 +480,9 @@ class TestLongHistories:
         )
         assert check(operations, budget=8_000) is None
 
-    def test_30_clients_reusing_a_few_values_are_checked_within_budget(self) -> None:
+    def test_history_of_30_clients_reusing_values_is_checked_within_the_step_limit(
+        self,
+    ) -> None:
         """
         The hardest case, since a hundred unknown operations could explain anything. It
         takes about 20 steps per operation.
@@ -510,7 +512,7 @@ class TestLongHistories:
         told += ["a 100 101 wy ok", "a 102 103 r x"]
         assert check(history(*told), budget=101) is not None
 
-    def test_search_over_budget_raises_undecided(self) -> None:
+    def test_search_that_exceeds_the_step_limit_raises_undecided(self) -> None:
         """The search for a shorter prefix also stops where the budget ends."""
         told = ["a 0 1 w1 ok", "a 2 3 w2 ok", "a 4 5 r 2"]
         assert check(history(*told), budget=3) is None

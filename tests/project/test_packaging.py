@@ -205,7 +205,7 @@ def test_systemd_accepts_every_line_of_the_unit(tmp_path: Path) -> None:
     assert ours == []
 
 
-def test_unit_uses_only_options_that_hraftd_accepts() -> None:
+def test_systemd_unit_uses_only_options_that_hraftd_accepts() -> None:
     """So does its environment file."""
     from hraftd.cli.tap import Options
 

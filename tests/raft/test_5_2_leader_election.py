@@ -64,7 +64,7 @@ def test_refusing_a_vote_does_not_reset_the_election_timer() -> None:
     pytest.fail("refused requests held back the election")
 
 
-def test_candidate_requests_votes_only_after_saving_its_own() -> None:
+def test_candidate_requests_votes_only_after_saving_its_own_vote() -> None:
     """The requests are in the same Ready as the vote, and are sent after the save."""
     core = server()
     for call in campaign(core):

@@ -89,7 +89,7 @@ def test_follower_appends_new_entries_and_replaces_conflicting_ones(
     assert terms(core) == result
 
 
-def test_delayed_short_request_does_not_truncate_the_log() -> None:
+def test_delayed_request_with_fewer_entries_does_not_truncate_the_log() -> None:
     """Entries are deleted only if they conflict (akka-raft 66)."""
     core = server(term=2)
     long = [make(index, 2) for index in (2, 3, 4)]
@@ -99,7 +99,7 @@ def test_delayed_short_request_does_not_truncate_the_log() -> None:
     assert terms(core) == [1, 2, 2, 2]
 
 
-def test_heartbeat_commits_only_entries_known_to_match() -> None:
+def test_heartbeat_commits_only_entries_known_to_match_the_leaders_log() -> None:
     """The limit is the "index of last new entry" (figure 2; copycat 265)."""
     core = server(log=(1, 1, 2, 2))
     ask(core, (2, 1), commit=4)
@@ -332,7 +332,7 @@ def test_failed_rpc_to_a_former_member_changes_nothing() -> None:
     assert sorted(core.role.progress) == ["b", "c"]
 
 
-def test_entries_are_not_sent_without_the_previous_entry() -> None:
+def test_entries_are_not_sent_while_the_preceding_entry_cannot_be_read() -> None:
     """If the disk cannot be read, the leader sends only heartbeats (openraft 1795)."""
     core = server(log=(1, 1, 1, 1, 1), voters="ab")
     snapshot = snapshot_of([b"state"], 4, 1, core.configuration)
@@ -351,7 +351,7 @@ def test_entries_are_not_sent_without_the_previous_entry() -> None:
         core.response_received(heartbeat, AppendEntriesResponse(2, True))
 
 
-def test_commit_notification_can_be_deferred_until_the_next_entries() -> None:
+def test_new_commit_index_can_wait_to_be_sent_with_the_next_entries() -> None:
     """The driver chooses up to which index commits are announced immediately."""
     core = leading()
 
@@ -369,7 +369,7 @@ def test_commit_notification_can_be_deferred_until_the_next_entries() -> None:
     assert len(save(core, tell=4).early_calls) == 2
 
 
-def test_committed_configuration_is_announced_immediately() -> None:
+def test_followers_are_told_immediately_when_a_configuration_commits() -> None:
     """Servers that were added or removed are waiting for the announcement."""
     core = leading()
     entry = core.remove_server("c")

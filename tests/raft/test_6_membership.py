@@ -35,7 +35,7 @@ def test_adding_an_existing_member_again_leaves_the_log_unchanged() -> None:
     assert leader.log.last_index == last
 
 
-def test_membership_change_waits_for_leaders_first_commit() -> None:
+def test_new_leader_refuses_membership_changes_until_it_commits_an_entry() -> None:
     """An earlier leader's change may be unfinished (Ongaro, raft-dev 2015)."""
     core = server()
     # The previous leader has told this server that its whole log is committed.
@@ -168,7 +168,7 @@ def test_sole_voter_cannot_be_demoted() -> None:
         server().take_vote("b")
 
 
-def test_learner_is_promoted_only_if_may_add_voter_allows_it() -> None:
+def test_learner_is_promoted_only_if_the_may_add_voter_callback_returns_true() -> None:
     core = leading()
     core.may_add_voter = lambda: False
     core.add_server(member("d"))

@@ -50,7 +50,7 @@ def behind(*, compacted: bool) -> tuple[ConsensusModule, Fetch]:
     return core, fetch
 
 
-def test_transfer_restarts_from_the_beginning_if_a_chunk_is_missing() -> None:
+def test_snapshot_transfer_starts_over_if_a_chunk_cannot_be_read() -> None:
     """The disk may have a newer snapshot. The leader retries after a response."""
     core, first = behind(compacted=True)
     core.fetched(first, b"1234")
@@ -82,7 +82,7 @@ def test_entries_evicted_from_memory_are_read_from_disk_and_sent() -> None:
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_data_compacted_during_the_read_is_not_sent(compacted: bool) -> None:
+def test_data_compacted_while_being_read_from_disk_is_not_sent(compacted: bool) -> None:
     """The newer snapshot that covers it is read instead (openraft 1795)."""
     core, fetch = behind(compacted=compacted)
     newer = snapshot(core, 5)

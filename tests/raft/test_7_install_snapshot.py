@@ -87,7 +87,7 @@ def make(index: int, term: int) -> Entry:
 # The steps of the figure.
 
 
-def test_step_1_snapshot_from_an_older_term_is_rejected() -> None:
+def test_snapshot_from_an_older_term_is_rejected_as_in_figure_13_step_1() -> None:
     """The server replies "immediately", and does nothing else."""
     core = server(term=4)
     assert send(core, *requests(at(5, 2))) == [0, 0, 0]
@@ -96,7 +96,7 @@ def test_step_1_snapshot_from_an_older_term_is_rejected() -> None:
     assert core.log.snapshot is None
 
 
-def test_steps_2_to_4_snapshot_chunks_are_saved_as_they_arrive() -> None:
+def test_chunks_are_saved_on_arrival_as_in_figure_13_steps_2_to_4() -> None:
     """Each chunk is saved before the response, which gives the next offset."""
     core = server()
     first, second, third = requests(at(5, 2))
@@ -127,7 +127,7 @@ def test_chunks_that_arrive_during_a_save_are_saved_together() -> None:
     assert ready.snapshot == at(5, 2)
 
 
-def test_steps_5_to_8_snapshot_replaces_the_log() -> None:
+def test_complete_snapshot_replaces_the_log_as_in_figure_13_steps_5_to_8() -> None:
     """The log is replaced in memory immediately, and on disk with the next save."""
     core = server(log=(1, 1), term=3)
     append(core, (2, 1), commit=2)
@@ -147,7 +147,7 @@ def test_steps_5_to_8_snapshot_replaces_the_log() -> None:
     assert core.ready().committed == (make(6, 3),)
 
 
-def test_step_6_entries_after_the_snapshot_are_kept() -> None:
+def test_entries_after_the_snapshot_are_kept_as_in_figure_13_step_6() -> None:
     """They are kept only if the log contains the snapshot's last entry."""
     core = server(log=(1, 1, 2, 2, 3), term=3)
     append(core, (5, 3), commit=1)
@@ -161,7 +161,9 @@ def test_step_6_entries_after_the_snapshot_are_kept() -> None:
 
 
 @pytest.mark.parametrize("last", [(3, 1), (4, 3), (6, 2)])
-def test_step_7_conflicting_log_is_discarded(last: tuple[int, int]) -> None:
+def test_conflicting_log_is_discarded_as_in_figure_13_step_7(
+    last: tuple[int, int],
+) -> None:
     """The whole log is discarded, including later entries on disk."""
     core = server(log=(1, 1, 2, 2, 2), term=3)
     send(core, *requests(at(*last)))
@@ -372,7 +374,7 @@ def test_newer_of_two_snapshots_received_during_a_save_is_kept() -> None:
     assert core.stable_index == 10
 
 
-def test_entries_retained_after_a_snapshot_install_are_saved_with_it() -> None:
+def test_entries_that_follow_an_installed_snapshot_are_saved_along_with_it() -> None:
     """The earlier save ends after the install, and its entries are still in the log."""
     core = server(log=(1, 1), term=3)
     append(core, (2, 1), make(3, 3), make(4, 3), make(5, 3))
@@ -426,7 +428,7 @@ def test_server_can_become_leader_before_restoring_its_snapshot() -> None:
 # The log after a snapshot.
 
 
-def test_request_may_start_before_an_installed_snapshot() -> None:
+def test_append_entries_that_starts_before_the_installed_snapshot_is_accepted() -> None:
     """Entries older than the snapshot are not a conflict (openraft 510)."""
     core = server()
     send(core, *requests(at(5, 2)))
@@ -501,7 +503,7 @@ def test_chunks_are_sent_without_waiting_for_responses() -> None:
     assert core.match_index("b") == 4
 
 
-def test_sender_waits_for_chunks_in_flight_after_a_refusal() -> None:
+def test_leader_awaits_chunks_in_flight_before_resending_after_a_refusal() -> None:
     core, second, last = flowing()
     core.response_received(last, InstallSnapshotResponse(2, 0))
     assert save(core).fetches == ()
@@ -511,7 +513,7 @@ def test_sender_waits_for_chunks_in_flight_after_a_refusal() -> None:
     assert core.check_leader().progress["b"].is_fetching
 
 
-def test_sender_continues_at_the_requested_offset_and_then_sends_entries() -> None:
+def test_leader_sends_chunks_from_the_requested_offset_and_then_entries() -> None:
     core, fetch = sender()
     assert (fetch.to, fetch.snapshot, fetch.offset) == ("b", SENT, 0)
     for needed in (11, 5, 0, 11):
@@ -547,7 +549,7 @@ def test_transfer_ends_early_if_the_receiver_needs_no_snapshot() -> None:
 
 
 @pytest.mark.parametrize(("needed", "match"), [(5, 0), (16, 4)])
-def test_response_about_an_older_snapshot_counts_only_if_it_was_installed(
+def test_response_about_an_older_snapshot_advances_match_index_only_if_installed(
     needed: int, match: int
 ) -> None:
     core, fetch = sender()

@@ -81,7 +81,7 @@ def test_active_leader_refuses_to_vote(pre_vote: bool) -> None:
     assert core.led_term == 2
 
 
-def test_restarted_leader_can_be_elected_again() -> None:
+def test_follower_of_an_active_leader_grants_votes_only_to_that_leader() -> None:
     """The lease on votes does not block the leader that holds it (hashicorp 605)."""
     core = server()
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
@@ -90,7 +90,7 @@ def test_restarted_leader_can_be_elected_again() -> None:
     assert core.handle(RequestVote(2, "b", 1, 1)) == RequestVoteResponse(2, True)
 
 
-def test_a_candidate_answers_pre_votes_for_its_own_term() -> None:
+def test_candidate_grants_a_pre_vote_for_the_next_term_but_not_its_own() -> None:
     """It reports its term and then agrees; otherwise nobody wins (rabbitmq/ra 439)."""
     core = server()
     stand(core)
@@ -101,7 +101,7 @@ def test_a_candidate_answers_pre_votes_for_its_own_term() -> None:
     assert isinstance(core.role, Candidate)
 
 
-def test_pre_vote_from_an_older_term_is_counted() -> None:
+def test_pre_vote_granted_by_a_server_in_an_older_term_is_counted() -> None:
     """If it were treated as stale, no election could finish (canonical/raft 279)."""
     core = server(log=(1, 2, 5))
     [to_b, _] = campaign(core)
@@ -135,7 +135,7 @@ def test_an_old_pre_vote_is_not_counted_in_a_later_term() -> None:
     assert core.current_term == 7
 
 
-def test_refused_pre_vote_returns_the_current_term_to_the_candidate() -> None:
+def test_refused_pre_vote_tells_the_candidate_the_current_term() -> None:
     """A server whose term is behind learns the current one, and asks again."""
     core = server()
     [to_b, _] = campaign(core)

@@ -148,7 +148,7 @@ def test_last_voter_cannot_be_removed() -> None:
     assert configuration.without("b") == of("a")
 
 
-def test_empty_http_addresses_do_not_collide() -> None:
+def test_several_members_may_have_an_empty_http_address() -> None:
     """An empty HTTP address means that the address is unknown."""
     configuration = Configuration((Server("a", "a:1"),))
     assert configuration.with_server(Server("b", "b:1")).get("b") is not None

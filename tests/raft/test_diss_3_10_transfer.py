@@ -184,7 +184,7 @@ def test_only_one_transfer_runs_at_a_time() -> None:
     [("a", "is already the leader"), ("x", "not a voter"), ("d", "not a voter")],
 )
 @pytest.mark.parametrize("suffrage", [Suffrage.LEARNER, Suffrage.NONVOTER])
-def test_target_must_be_another_voter(
+def test_transfer_target_must_be_another_voter(
     target: str, sentence: str, suffrage: Suffrage
 ) -> None:
     """The leader itself, non-members, learners and nonvoters are refused (etcd)."""
@@ -306,7 +306,7 @@ def test_late_heartbeat_does_not_cancel_the_transfer_targets_election() -> None:
     assert core.led_term == 3
 
 
-def test_campaign_waits_for_a_save_in_progress() -> None:
+def test_vote_requests_are_not_sent_until_the_save_in_progress_finishes() -> None:
     """The requests wait for the vote to be saved, which waits for the earlier save."""
     core = following()
     core.handle(AppendEntries(2, "a", 2, 2, (Entry(3, 2, b"x"),), 2))

@@ -173,7 +173,7 @@ def test_a_leader_that_demotes_itself_steps_down() -> None:
     assert core.configuration.get("a") is not None
 
 
-def test_departing_leader_does_not_transfer_to_an_unresponsive_server() -> None:
+def test_removed_leader_does_not_pick_an_unresponsive_server_as_successor() -> None:
     core = leading("abc")
     core.remove_server("a")
     calls = save(core).early_calls
@@ -276,7 +276,7 @@ def test_leader_stops_contacting_a_removed_server_that_lost_its_log() -> None:
     assert "c" not in {call.to for call in beat(core)}
 
 
-def test_response_from_before_the_removal_is_ignored() -> None:
+def test_response_sent_before_a_server_was_removed_and_added_again_is_ignored() -> None:
     """The server may have lost its disk since then."""
     core = leading()
     core.propose(b"x")

@@ -75,7 +75,7 @@ def test_server_withholds_its_vote_even_after_learning_of_a_later_term() -> None
     ("voters", "waits"),
     [(["a"], False), (["ab", "a"], True), (["ab", "a", "a"], False)],
 )
-def test_last_voter_waits_until_the_other_voters_removal_is_committed(
+def test_sole_remaining_voter_does_not_campaign_at_once_if_a_removal_is_uncommitted(
     voters: list[str], waits: bool
 ) -> None:
     entries = [
@@ -116,7 +116,7 @@ def test_response_waits_for_the_disk_only_for_a_new_entry_or_term() -> None:
     assert not core.is_durable(vote, core.handle(vote))
 
 
-def test_leader_assumes_that_a_transfer_target_may_be_campaigning() -> None:
+def test_leader_assumes_a_transfer_target_is_campaigning_until_it_responds() -> None:
     """The response shows that it is not campaigning, or its term would be higher."""
     core = server()
     lead(core)

@@ -276,7 +276,7 @@ def test_configuration_survives_compaction_of_its_entry() -> None:
     assert (some.configuration, some.configuration_index) == (ABCD, 3)
 
 
-def test_configuration_at_an_index_ignores_later_ones() -> None:
+def test_configuration_lookup_by_index_ignores_later_configurations() -> None:
     """A later one may never commit, so no snapshot may hold it (canonical/raft 250)."""
     some = Log([Entry(1, 1, ABC), Entry(2, 1, b"x"), Entry(3, 1, ABCD)])
     assert [some.configuration_at(index) for index in range(5)] == [
@@ -292,7 +292,7 @@ def test_configuration_at_an_index_ignores_later_ones() -> None:
         some.configuration_at(1)
 
 
-def test_configurations_in_trailing_entries_are_ignored() -> None:
+def test_snapshot_configuration_overrides_those_in_entries_that_it_covers() -> None:
     """The snapshot has the members that count after a restart (PySyncObj 133)."""
     disk = [Entry(1, 1, ABC), Entry(2, 1, ABCD), Entry(3, 1, ABC), Entry(4, 1, b"x")]
     some = Log(disk, snapshot(4, 1, ABC))
@@ -369,7 +369,7 @@ def test_terms_and_configurations_of_evicted_entries_are_still_known() -> None:
         (0, 0, 0, 5),
     ],
 )
-def test_applied_entries_are_evicted_beyond_the_count_and_size_limits(
+def test_applied_entries_are_evicted_from_memory_above_the_count_or_size_limit(
     index: int, max_entries: int, max_bytes: int, kept: int
 ) -> None:
     """Entries that have not been applied always stay in memory."""
@@ -410,7 +410,7 @@ def test_byte_count_stays_correct_through_every_operation() -> None:
     assert some.memory_index == 7
 
 
-def test_compacting_evicted_entries_keeps_those_in_memory() -> None:
+def test_compacting_entries_that_are_only_on_disk_keeps_the_entries_in_memory() -> None:
     some = log(1, 1, 2, 2, 3)
     some.forget(4, max_entries=1, max_bytes=1000)
     some.compact(snapshot(3, 2), first_index=2)

@@ -83,7 +83,7 @@ def diverging(draw: st.DrawFn) -> tuple[list[int], list[int]]:
 
 @given(diverging())
 @settings(max_examples=150, deadline=None)
-def test_logs_converge_with_one_rejection_per_term(
+def test_logs_converge_with_about_one_rejection_per_conflicting_term(
     pair: tuple[list[int], list[int]],
 ) -> None:
     """One more rejection is needed for the follower's log length (end of Raft 5.3)."""

@@ -61,7 +61,7 @@ def test_leader_must_have_a_majority_of_votes_on_disk(
             observer.elected(cores[0])
 
 
-def test_server_may_restart_empty_only_if_its_disk_was_wiped() -> None:
+def test_server_may_restart_with_an_empty_log_only_if_its_disk_was_wiped() -> None:
     observer, *_ = watched((1, 1), (1,), (1,))
     empty = server("a", (), voters="")
     with violated("the state that a started with differs"):
@@ -183,7 +183,7 @@ def test_committed_entry_must_be_on_disk_on_a_majority_of_servers() -> None:
         observer.observe(a)
 
 
-def test_leader_must_count_replicas_only_for_entries_of_its_own_term() -> None:
+def test_leader_must_not_commit_entries_of_earlier_terms_by_counting_replicas() -> None:
     """See figure 8."""
     observer, a, *_ = watched((1, 2), (1, 2), (1,))
     a._take_role(Leader(a))

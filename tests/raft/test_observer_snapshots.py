@@ -85,7 +85,7 @@ def test_snapshot_must_end_at_a_committed_entry(
         observer.observe(b)
 
 
-def test_a_snapshot_has_a_committed_configuration() -> None:
+def test_snapshot_must_contain_the_configuration_in_effect_at_its_last_entry() -> None:
     """It is the one in effect at the last entry (canonical/raft 250)."""
     observer, a, b = history()
     older = a.configuration
@@ -270,7 +270,7 @@ def test_sent_chunks_must_match_a_snapshot_on_disk() -> None:
             observer.called("a", wrong)
 
 
-def test_restored_snapshot_must_be_on_disk_and_newer_than_the_state() -> None:
+def test_restored_snapshot_must_be_on_disk_and_newer_than_the_applied_index() -> None:
     """A state never moves backwards, and its source must survive a crash."""
     observer, a, b = history()
     snapshot, pieces = snapshot_at(a, 3)
@@ -354,7 +354,7 @@ def test_stale_read_is_detected() -> None:
         observer.handed_out(a, future)
 
 
-def test_read_round_numbers_are_scoped_to_a_term() -> None:
+def test_observer_forgets_pending_reads_when_a_leader_steps_down() -> None:
     observer, a, _ = history()
     observer.asked(a, 1)
     a._take_role(server().role)

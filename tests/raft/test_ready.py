@@ -77,7 +77,7 @@ def test_a_bootstrapped_server_writes_its_first_entry() -> None:
     assert ready.committed == ()
 
 
-def test_saved_state_is_not_returned_for_saving_again() -> None:
+def test_state_that_was_already_saved_is_not_saved_again() -> None:
     """Anything that ``advance`` has acknowledged is not handed out again."""
     core = server()
     append(core, 3, (1, 1), make(2, 3))
@@ -144,7 +144,7 @@ def test_only_the_save_in_progress_can_be_acknowledged() -> None:
         core.advance(ready)
 
 
-def test_majority_of_followers_commits_an_entry_before_the_leader_saves() -> None:
+def test_entry_on_a_majority_of_followers_commits_before_the_leader_saves_it() -> None:
     """The leader's disk may be the slowest; it applies the entry only then (10.2.1)."""
     core = server()
     probes = lead(core)
@@ -196,7 +196,7 @@ def test_candidate_counts_its_own_vote_only_once_it_is_saved() -> None:
     assert isinstance(core.role, Leader)
 
 
-def test_candidates_own_vote_is_not_confirmed_by_a_save_from_an_older_term() -> None:
+def test_save_from_an_older_term_does_not_mark_the_current_vote_as_saved() -> None:
     """Only the write that holds the vote makes it count."""
     core = server(voters="ab")
     core.handle(RequestVote(4, "b", 0, 0))
@@ -229,7 +229,7 @@ def test_saving_old_entries_does_not_mark_their_replacements_as_saved() -> None:
     assert [entry.index for entry in core.ready().committed] == [3, 4, 5]
 
 
-def test_saving_entries_that_were_since_truncated_marks_nothing_as_saved() -> None:
+def test_entries_truncated_during_their_save_are_not_marked_as_saved() -> None:
     core = server(log=(1, 1))
     append(core, 2, (2, 1), make(3, 2), make(4, 2))
     old = core.ready()
@@ -284,7 +284,7 @@ def test_saved_entries_can_be_applied_while_another_save_is_running() -> None:
     assert [entry.index for entry in core.ready().committed] == [1, 2]
 
 
-def test_ready_reports_the_members_when_the_configuration_changes() -> None:
+def test_ready_object_lists_the_members_when_the_configuration_changes() -> None:
     """That happens when a configuration is appended or truncated."""
     core = server()
     older = core.configuration
@@ -305,7 +305,7 @@ def test_unsent_requests_are_dropped_when_the_campaign_ends() -> None:
     assert save(core).calls == ()
 
 
-def test_handle_raises_an_error_for_a_message_that_is_not_a_request() -> None:
+def test_handling_a_message_that_is_not_a_request_raises_an_error() -> None:
     """By this point, anything from a peer is one of the four request types."""
     core = server()
     with pytest.raises(AssertionError):
@@ -331,7 +331,7 @@ def test_has_ready_is_true_only_when_there_is_work_to_do() -> None:
     assert core.has_ready()
 
 
-def test_must_save_is_true_only_for_a_new_term_or_entry() -> None:
+def test_new_term_or_entry_requires_a_save_but_a_new_commit_index_does_not() -> None:
     core = server()
     calls = campaign(core)
     assert calls
@@ -344,7 +344,7 @@ def test_must_save_is_true_only_for_a_new_term_or_entry() -> None:
     assert not core.ready().must_save
 
 
-def test_must_save_is_true_for_a_snapshot_or_a_snapshot_chunk() -> None:
+def test_save_is_required_for_a_snapshot_or_a_snapshot_chunk() -> None:
     """Either one alone requires a save."""
     piece, snapshot = Piece(0, b"state"), snapshot_of([b"state"], 5, 1, Configuration())
     assert evolve(NOTHING, pieces=(piece,)).must_save

@@ -71,7 +71,9 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Release
         node.kill()
 
 
-def test_log_indexes_continue_from_the_restored_offset(released: Released) -> None:
+def test_indexes_continue_from_where_the_restored_cluster_left_off(
+    released: Released,
+) -> None:
     released.start()
     last = released.expected["index"]
     assert last > 10**9
@@ -112,12 +114,14 @@ def test_backup_restores_etcd_keys_into_a_new_cluster(released: Released) -> Non
     ]
 
 
-def test_secure_marker_prevents_an_insecure_start(released: Released) -> None:
+def test_data_directory_of_a_secure_node_prevents_an_insecure_start(
+    released: Released,
+) -> None:
     released.node.launch()
     assert "--secure" in ended_with_one_line(released.node)
 
 
-def test_existing_disk_reserve_is_kept(released: Released) -> None:
+def test_existing_file_of_reserved_disk_space_is_kept(released: Released) -> None:
     reserve = released.node.data_dir / "hraftd.sqlite3-reserve"
     released.start()
     assert reserve.stat().st_size == 64 << 20

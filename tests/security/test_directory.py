@@ -78,7 +78,7 @@ def poll(node: NodeSecurity) -> list[str]:
 
 
 @posix
-def test_new_directory_has_owner_only_secrets_and_admin_credentials(
+def test_new_directory_holds_admin_credentials_and_keeps_secrets_private(
     directory: Path,
 ) -> None:
     assert directory.stat().st_mode & 0o777 == 0o700
@@ -95,7 +95,9 @@ def test_new_directory_has_owner_only_secrets_and_admin_credentials(
     assert (directory / "admin.password").read_text().strip() not in repr(access)
 
 
-def test_client_picks_up_new_files_but_not_partly_copied_ones(directory: Path) -> None:
+def test_client_reloads_changed_credential_files_but_ignores_incomplete_ones(
+    directory: Path,
+) -> None:
     latest = of_administrator(directory)
     before = latest()
     assert latest() is before
@@ -262,7 +264,7 @@ def test_invalid_change_is_ignored_and_logged_once(
     assert len(poll(node)) == 1, "it was right in between"
 
 
-def test_short_new_password_is_ignored_but_other_changes_apply(
+def test_too_short_admin_password_is_ignored_but_other_changes_apply(
     directory: Path, node: NodeSecurity
 ) -> None:
     node.startService()
@@ -350,7 +352,7 @@ def test_node_renews_its_certificate_halfway_through_its_validity(
     assert node.current.certificates.of_node != before
 
 
-def test_certificate_stays_valid_after_a_fast_clock_is_corrected(
+def test_certificate_issued_while_the_clock_is_ahead_is_valid_after_correction(
     directory: Path, monkeypatch: Any
 ) -> None:
 

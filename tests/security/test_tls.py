@@ -138,7 +138,7 @@ async def test_data_of_any_size_round_trips_and_both_ends_see_the_close() -> Non
 
 
 @ensureDeferred
-async def test_closing_flushes_written_data_even_with_a_producer() -> None:
+async def test_closing_flushes_written_data_even_if_a_producer_is_registered() -> None:
 
     @implementer(IPushProducer)
     class Producer:
@@ -162,7 +162,7 @@ async def test_closing_flushes_written_data_even_with_a_producer() -> None:
 
 
 @ensureDeferred
-async def test_batched_responses_are_sent_before_later_writes_and_the_close(
+async def test_batched_responses_are_sent_before_later_writes_and_before_closing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     waiting: list[Any] = []

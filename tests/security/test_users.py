@@ -67,7 +67,7 @@ def test_write_implies_read_and_rights_are_limited_to_their_prefix() -> None:
     assert not user.is_admin
 
 
-def test_admin_and_rights_without_a_prefix_cover_all_keys() -> None:
+def test_admin_user_and_rights_with_no_prefix_have_access_to_all_keys() -> None:
     known = users(user_line("web", "x", ["read"]), admin=("old", "new"))
     web = known.find(b"Bearer x")
     assert web is not None

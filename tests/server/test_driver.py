@@ -60,7 +60,7 @@ class SingleServerTests(SynchronousTestCase):
 
 
 @pytest.mark.parametrize("step", ["tick", "ready", "response_received", "call_failed"])
-def test_error_in_any_stage_of_the_driver_loop_stops_the_server(
+def test_error_in_any_step_of_the_driver_loop_stops_the_server(
     step: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The step was left half done, so the state in memory cannot be trusted."""

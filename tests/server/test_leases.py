@@ -142,7 +142,9 @@ class LeaseTests(SynchronousTestCase):
         self.group.ticks(10)
         assert not self.reads_at_once(self.a)
 
-    def test_follower_falls_back_to_a_majority_read_with_an_older_leader(self) -> None:
+    def test_lease_read_falls_back_to_a_majority_read_if_the_leader_lacks_leases(
+        self,
+    ) -> None:
         read = self.b.read_barrier(ReadConfirmation.LEASE)
         self.group.turn()
         self.successResultOf(read)

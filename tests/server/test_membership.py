@@ -51,7 +51,9 @@ def nonvoter(server_id: str) -> Server:
 class RequestedChangeTests(SynchronousTestCase):
     """Whether a configuration satisfies a requested change."""
 
-    def test_adding_a_server_completes_when_its_role_and_addresses_match(self) -> None:
+    def test_adding_a_server_completes_once_it_has_the_requested_role_and_addresses(
+        self,
+    ) -> None:
         learner = evolve(member("d"), suffrage=Suffrage.LEARNER)
         for wanted, there, is_satisfied in (
             (member("d"), member("d"), True),
@@ -111,13 +113,13 @@ class AddingTests(ChangesTestCase):
         assert self.a.status().last_log_index == before
         assert self.member("b") == member("b")
 
-    def test_new_http_address_is_accepted_without_a_probe(self) -> None:
+    def test_new_http_address_is_accepted_without_a_reachability_check(self) -> None:
         self.group.cut("b")
         wanted = evolve(member("b"), http="b:11999")
         self.done(self.a.add_server(wanted), 3)
         assert self.member("b") == wanted
 
-    def test_address_change_cancelled_during_the_probe_has_no_effect(
+    def test_address_change_cancelled_during_the_reachability_check_has_no_effect(
         self,
     ) -> None:
         self.group.network.block("a", "b")
@@ -131,7 +133,9 @@ class AddingTests(ChangesTestCase):
         moving.addErrback(lambda _: None)
         assert self.member("b") == member("b")
 
-    def test_stopping_while_the_old_address_is_probed_fails_the_change(self) -> None:
+    def test_address_change_fails_if_the_leader_stops_while_checking_the_old_address(
+        self,
+    ) -> None:
         """Otherwise neither the next probe nor the client would get a response."""
         self.group.network.block("a", "b")
         moving = self.group.settled(
@@ -149,7 +153,9 @@ class AddingTests(ChangesTestCase):
         self.failureResultOf(asked, MembershipConflict, UnreachableServer)
         assert self.a.status().configuration == before
 
-    def test_adding_a_server_has_no_effect_if_cancelled_during_the_probe(self) -> None:
+    def test_adding_a_server_has_no_effect_if_cancelled_during_the_reachability_check(
+        self,
+    ) -> None:
         self.group.start("d")
         self.group.disk("d").hold()
         added = self.a.add_server(member("d"))
@@ -213,7 +219,7 @@ class RemovingTests(ChangesTestCase):
 class TransferTests(ChangesTestCase):
     """Leadership is transferred to another server."""
 
-    def test_writes_waiting_for_a_transfer_are_limited_in_number_and_bytes(
+    def test_writes_awaiting_a_leadership_transfer_are_limited_in_number_and_bytes(
         self,
     ) -> None:
         self.patch(proposals, "MAX_PENDING", 3)
@@ -235,7 +241,9 @@ class TransferTests(ChangesTestCase):
 class ShutdownTransferTests(ChangesTestCase):
     """A leader that is about to stop hands its leadership over."""
 
-    def test_handover_completes_when_another_server_becomes_leader(self) -> None:
+    def test_leadership_handover_completes_when_another_server_becomes_leader(
+        self,
+    ) -> None:
         """Nobody has to wait for an election timeout."""
         handed_over = self.a.hand_over(1.0)
         self.assertNoResult(handed_over)
@@ -244,13 +252,15 @@ class ShutdownTransferTests(ChangesTestCase):
         assert self.group.has_leader()
         assert self.group.leader() is not self.a
 
-    def test_handover_does_nothing_on_a_server_that_is_not_the_leader(self) -> None:
+    def test_leadership_handover_does_nothing_on_a_server_that_is_not_the_leader(
+        self,
+    ) -> None:
         self.successResultOf(self.b.hand_over(1.0))
         assert self.a.status().role == "leader"
         self.a.stopService()
         assert self.successResultOf(self.a.hand_over(1.0)) is None
 
-    def test_handover_gives_up_after_its_timeout(self) -> None:
+    def test_leadership_handover_gives_up_after_its_timeout(self) -> None:
         self.group.holds = lambda message: isinstance(message.request, TimeoutNow)
         handed_over = self.a.hand_over(0.2)
         self.group.ticks(7)
@@ -342,7 +352,7 @@ class AddressBookTests(SynchronousTestCase):
         self.peers.configure("cluster", (member("a"), moved))
         assert self.dialled() == "newer-b:12000"
 
-    def test_unreachable_discovered_address_falls_back_to_the_configured_one(
+    def test_configured_address_is_used_again_if_the_discovered_one_is_unreachable(
         self,
     ) -> None:
         for _ in range(MISSED_POLLS):

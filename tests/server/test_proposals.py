@@ -67,7 +67,9 @@ class AnswerTests(SynchronousTestCase):
         self.proposals.resume()
         self.successResultOf(waiting)
 
-    def test_resumed_command_can_cancel_another_postponed_command(self) -> None:
+    def test_callback_of_a_resumed_command_can_cancel_another_postponed_command(
+        self,
+    ) -> None:
         second: list[Deferred[None]] = []
         first = self.proposals.postpone(1)
         first.addCallback(lambda _: second[0].cancel())
@@ -76,7 +78,7 @@ class AnswerTests(SynchronousTestCase):
         self.failureResultOf(second[0], CancelledError)
         self.proposals.check_capacity(MAX_PENDING_BYTES)
 
-    def test_drain_waiter_is_notified_once_all_proposals_are_answered(self) -> None:
+    def test_wait_for_pending_proposals_ends_once_all_are_answered(self) -> None:
         """Postponed proposals count too. It fires at once if none are pending."""
         self.successResultOf(self.proposals.when_empty())
         answer = wait(self.proposals, entry(1), 1)
@@ -89,14 +91,16 @@ class AnswerTests(SynchronousTestCase):
         self.successResultOf(postponed)
         self.successResultOf(empty)
 
-    def test_drain_waiter_is_notified_when_all_proposals_fail(self) -> None:
+    def test_wait_for_pending_proposals_ends_if_all_of_them_fail(self) -> None:
         answer = wait(self.proposals, entry(1), 1)
         empty = self.proposals.when_empty()
         self.proposals.fail("gone")
         self.failureResultOf(answer, LeadershipLost)
         self.successResultOf(empty)
 
-    def test_cancelling_one_drain_waiter_does_not_affect_the_others(self) -> None:
+    def test_cancelling_one_wait_for_pending_proposals_does_not_affect_other_waits(
+        self,
+    ) -> None:
         answer = wait(self.proposals, entry(1), 1)
         cancelled = self.proposals.when_empty()
         empty = self.proposals.when_empty()
@@ -113,7 +117,7 @@ class CapacityTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.proposals = Proposals()
 
-    def test_pending_bytes_are_limited_exactly(self) -> None:
+    def test_pending_bytes_may_reach_the_limit_but_not_exceed_it(self) -> None:
         wait(self.proposals, entry(1), HALF)
         self.proposals.check_capacity(HALF)
         self.proposals.postpone(HALF)

@@ -109,7 +109,9 @@ class OneServerTests(SynchronousTestCase):
         self.group.turn()
         self.successResultOf(answer)
 
-    def test_proposals_made_in_the_before_turn_hook_are_saved_immediately(self) -> None:
+    def test_proposal_made_in_a_driver_loop_hook_is_saved_in_the_same_iteration(
+        self,
+    ) -> None:
         proposed = []
         told = []
 
@@ -130,7 +132,9 @@ class OneServerTests(SynchronousTestCase):
         self.server.stopService()
         assert told[-1]
 
-    def test_collect_with_remains_an_alias_for_before_turn(self) -> None:
+    def test_driver_loop_hook_can_still_be_registered_under_its_old_method_name(
+        self,
+    ) -> None:
         """That was its name in version 0.1."""
         told: list[bool] = []
         self.server.collect_with(collect=told.append)

@@ -15,7 +15,7 @@ from tests.servers import Group, set_command
 class WaitersTests(SynchronousTestCase):
     """Callers wait, each with a key."""
 
-    def test_only_waiters_with_matching_keys_are_resolved_in_arrival_order(
+    def test_waiters_with_matching_keys_are_resolved_in_order_and_others_keep_waiting(
         self,
     ) -> None:
         """Waiters with other keys keep waiting."""
@@ -126,7 +126,9 @@ class ServerTests(SynchronousTestCase):
         self.group.turn()
         self.successResultOf(again)
 
-    def test_cancelled_read_frees_its_slot_at_every_stage(self) -> None:
+    def test_cancelled_read_no_longer_counts_towards_the_limit_on_waiting_reads(
+        self,
+    ) -> None:
         self.patch(waiters, "MAX_WAITING", 1)
 
         def give_up(barrier: Deferred[None]) -> None:

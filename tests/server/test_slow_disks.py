@@ -100,7 +100,7 @@ def test_slow_disk_threshold_is_higher_for_large_saves(
     assert [problem for problem, _ in slow_parts(group.servers["b"])] == expected
 
 
-def test_hung_followers_are_not_mistaken_for_broken_links(logged) -> None:
+def test_followers_with_hung_disks_are_not_mistaken_for_broken_links(logged) -> None:
     group = cluster()
     leader = group.leader()
     for name in "bc":
@@ -163,7 +163,7 @@ def test_leader_with_a_hung_disk_transfers_leadership(logged) -> None:
     assert old.last_applied == new.last_applied
 
 
-def test_leader_with_a_hung_disk_stays_if_the_others_lack_a_majority() -> None:
+def test_leader_with_a_hung_disk_remains_leader_if_the_rest_lack_a_majority() -> None:
     """It can still serve reads, which no other server could."""
     group = cluster()
     group.kill("c")
@@ -226,7 +226,7 @@ def test_snapshot_waits_until_its_entries_are_on_disk() -> None:
     assert group.stores["a"].get("k").value == "2"
 
 
-def test_a_confirmed_read_waits_for_its_entry_even_under_a_new_leader() -> None:
+def test_confirmed_read_survives_a_leader_change_while_awaiting_its_entry() -> None:
     group = cluster()
     old = group.leader()
     old.consensus.max_unsynced_bytes = 0

@@ -94,7 +94,7 @@ class EntryThresholdTests(SingleServerTestCase):
 
     policy = SnapshotPolicy(10, 1 << 40, 3, 1 << 40)
 
-    def test_snapshot_is_taken_every_ten_entries(self) -> None:
+    def test_snapshot_is_taken_whenever_the_entry_threshold_is_reached(self) -> None:
         status = self.a.status()
         self.write(9 - status.last_applied)
         self.group.ticks(5)
@@ -140,7 +140,9 @@ class EntryThresholdTests(SingleServerTestCase):
         ]
 
     @patch("hraftd.server.snapshots._SMALL_BYTES", 0)
-    def test_full_disk_allows_snapshots_only_on_demand(self) -> None:
+    def test_snapshots_are_taken_only_on_request_when_the_disk_is_nearly_full(
+        self,
+    ) -> None:
         """The snapshot is taken only if it fits, and keeps no trailing entries."""
         self.a.free_disk_bytes = 100
         self.write(20)
@@ -208,7 +210,7 @@ class OnDemandTests(SingleServerTestCase):
         assert status.first_log_index == last + 1
         assert self.disk.load().entries == ()
 
-    def test_latest_snapshot_is_returned_if_nothing_was_applied_since(self) -> None:
+    def test_latest_snapshot_is_reused_if_no_newer_entries_were_applied(self) -> None:
         self.write()
         first = self.take()
         assert self.successResultOf(self.a.take_snapshot()) is first
@@ -281,7 +283,9 @@ class OnDemandTests(SingleServerTestCase):
         assert len(seen) == 6
         assert sorted(set(seen)) == seen
 
-    def test_stopping_aborts_the_snapshot_and_answers_its_waiters(self) -> None:
+    def test_stopping_aborts_the_snapshot_and_fails_pending_snapshot_requests(
+        self,
+    ) -> None:
         self.write(3)
         self.disk.hold("snapshot")
         taken = self.a.take_snapshot()
@@ -331,7 +335,9 @@ class OnDemandTests(SingleServerTestCase):
         self.failureResultOf(taken, SnapshotImpossible)
         assert self.group.failures == []
 
-    def test_disk_error_during_a_snapshot_stops_the_server_once(self) -> None:
+    def test_disk_error_during_a_snapshot_stops_the_server_and_is_reported_once(
+        self,
+    ) -> None:
         """The error may affect one chunk or the snapshot as a whole."""
         for pieces in (0, 2):
             self.setUp()
@@ -353,7 +359,7 @@ class OnDemandTests(SingleServerTestCase):
             self.disk.finish("snapshot")
         return taken
 
-    def test_waiters_are_answered_before_a_failed_snapshot_stops_the_server(
+    def test_failed_snapshot_is_reported_to_its_caller_before_the_server_stops(
         self,
     ) -> None:
         self.write(3)
@@ -492,7 +498,7 @@ class FollowerTests(BehindTestCase):
         assert self.pieces_sent()[-1].done
         assert self.group.stores["c"].applied == self.group.stores["a"].applied
 
-    def test_byte_threshold_counts_from_the_installed_snapshot(self) -> None:
+    def test_byte_threshold_counter_is_reset_when_a_snapshot_is_installed(self) -> None:
         c, disk = self.group.servers["c"], self.group.disk("c")
         self.group.settled(c.stopService())
         policy = SnapshotPolicy(1 << 30, 5_000, 0, 0, expansion_factor=0)
@@ -592,7 +598,7 @@ class PostponementTests(BehindTestCase):
 
     policy = SnapshotPolicy(20, 2_000, 0, 0)
 
-    def test_snapshot_is_postponed_until_the_log_outgrows_the_one_being_sent(
+    def test_new_snapshot_waits_until_the_log_outgrows_the_snapshot_being_sent(
         self,
     ) -> None:
         """The log must exceed both four times the threshold and the snapshot's size."""
@@ -619,7 +625,7 @@ class SlowFollowerTests(BehindTestCase):
 
     timing = Timing(memory_entries=4)
 
-    def test_needed_entries_are_read_from_disk_instead_of_sending_a_snapshot(
+    def test_lagging_follower_is_sent_entries_from_disk_instead_of_a_snapshot(
         self,
     ) -> None:
         self.group.cut("c")

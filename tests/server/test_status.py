@@ -93,7 +93,9 @@ class StatusTests(SynchronousTestCase):
         assert self.a.status().role in ("follower", "pre-candidate")
         assert self.n.status().role == "nonvoter"
 
-    def test_new_leader_counts_only_members_that_it_has_heard_from(self) -> None:
+    def test_new_leader_counts_a_member_as_healthy_only_after_hearing_from_it(
+        self,
+    ) -> None:
         """If a voter dies just before an election, the leader never counts it."""
         self.group.join("c")
         self.group.kill("c")
@@ -124,7 +126,9 @@ class StatusTests(SynchronousTestCase):
     ("seconds", "bound"),
     [(0.0, 0.0001), (0.0001, 0.0001), (0.00011, 0.00025), (10.0, 10.0), (10.1, inf)],
 )
-def test_duration_is_recorded_in_the_right_bucket(seconds: float, bound: float) -> None:
+def test_duration_is_recorded_in_the_right_histogram_bucket(
+    seconds: float, bound: float
+) -> None:
     """A bucket holds durations up to its bound, like Prometheus' ``le``."""
     durations = Durations()
     durations.record(seconds)
@@ -133,7 +137,7 @@ def test_duration_is_recorded_in_the_right_bucket(seconds: float, bound: float) 
     assert durations.total == seconds
 
 
-def test_buckets_are_cumulative() -> None:
+def test_histogram_buckets_are_cumulative() -> None:
     """Each bucket includes the earlier ones, and the last counts everything."""
     durations = Durations()
     for bound in (*BOUNDS, 11.0):

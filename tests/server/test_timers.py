@@ -67,7 +67,7 @@ def test_ticks_missed_during_a_short_pause_are_skipped() -> None:
     assert not ticked.sleeps
 
 
-def test_long_pause_is_reported_instead_of_a_tick() -> None:
+def test_long_pause_triggers_the_pause_callback_instead_of_a_tick() -> None:
     ticked = Ticked()
     ticked.run(1.5)
     ticked.suspend(LONGEST)

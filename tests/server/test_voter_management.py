@@ -155,7 +155,9 @@ class VoteTests(VoterTestCase):
 
 
 class LogTests(VoterTestCase):
-    def test_log_reports_missing_members_and_the_failures_tolerated(self) -> None:
+    def test_log_reports_unresponsive_members_and_how_many_more_failures_are_tolerated(
+        self,
+    ) -> None:
         self.seconds(1)
         with capturedLogs() as events:
             self.die("c")

@@ -26,7 +26,7 @@ def check(*told: tuple[float, int], rates: tuple[float, ...] = (1.0,)) -> None:
     stamps.check(log)
 
 
-def test_cluster_time_may_stand_still_be_rounded_or_lag_behind() -> None:
+def test_checker_accepts_cluster_time_that_stalls_lags_or_is_rounded() -> None:
     check()
     check((0, 5000), (1, 6000), (1.0019, 6001), (1.002, 6002), (9, 6003), (10, 7003))
     check((0, 0), (1, 2000), (2, 4000), rates=(2.0,))

@@ -105,7 +105,7 @@ def test_specification_rejects_traces_with_injected_bugs() -> None:
 
 @needs_tlc
 @pytest.mark.slow
-def test_model_checker_passes_the_real_rules_and_fails_broken_ones() -> None:
+def test_model_checker_accepts_the_specification_and_rejects_a_broken_variant() -> None:
     """In the broken rules, a server votes for any candidate that asks."""
     small = MODELS[0]
     states, violated = search(small, seconds=280)

@@ -432,7 +432,7 @@ STATES = (
 class TestCrash:
     """A process is killed while a snapshot is being taken, received or deleted."""
 
-    def test_crash_after_any_step_recovers_the_stored_state(
+    def test_stored_state_is_recovered_after_a_crash_at_any_step(
         self, database: Database, directory: Path, tmp_path: Path
     ) -> None:
         """

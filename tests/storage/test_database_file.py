@@ -184,7 +184,7 @@ class TestDamage:
         assert damage(data_dir) == "the file is empty"
         assert (data_dir / WAL).exists()
 
-    def test_missing_file_with_a_write_ahead_log_is_not_treated_as_new(
+    def test_missing_database_file_is_reported_as_damage_if_its_wal_file_exists(
         self, data_dir: Path
     ) -> None:
         (data_dir / FILE).unlink()

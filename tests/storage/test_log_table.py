@@ -23,7 +23,7 @@ from hraftd.storage.tables import Meta, create_tables
     trailing_entries=st.integers(0, 20),
     trailing_bytes=st.integers(0, 300),
 )
-def test_compaction_keeps_the_latest_entries_that_fit_both_limits(
+def test_compaction_keeps_the_latest_entries_within_the_count_and_byte_limits(
     batches: list[list[int]],
     begins_at: int,
     behind: int,

@@ -115,7 +115,7 @@ class TestTurn:
             turns.wait_for(storage.write_piece(piece))
         assert turns.wait_for(storage.compact(snapshot_of(LEADERS, 2), 0, 0)) == 3
 
-    def test_loaded_snapshot_cannot_be_read_alongside_other_operations(
+    def test_reading_the_loaded_snapshot_during_another_operation_is_an_error(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
         """
@@ -175,7 +175,7 @@ class TestTurn:
                 turns.wait_for(storage.save(None, [entry]))
 
     @pytest.mark.skipif(os.name == "nt", reason="Windows keeps open files")
-    def test_deleted_write_ahead_log_is_detected_soon(
+    def test_deleted_write_ahead_log_is_detected_while_the_storage_is_running(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
         """Anything written to a deleted file would eventually be lost."""
@@ -276,7 +276,7 @@ class TestThread:
         busy.thread._idle = ask_meanwhile
         assert busy.finish_all()[:3] == ["idle", "asked", "idle"]
 
-    def test_idle_work_gets_a_share_of_a_busy_thread(self, busy: Busy) -> None:
+    def test_idle_work_is_not_starved_when_the_thread_is_busy(self, busy: Busy) -> None:
         """While other jobs keep waiting, idle work gets half as much time."""
         busy.left, busy.idle_seconds = 5, 1.0
         for _ in range(3):

@@ -121,7 +121,7 @@ class TestLocalSnapshots:
             *[(100, 1000, 1), (2, 300, 7), (3, 200, 7)],
         ],
     )
-    def test_trailing_entries_are_kept_within_both_limits(
+    def test_trailing_entries_are_kept_within_the_count_and_byte_limits(
         self, disk: Disk, trailing_entries: int, trailing_bytes: int, first: int
     ) -> None:
         """
@@ -234,7 +234,9 @@ class TestReceiving:
         expected = PersistentState(CLUSTER, HardState(), snapshot, contents(LEADERS))
         assert disk.restart() == expected
 
-    def test_chunks_that_do_not_fit_the_transfer_are_refused(self, disk: Disk) -> None:
+    def test_chunks_inconsistent_with_the_snapshot_being_received_are_refused(
+        self, disk: Disk
+    ) -> None:
         """Chunks of two transfers are never mixed (smg 837)."""
         disk.save(commands(1, 3), pieces=LEADERS[:1])
         last, snapshot = LEADERS[1:], snapshot_of(LEADERS, 5)

@@ -249,7 +249,9 @@ def test_unreadable_configuration_is_not_mistaken_for_a_missing_snapshot(
     assert SNAPSHOT in damage(compacted)
 
 
-def test_lost_snapshot_is_detected_from_the_start_of_the_log(compacted: Path) -> None:
+def test_lost_snapshot_is_detected_because_the_log_does_not_start_at_index_1(
+    compacted: Path,
+) -> None:
     """If the row said that there is no snapshot, the log would lack its beginning."""
     change(compacted, "DELETE FROM snapshot")
     row = (*NO_SNAPSHOT, checksum(*NO_SNAPSHOT))

@@ -143,7 +143,7 @@ class TestTornTail:
         assert len({*crash.sizes}) == len(SAVES) + 1
         assert reload(crash.with_wal(crash.wal)) == crash.states[-1]
 
-    def test_truncation_anywhere_keeps_exactly_the_whole_transactions(
+    def test_wal_truncated_at_any_point_keeps_exactly_its_complete_transactions(
         self, crash: Crash
     ) -> None:
         end = crash.sizes[-1]
@@ -168,7 +168,7 @@ class TestTornTail:
             assert reload(image) == states[-1]
         database.close()
 
-    def test_second_torn_tail_is_not_confused_with_the_first(
+    def test_remains_of_one_torn_write_do_not_affect_recovery_from_a_second(
         self, crash: Crash
     ) -> None:
         """
@@ -196,7 +196,9 @@ class TestTornTail:
         (image / WAL).write_bytes(data[: new[0]] + bytes(FRAME) + data[new[1] :])
         assert reload(image) == crash.states[-2]
 
-    def test_leftover_frames_with_old_salts_are_ignored(self, crash: Crash) -> None:
+    def test_leftover_frames_from_before_a_wal_reset_are_ignored(
+        self, crash: Crash
+    ) -> None:
         database = Database(crash.directory, NODE)
         stored = database.open()
         image = crash.directory.with_name("later")
@@ -241,7 +243,7 @@ class TestPreallocation:
         }
         assert reload(image) == stored
 
-    def test_wal_file_is_not_extended_when_sqlite_rewinds_it(
+    def test_wal_file_is_not_extended_when_sqlite_reuses_it_from_the_start(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(database_file, "_WAL_GROWTH", self.GROWTH)
@@ -330,7 +332,7 @@ class TestDamage:
         middle[crash.sizes[1] + 1000] ^= 1
         assert refused(crash.with_wal(bytes(middle)))
 
-    def test_log_in_use_by_another_connection_is_not_reported_as_damaged(
+    def test_wal_in_use_by_another_connection_is_not_reported_as_damaged(
         self, crash: Crash
     ) -> None:
         """While another connection is writing, the bytes read are meaningless."""

@@ -47,7 +47,7 @@ def test_sync_marker_points_to_the_last_wal_frame(tmp_path: Path) -> None:
     database.close()
 
 
-def test_sync_marker_is_correct_for_a_frame_beyond_the_mapped_region(
+def test_sync_marker_is_correct_for_a_frame_beyond_the_memory_mapped_region(
     tmp_path: Path,
 ) -> None:
     """The mark holds the checksum of the whole page, wherever a transaction ends."""

@@ -172,7 +172,7 @@ def test_second_use_of_the_fixture_fails(hraftd_client): pass
 
 
 @pytest.mark.slow
-def test_controller_restarts_a_killed_host_process() -> None:
+def test_controller_restarts_the_node_hosting_process_if_it_was_killed() -> None:
     nodes = Controller([str(ROOT)])
     try:
         nodes.start_node()
@@ -189,7 +189,7 @@ def test_controller_restarts_a_killed_host_process() -> None:
 
 @pytest.mark.slow
 @needs_pythonpath
-def test_controller_raises_if_the_host_process_does_not_respond(
+def test_controller_raises_if_the_node_hosting_process_does_not_respond(
     tmp_path: Path, monkeypatch: Any
 ) -> None:
     (tmp_path / "hraftd.py").write_text("input(); input()")

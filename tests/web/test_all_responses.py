@@ -85,7 +85,7 @@ def test_head_has_the_same_headers_as_get() -> None:
 
 
 @pytest.mark.parametrize(("code", "line", "header"), REQUESTS)
-def test_every_response_is_no_cache_and_ends_with_a_newline(
+def test_every_response_has_a_no_cache_header_and_ends_with_a_newline(
     code: int, line: bytes, header: bytes
 ) -> None:
     node = OneNode(Clock())

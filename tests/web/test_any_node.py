@@ -220,7 +220,9 @@ class AnyNodeTests(SynchronousTestCase):
         values = [one["value"] for one in answer.json["results"]]
         assert values == ["\x00" * (1 << 20)] * 7
 
-    def test_listing_and_etag_are_the_same_on_every_node_and_level(self) -> None:
+    def test_listing_and_etag_are_the_same_on_every_node_and_at_every_read_level(
+        self,
+    ) -> None:
         cluster = Cluster()
         first = cluster.ask("a", "POST", "/key", b'{"a/2": "x", "a/1": "y", "b": ""}')
         cluster.ask("a", "PUT", "/key/a/2", b"z")

@@ -163,7 +163,9 @@ class RestoreTests(SynchronousTestCase):
         self.cluster.group.ticks(10)
         assert self.cluster.group.stores["b"].deadlines == 1
 
-    def test_follower_identifies_the_leader_or_forwards_the_restore(self) -> None:
+    def test_follower_refuses_redirects_or_forwards_a_restore_as_requested(
+        self,
+    ) -> None:
         answer = self.cluster.ask("b", "POST", "/restore", self.backup)
         assert (answer.code, answer.json["leader"]["id"]) == (421, "a")
         answer = self.cluster.ask("b", "POST", "/restore?redirect", self.backup)

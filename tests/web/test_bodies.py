@@ -245,7 +245,9 @@ def test_body_with_too_many_pairs_is_refused() -> None:
         (b', "voter": false', Suffrage.NONVOTER),
     ],
 )
-def test_join_body_defaults_to_a_voter(voter: bytes, suffrage: Suffrage) -> None:
+def test_join_request_asks_for_voter_status_by_default(
+    voter: bytes, suffrage: Suffrage
+) -> None:
     body = b'{"id": "a", "addr": "x:1"%b}' % voter
     assert newcomer(body) == Server("a", "x:1", "", suffrage)
 
@@ -266,7 +268,7 @@ def test_duplicate_voter_field_is_refused() -> None:
     ("body", "expected"),
     [(b"", None), (b" \r\n", None), (b"{}", None), (b'{"id": "node1"}', "node1")],
 )
-def test_transfer_body_optionally_names_the_next_leader(
+def test_transfer_request_may_name_the_next_leader(
     body: bytes, expected: str | None
 ) -> None:
     assert successor(body) == expected
@@ -286,7 +288,7 @@ def test_invalid_transfer_body_is_refused(body: bytes) -> None:
     assert refused.value.code == 400
 
 
-def test_route_without_a_body_accepts_only_an_empty_one() -> None:
+def test_route_that_takes_no_body_accepts_only_an_empty_body_or_empty_object() -> None:
     nothing(b"")
     nothing(b"{}")
     for body in (b'{"a": "b"}', b"[]", b"x"):
@@ -330,7 +332,9 @@ _PIECES = [
 @example('{"a": "b", "c"}')
 @example('{"abcd": "x"}')
 @example('{"a": "abcdef"}')
-def test_fast_path_gives_the_same_pairs_or_error_as_the_full_parser(text: str) -> None:
+def test_fast_json_parser_gives_the_same_pairs_or_error_as_the_full_parser(
+    text: str,
+) -> None:
     limits = Limits(max_key_bytes=3, max_value_bytes=5, max_pairs=3)
 
     def outcome() -> object:

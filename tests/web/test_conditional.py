@@ -123,7 +123,7 @@ class TokenTests(OneNodeTestCase):
     def once(self, method: str, path: str, body: bytes | None, token: str) -> Answer:
         return self.ask(method, path, body, {"Idempotency-Key": token})
 
-    def test_retried_write_gets_the_first_response_and_has_no_effect(self) -> None:
+    def test_retried_write_gets_the_original_response_and_has_no_effect(self) -> None:
         """Every kind of write is checked (jetcd 0.8.2)."""
         self.set(a="0")
         for token, request in enumerate(
@@ -164,7 +164,7 @@ class ListingTests(OneNodeTestCase):
         assert answer.json["index"] == self.node.server.status().last_applied
         return [one["key"] for one in answer.json["keys"]], answer.json["more"]
 
-    def test_listing_is_filtered_by_prefix_and_after(self) -> None:
+    def test_listing_is_filtered_by_the_prefix_and_after_parameters(self) -> None:
         self.set(**{"a": "", "a/1": "", "a/2": "", "a/\U0010ffff": "", "b": ""})
         assert self.listed("?prefix=a/") == (["a/1", "a/2", "a/\U0010ffff"], False)
         assert self.listed("?prefix=a%2F&after=a%2F1")[0] == ["a/2", "a/\U0010ffff"]

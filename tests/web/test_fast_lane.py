@@ -111,7 +111,7 @@ OTHERS = [
 
 
 @pytest.mark.parametrize("request_", FAST)
-def test_eligible_requests_never_reach_twisted_web(request_: bytes) -> None:
+def test_simple_key_requests_bypass_twisted_web(request_: bytes) -> None:
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
     for _ in range(3):
@@ -122,7 +122,9 @@ def test_eligible_requests_never_reach_twisted_web(request_: bytes) -> None:
 
 
 @pytest.mark.parametrize("request_", OTHERS)
-def test_other_requests_fall_back_to_twisted_web(request_: bytes) -> None:
+def test_requests_that_the_fast_path_cannot_serve_fall_back_to_twisted_web(
+    request_: bytes,
+) -> None:
     """They fall back even between fast requests on the same connection."""
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
@@ -136,7 +138,7 @@ def test_other_requests_fall_back_to_twisted_web(request_: bytes) -> None:
 
 
 @pytest.mark.parametrize("request_", [GET, SET])
-def test_request_leaves_the_fast_lane_only_if_its_headers_are_fragmented(
+def test_fragmented_request_leaves_the_fast_path_only_if_its_headers_are_split(
     request_: bytes,
 ) -> None:
     """The following request takes the fast lane again."""
@@ -151,7 +153,7 @@ def test_request_leaves_the_fast_lane_only_if_its_headers_are_fragmented(
         assert len(visitor.told()) == 2
 
 
-def test_pipelined_reads_stay_in_the_fast_lane_regardless_of_chunking() -> None:
+def test_pipelined_reads_stay_on_the_fast_path_however_the_bytes_are_split() -> None:
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
     for end in range(1, len(GET)):
@@ -211,7 +213,7 @@ def test_first_request_to_a_route_is_counted_under_the_route_name() -> None:
     assert site._traffic.tallies["/txn", "POST"].codes == {200: 1}
 
 
-def test_fast_lane_can_be_disabled() -> None:
+def test_fast_path_can_be_disabled() -> None:
     clock = Clock()
     node = OneNode(clock)
     visitor = Visitor(HttpSite(node.requests, node.server, clock, fast_lane=False))
@@ -486,7 +488,7 @@ def test_response_cache_is_bounded() -> None:
 @pytest.mark.parametrize(
     "text", ["", "bar", '"\\', "\n\x00\x7f", "é\u2028\U0001f600", "</"]
 )
-def test_read_response_is_standard_json_with_or_without_the_fast_lane(
+def test_read_response_is_standard_json_with_or_without_the_fast_path(
     text: str,
 ) -> None:
     node, key = OneNode(Clock()), f"k{text}"
@@ -497,7 +499,7 @@ def test_read_response_is_standard_json_with_or_without_the_fast_lane(
     assert answer.body == json.dumps({key: text}, ensure_ascii=False).encode() + b"\n"
 
 
-def test_fast_lane_serves_newly_added_routes_automatically() -> None:
+def test_fast_path_serves_newly_added_routes_automatically() -> None:
     """The route may respond immediately or with a Deferred."""
     later: Deferred[bytes] = Deferred()
 

@@ -142,7 +142,7 @@ class ReadLevelTests(SynchronousTestCase):
             assert self.assurances[-1] is assurance
         assert len(self.assurances) == 3
 
-    def test_value_is_read_after_the_read_barrier(self) -> None:
+    def test_value_is_read_only_after_the_read_barrier_completes(self) -> None:
         requests = Gateway(self.server, self.store, self.clock)
         browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=linearizable")

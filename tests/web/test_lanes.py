@@ -375,7 +375,7 @@ ALONE = [
 ]
 
 
-def test_fast_lane_matches_twisted_web_for_each_sample_request() -> None:
+def test_fast_path_matches_twisted_web_for_each_sample_request() -> None:
     """Each request that the conversations are built from is sent twice."""
     script = SCRIPTS["applied"]
     for request in ALONE:
@@ -395,7 +395,7 @@ def test_fast_lane_matches_twisted_web_for_each_sample_request() -> None:
     ids=["leader", "leader linearizable", "follower", "forwarding", "redirecting"],
 )
 @pytest.mark.slow
-def test_fast_lane_matches_twisted_web_on_real_leaders_and_followers(
+def test_fast_path_matches_twisted_web_on_real_leaders_and_followers(
     asked: str, options: dict[str, object]
 ) -> None:
     """The options that the nodes were started with make no difference."""
@@ -414,7 +414,7 @@ RIGHTS = {"app": "write:foo read:a write:%", "anyone": "read:foo"}
 
 
 @pytest.mark.slow
-def test_fast_lane_matches_twisted_web_for_authenticated_requests() -> None:
+def test_fast_path_matches_twisted_web_for_authenticated_requests() -> None:
     header = b"\r\nAuthorization: Bearer app_password\r\n"
     for request in ALONE:
         step = Step(request.replace(b"\r\n", header, 1), 2)
@@ -426,7 +426,7 @@ def test_fast_lane_matches_twisted_web_for_authenticated_requests() -> None:
 
 
 @pytest.mark.parametrize("insecure_too", [False, True])
-def test_fast_lane_matches_twisted_web_for_random_requests_and_users(
+def test_fast_path_matches_twisted_web_for_random_requests_and_users(
     insecure_too: bool,
 ) -> None:
     options = {"security": Directory(insecure_too=insecure_too, **RIGHTS)}
@@ -455,7 +455,7 @@ SCRIPTS: dict[str, dict[str, object]] = {
 
 
 @pytest.mark.parametrize("script", SCRIPTS.values(), ids=SCRIPTS)
-def test_fast_lane_matches_twisted_web_for_every_raft_outcome(
+def test_fast_path_matches_twisted_web_for_every_raft_outcome(
     script: dict[str, object],
 ) -> None:
     compare_for_any_bytes(

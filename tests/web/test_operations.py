@@ -144,7 +144,9 @@ class OperationsTests(SynchronousTestCase):
         assert self.figure("hraftd_expiring_keys") == 0
         assert self.figure("hraftd_expired_keys_total") == 2
 
-    def test_process_metrics_are_served_without_the_global_registry(self) -> None:
+    def test_process_metrics_are_served_without_using_the_global_prometheus_registry(
+        self,
+    ) -> None:
         names = {name for name, _ in self.figures()}
         assert {"python_info", "python_gc_collections_total"} <= names
         assert not [n for n in REGISTRY._names_to_collectors if n.startswith("hraftd")]
@@ -173,7 +175,7 @@ class OperationsTests(SynchronousTestCase):
             metrics + 1
         )
 
-    def test_unknown_paths_and_methods_share_one_label(self) -> None:
+    def test_unknown_paths_and_methods_share_one_metric_label(self) -> None:
         """The number of labels stays bounded, whatever clients send."""
         for number in range(30):
             self.ask("GET", f"/nothing{number}")

@@ -144,7 +144,7 @@ def test_every_route_has_an_explicit_access_rule(nodes: SecureNodes) -> None:
     assert free == known - {"OPTIONS /key"} | of_the_page
 
 
-def test_denial_message_gives_advice_or_identifies_the_user_and_key(
+def test_denial_message_explains_the_login_failure_or_names_the_user_and_key(
     nodes: SecureNodes,
 ) -> None:
     """The message is the same whether or not the key exists."""
@@ -187,7 +187,7 @@ def test_denial_message_gives_advice_or_identifies_the_user_and_key(
         ("sec-fetch-mode: cors", 'Bearer realm="hraftd"'),
     ],
 )
-def test_401_offers_basic_auth_only_to_non_browser_clients(
+def test_only_non_browser_clients_are_offered_basic_auth_in_a_401_response(
     nodes: SecureNodes, header: str, offer: str
 ) -> None:
     """A browser would prompt for a password and then add it to other requests."""
@@ -514,7 +514,9 @@ def test_redirect_keeps_the_scheme_of_the_request(
         assert location.encode() in answer
 
 
-def test_denial_is_sent_instead_of_100_continue(nodes: SecureNodes) -> None:
+def test_unauthorised_upload_gets_401_or_403_instead_of_100_continue(
+    nodes: SecureNodes,
+) -> None:
     expect = ("Expect: 100-continue", "Content-Length: 9")
     for line in ("PUT /key/config/x", "POST /restore", "PUT /key/other/x"):
         for user, code in ((None, 401), ("app", 403), ("admin:wrong", 401)):

@@ -134,7 +134,7 @@ def check(answer: Answer, code: int, sentence: str) -> None:
     assert answer.headers.get("Retry-After") == ("1" if code == 503 else None)
 
 
-def test_refusal_table_covers_every_mapped_error() -> None:
+def test_these_tests_cover_every_error_that_maps_to_an_http_status() -> None:
     sent = {
         error for error, meaning in ERROR_MAPPINGS.items() if meaning.code is not None
     }
@@ -220,7 +220,7 @@ def test_removed_node_serves_only_local_reads() -> None:
         (OnFollower.FORWARD, "?redirect", 307),
     ],
 )
-def test_query_parameter_overrides_the_on_follower_setting(
+def test_query_parameter_overrides_how_a_follower_handles_writes_by_default(
     default: OnFollower, query: str, code: int
 ) -> None:
     for method, path, body in (

@@ -128,7 +128,7 @@ def test_redirect_and_forward_parameters_are_parsed(
         ("level=none", "unknown query parameter 'level'"),
     ],
 )
-def test_conflicting_or_invalid_redirect_and_forward_are_refused(
+def test_conflicting_or_invalid_redirect_and_forward_parameters_are_refused(
     query: str, part: str
 ) -> None:
     with pytest.raises(Refusal) as refused:
@@ -161,7 +161,7 @@ def test_read_level_comes_from_the_query_or_the_default(level: ReadLevel) -> Non
         ("0.25", 0.25),
     ],
 )
-def test_freshness_takes_a_unit_or_defaults_to_seconds(
+def test_freshness_parameter_takes_a_unit_or_defaults_to_seconds(
     duration: str, seconds: float
 ) -> None:
     asked = consistency(
@@ -180,7 +180,7 @@ def test_freshness_takes_a_unit_or_defaults_to_seconds(
         *("9" * 31, "1us", "1s%00"),
     ],
 )
-def test_invalid_freshness_is_refused(duration: str) -> None:
+def test_invalid_freshness_parameter_is_refused(duration: str) -> None:
     with pytest.raises(Refusal, match=r"freshness must be a duration") as refused:
         consistency(
             parameters(f"level=none&freshness={duration}", *FRESH), ReadLevel.NONE
@@ -205,7 +205,7 @@ def test_invalid_freshness_is_refused(duration: str) -> None:
         ("redirect", ReadLevel.NONE, "unknown query parameter 'redirect'"),
     ],
 )
-def test_invalid_or_conflicting_level_and_freshness_are_refused(
+def test_invalid_or_conflicting_level_and_freshness_parameters_are_refused(
     query: str, default: ReadLevel, part: str
 ) -> None:
     with pytest.raises(Refusal) as refused:

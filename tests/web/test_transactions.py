@@ -34,7 +34,7 @@ def test_every_kind_of_condition_and_operation_is_parsed() -> None:
     )
 
 
-def test_transaction_requires_only_the_then_branch() -> None:
+def test_only_the_then_branch_of_a_transaction_is_required() -> None:
     """It may be empty if there is an ``else``."""
     assert transaction(b'{"then": [{"get": "a"}]}', LIMITS) == Transaction(
         (), (Get("a"),)

@@ -158,7 +158,7 @@ def test_compressed_body_is_refused_with_415(coding: bytes) -> None:
     assert send(node, b"PUT /key/a", b"Content-Encoding: utf-8", body=b"x").code == 200
 
 
-def test_error_for_a_backup_without_newlines_suggests_a_curl_option() -> None:
+def test_restore_error_suggests_data_binary_if_curl_stripped_the_newlines() -> None:
     """``curl -d @FILE`` strips them, so the error suggests ``--data-binary``."""
     node = OneNode(Clock())
     backup = exchange(node, b"GET /backup HTTP/1.0\r\n\r\n").partition(b"\r\n\r\n")[2]

@@ -310,7 +310,7 @@ class SlowTests(Watched):
         self.settle()
         assert slow.events == quick.events
 
-    def test_stream_pauses_if_the_first_write_fills_the_buffer(self) -> None:
+    def test_stream_pauses_if_replaying_past_events_fills_the_send_buffer(self) -> None:
         for number in range(100):
             self.put(a="x" * 10_000, b=str(number))
         stream = self.watch()
@@ -433,7 +433,7 @@ class SlowTests(Watched):
 
 
 class KeepaliveTests(Watched):
-    def test_current_index_is_sent_every_15_seconds(self) -> None:
+    def test_watch_keepalive_sends_the_current_index_every_15_seconds(self) -> None:
         stream = self.watch("/watch?prefix=a")
         index = self.put(b="1")
         assert stream.place < index
@@ -491,7 +491,9 @@ class KeepaliveTests(Watched):
         assert [one() for one in left] == [None] * 6
         assert self.flushLoggedErrors() == []
 
-    def test_watcher_is_removed_even_if_its_transport_never_stops_it(self) -> None:
+    def test_watcher_is_removed_on_disconnect_even_if_its_producer_is_not_stopped(
+        self,
+    ) -> None:
         stream = self.watch()
         stream.channel._requestProducer = None
         stream.lose()

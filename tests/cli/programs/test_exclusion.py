@@ -101,7 +101,7 @@ def proxy(address: str) -> Iterator[Proxy]:
     proxy.close()
 
 
-def test_helper_job_detects_overlapping_runs(
+def test_overlap_detector_used_by_these_tests_reports_concurrent_jobs(
     hraftd: Hraftd, job: Job, key: str
 ) -> None:
     """Check the detector that the other tests rely on, using two different locks."""
@@ -152,7 +152,7 @@ def test_jobs_do_not_overlap_when_the_lock_holder_is_partitioned(
     assert (holder.ended(), job.events("signal")) == (123, ["SIGTERM"])
 
 
-def test_jobs_do_not_overlap_when_holder_is_partitioned_and_guard_paused(
+def test_jobs_do_not_overlap_if_lock_holder_is_partitioned_and_its_guard_is_paused(
     contest: Contest, proxy: Proxy, job: Job
 ) -> None:
     holder = contest.begin(holder_endpoint=proxy.address)

@@ -128,7 +128,7 @@ def test_program_that_ignores_sigterm_is_killed_at_the_deadline(
 
 
 @posix_only
-def test_deadline_sends_sigterm_and_a_late_renewal_is_ignored(
+def test_program_gets_sigterm_at_the_deadline_and_a_late_extension_is_ignored(
     guard: Guard, job: Job
 ) -> None:
     guard.start(job.line("stubborn"))

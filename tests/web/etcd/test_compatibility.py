@@ -11,7 +11,7 @@ A = b64("a")
 
 
 class CompatibilityTests(WithNode):
-    def test_missing_lease_error_takes_precedence_only_outside_a_transaction(
+    def test_lease_not_found_precedes_key_not_found_except_inside_a_transaction(
         self,
     ) -> None:
         put = {"key": A, "ignore_value": True, "lease": 5}
@@ -25,7 +25,9 @@ class CompatibilityTests(WithNode):
         [found] = self.response_to("kv/range", key=A, rangeEnd=b64("b") + "\n")["kvs"]
         assert (found["key"], found["value"]) == (A, b64(value))
 
-    def test_watch_accepts_the_fragment_flag_and_only_watch_id_zero(self) -> None:
+    def test_watch_accepts_the_fragment_flag_but_rejects_a_nonzero_watch_id(
+        self,
+    ) -> None:
         stream = self.watch(key=A, fragment=True, watch_id="0")
         self.response_to("kv/put", **kv("a"))
         _, line = stream.text.splitlines()
@@ -37,7 +39,7 @@ class CompatibilityTests(WithNode):
         answer = self.ask("watch", create_request={"key": A, "range_end": A})
         assert answer.json["result"]["canceled"]
 
-    def test_earlier_revision_can_be_read_before_any_key_was_written(self) -> None:
+    def test_read_at_an_old_revision_succeeds_if_no_key_was_ever_written(self) -> None:
         revision = self.ask("kv/range", key=A).json["header"]["revision"]
         self.response_to("lease/grant", TTL=10)
         assert "kvs" not in self.response_to("kv/range", key=A, revision=revision)

@@ -202,7 +202,7 @@ class KeyTests(WithNode):
         answer = self.ask("lock/lock", name=A)
         assert (answer.code, answer.json["code"]) == (501, 12)
 
-    def test_writes_forwarded_by_an_old_follower_are_not_run_as_a_transaction(
+    def test_transaction_with_writes_from_an_old_version_follower_gets_501(
         self,
     ) -> None:
         body = json.dumps({"success": [{"request_put": kv("a")}]}).encode()
@@ -291,7 +291,9 @@ class MixedVersionTests(SynchronousTestCase):
         versions = [each.get("prev_kv", {}).get("version", 0) for each in answers]
         assert sorted(map(int, versions)) == list(range(15))
 
-    def test_only_one_concurrent_create_if_empty_transaction_succeeds(self) -> None:
+    def test_only_one_of_several_concurrent_create_if_absent_transactions_succeeds(
+        self,
+    ) -> None:
         is_empty = {"key": A, "range_end": Z, "target": "CREATE"}
         pending = [
             self.start(

@@ -137,7 +137,7 @@ class LeaseTests(WithNode):
         assert self.keys() == ["c", "d"]
         assert self.response_to("lease/leases") == {}
 
-    def test_missing_id_is_generated_and_excessive_ttl_is_refused(self) -> None:
+    def test_missing_lease_id_is_generated_and_excessive_ttl_is_refused(self) -> None:
         lease = self.response_to("lease/grant", TTL=10)
         assert 0 < int(lease["ID"]) < 2**63
         assert self.ask("lease/grant", TTL=2**40).json["code"] == 11
@@ -183,7 +183,7 @@ class ClusterTests(SynchronousTestCase):
             group.ticks(7)
         assert group.stores["b"].record("etcd/lease/2") is None
 
-    def test_new_leader_deletes_the_keys_only_after_the_lease_expires(self) -> None:
+    def test_new_leader_deletes_leased_keys_only_after_the_lease_expires(self) -> None:
         self.cluster.group.kill("a")
         assert not self.are_gone()
         self.cluster.group.until(self.are_gone, 4000)
