@@ -87,7 +87,7 @@ class Backups:
 
     async def begin_backup(self, consistency: Consistency) -> Backup:
         """
-        Take a snapshot of the state when it is fresh enough.
+        Take a snapshot for a backup, once this node's state is fresh enough.
 
         :raises Refusal: if the node cannot catch up or take a snapshot now.
         """

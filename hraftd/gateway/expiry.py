@@ -88,7 +88,8 @@ class Expiry(Service):
         """
         Add a timestamp to a command, if it needs one.
 
-        :return: ``None`` if the command has to wait until the time is known.
+        :return: ``None`` if the command has to wait until this node knows the cluster
+            time.
         """
         if not needs_stamp(command):
             return command
@@ -109,14 +110,18 @@ class Expiry(Service):
         self._poll_soon()
 
     def stopService(self) -> None:
-        """Stop proposing clock entries, without waiting for one that is in flight."""
+        """
+        Stop proposing log entries that advance the cluster clock.
+
+        This does not wait for an entry that is in flight.
+        """
         Service.stopService(self)
         if self._poll_timer is not None:
             self._poll_timer.cancel()
             self._poll_timer = None
 
     def _poll_soon(self, seconds: float = 0.0) -> None:
-        """Schedule a check, unless one is pending or nothing can expire."""
+        """Schedule an expiry check, unless one is pending or no key can expire."""
         if (
             self.running
             and self._store.deadlines
@@ -126,7 +131,7 @@ class Expiry(Service):
             self._poll_timer = self._clock.callLater(seconds, self._poll)
 
     def _poll(self) -> None:
-        """Propose a clock entry if one is due; otherwise schedule another check."""
+        """Propose an entry to advance the clock if due, or schedule another check."""
         self._poll_timer = None
         due = self._store.next_due
         if due is None or not self._server.is_established_leader:

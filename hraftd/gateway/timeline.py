@@ -135,6 +135,6 @@ class Timeline:
 
 
 def _silence(member: MemberStatus, status: Status) -> float:
-    """Return how many seconds a member has been silent, as far as this node knows."""
+    """Return the seconds since a member last responded, as known to this node."""
     is_leader = status.leader is not None and member.server.id == status.leader.id
     return (status.last_contact if is_leader else member.last_contact) or 0.0

@@ -13,8 +13,8 @@ its data diverge. So each command has a minimum wire version
    restarts and snapshots. Commands of that version can then be used even while a member
    is down and its version cannot be checked.
 
-The requirement rises when a new command is first needed, not when the last node is
-upgraded. ``docs/contributing.rst`` has the steps for adding a command.
+The required version is raised when a new command is first needed, not when the last
+node is upgraded. ``docs/contributing.rst`` has the steps for adding a command.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 def batched(write: Write, token: str | None) -> BatchedWrite:
     """
-    Validate a write, and wrap it for a batch.
+    Validate a write, and wrap it for inclusion in a batch.
 
     :raises CodecError: if the write is not valid. Without this check, the error would
         surface only when the committed batch is decoded, and would stop every node.
@@ -102,7 +102,7 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
 
 
 def _value_bytes(result: WriteResult) -> int:
-    """Return the size of the values in a result, as :func:`.run` counts it."""
+    """Return the size of a result's values, counted the same way as in :func:`.run`."""
     size = 0
     if isinstance(result, TransactionResult):
         for found in result.results:

@@ -258,7 +258,11 @@ def is_delete_only(command: bytes) -> bool:
 
 
 def may_involve_leases(command: bytes) -> bool:
-    """Whether an encoded command is an etcd request, an expiry or a backup chunk."""
+    """
+    Whether an encoded command may affect etcd leases.
+
+    This is true of etcd requests, key expiry commands and backup chunks.
+    """
     position = STAMP_BYTES if command[:1] == _STAMP else 0
     return command[position : position + 1] in (_ETCD, _EXPIRE, _BACKUP_PIECE)
 
@@ -369,7 +373,11 @@ def _can_encode_as_lines(command: Command) -> TypeGuard[Set]:
 
 
 def _encode_as_lines(command: Set) -> Iterator[bytes]:
-    """Encode a ``Set`` as lines (``P``), or as ``S`` if its text contains a newline."""
+    """
+    Encode a ``Set`` in the newline-separated ``P`` format, if possible.
+
+    If a key or value contains a newline, the ``S`` format is used instead.
+    """
     # Each part is preceded by a newline.
     columns: tuple[list[bytes], list[bytes]] = ([], [])
     for some in _slices(command.pairs):
@@ -387,7 +395,7 @@ def _encode_as_lines(command: Set) -> Iterator[bytes]:
 
 
 def _encode(command: Command | Operation) -> bytes:
-    """Encode a command without using the line-based ``P`` format."""
+    """Encode a command without using the newline-separated ``P`` format."""
     match command:
         # The patterns do not capture fields, because that is slow.
         case Set():
@@ -433,7 +441,7 @@ def _encode(command: Command | Operation) -> bytes:
 
 
 def _encode_parts(command: Command) -> Iterator[bytes]:
-    """Yield the result of :func:`_encode` in parts, one per step."""
+    """Encode like :func:`_encode`, but yield the bytes incrementally."""
     match command:
         case Set():
             yield _set_header(command)
@@ -591,7 +599,7 @@ def decode_long(
     Decode a large write incrementally, yielding between short steps.
 
     :param position: where the write begins (:func:`read_envelope`).
-    :param before_value: a prefix for each value of a :class:`Set`.
+    :param before_value: bytes to prepend to each value of a :class:`Set`.
     :return: ``None`` if it is neither a :class:`Set` nor a :class:`Transaction`.
     """
     kind = data[position : position + 1]
@@ -678,7 +686,7 @@ def decode_pairs(data: bytes, before_value: bytes) -> _Columns | None:
     Nearly all commands are of this kind, and the store keeps values in UTF-8, so this
     is faster than :func:`decode_command`.
 
-    :param before_value: a prefix for each value.
+    :param before_value: bytes to prepend to each value.
     :return: ``None`` for all other commands, and for malformed ones.
     """
     kind = data[:1]

@@ -8,8 +8,8 @@ and every snapshot includes it, so it is the same on all nodes at the same index
 after a change of leader, a restart or a restore.
 
 *The table is bounded.* Tokens are grouped in *chunks*, in log order. When there are too
-many tokens or too many bytes, the oldest chunk is dropped. Whether a token is known
-decides what a command does, so the limits must be the same on all nodes; they are
+many tokens or too many bytes, the oldest chunk is dropped. A command's effect depends
+on whether its token is known, so the limits must be the same on all nodes; they are
 constants, not options. A retry that arrives after 130,000 other writes with tokens is
 treated as a new write.
 
@@ -75,7 +75,7 @@ class IdempotencyRecord(msgspec.Struct, frozen=True):
 
 
 def scoped_token(user: str, token: str) -> str:
-    """Add a user's name to an idempotency token, so that users cannot collide."""
+    """Add a user's name to an idempotency token, to avoid clashes between users."""
     return blake2b(f"{user} {token}".encode(), digest_size=24).hexdigest()
 
 

@@ -50,7 +50,12 @@ class Journal:
         return self.start + len(self.entries)
 
     def append(self, entry: JournalEntry) -> None:
-        """Append an entry, unless it predates a restore or is for another class."""
+        """
+        Append an entry to the journal.
+
+        The entry is ignored if it predates the latest restore or belongs to another
+        application.
+        """
         if entry.epoch == self.epoch and self.application in (None, entry.application):
             self.application = entry.application
             self.entries.append(entry.payload)

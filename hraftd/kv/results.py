@@ -45,7 +45,7 @@ OperationResult: TypeAlias = bool | Versioned | None
 
 
 class TransactionResult(msgspec.Struct, frozen=True):
-    """A transaction was applied."""
+    """The result of a transaction that was applied."""
 
     #: Whether all conditions held. If not, ``otherwise`` was applied.
     succeeded: bool
@@ -54,7 +54,7 @@ class TransactionResult(msgspec.Struct, frozen=True):
 
 
 class Removed(msgspec.Struct, frozen=True, rename={"keys": "removed"}):
-    """The keys with a given prefix were deleted."""
+    """The result of deleting all keys with a given prefix."""
 
     #: How many keys had it.
     keys: int
@@ -181,7 +181,7 @@ def result_of(value: object) -> Result:
 
 
 def write_result_of(value: object) -> WriteResult:
-    """Return the result of a :data:`.Write`, as :func:`result_of` does."""
+    """Decode the result of a :data:`.Write`, like :func:`result_of`."""
     result = result_of(value)
     if not (
         result is None

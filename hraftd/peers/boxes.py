@@ -1,5 +1,5 @@
 """
-AMP boxes on a connection, with a limit on the memory that a peer can make us use.
+Reads and writes AMP boxes, limiting the memory that a peer can make us use.
 
 AMP limits the size of keys and values, but not how many of them a box has or how many
 boxes are waiting for a response. :class:`BoxStream` limits both. If a peer sends an
@@ -126,7 +126,7 @@ class BoxStream(Protocol):
                         tcp.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def send(self, written: bytes) -> None:
-        """Send a box directly if the socket can take it, otherwise buffer it."""
+        """Write an AMP box to the socket directly if possible; otherwise buffer it."""
         write_directly(self.transport, written)
 
     def dataReceived(self, data: bytes) -> None:
@@ -142,7 +142,11 @@ class BoxStream(Protocol):
             self.box_size = 0
 
     def _read_pairs(self) -> bool:
-        """Parse pairs up to the size limit; return whether the box is complete."""
+        """
+        Parse an AMP box's key-value pairs; return whether the box is complete.
+
+        Parsing stops at the size limit.
+        """
         data, box, limit = self._unread, self._box, self.limit
         position, end = 0, len(data)
         # The size charged to the box in addition to the bytes before ``position``.
@@ -192,7 +196,7 @@ class BoxStream(Protocol):
         self._unread, self._box = b"", {}
 
     def limit_unanswered(self) -> None:
-        """From now on, pause reading while the peer is not reading responses."""
+        """Enable backpressure: stop reading while the peer does not read responses."""
         self._is_producer = True
         self.transport.registerProducer(self, True)
 

@@ -64,12 +64,12 @@ class _Field:
 
 class Schema:
     """
-    Encodes objects of one kind as boxes, and decodes them.
+    Encodes objects of one type as AMP boxes, and decodes them.
 
-    Each key of a box is an attribute of the object. Attributes that are ``None`` are
-    omitted. An AMP value has at most 65,535 bytes, so a longer value is split over
-    several keys of the same box: ``name``, ``name.1``, ``name.2`` and so on. All parts
-    but the last are full.
+    Each AMP key in a box corresponds to an attribute of the object. Attributes that are
+    ``None`` are omitted. An AMP value has at most 65,535 bytes, so a longer value is
+    split over several AMP keys of the same box: ``name``, ``name.1``, ``name.2`` and so
+    on. All parts but the last have the maximum length.
 
     Most values are the same as in the previous box: a leader sends its followers the
     same arguments, and most results stay the same during a term. So each field caches
@@ -133,7 +133,7 @@ class Schema:
         """
         Decode an object from an AMP box.
 
-        Keys that a later version may have added are ignored.
+        Unknown AMP keys, which a later version may have added, are ignored.
 
         :param box: the box without its tag and Command name.
         :raises KeyError: if a value is missing.
@@ -159,7 +159,11 @@ class Schema:
         return self._make(**attributes)
 
     def _join_parts(self, box: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-        """Join the parts of split values, checking that none is missing or short."""
+        """
+        Reassemble values that were split over several AMP keys.
+
+        This also checks that no part is missing or too short.
+        """
         joined = dict(box)
         for field in self._fields:
             key = field.key
@@ -196,9 +200,10 @@ def _split_value(key: bytes, string: bytes) -> list[bytes | memoryview]:
 
 class PeerCommand(amp.Command):
     """
-    A Command between hraftd servers, named after its class.
+    The base class of AMP Commands between hraftd servers.
 
-    Its arguments are decoded into a *request*, and its results into an *outcome*.
+    Each Command is named after its class. Its arguments are decoded into a *request*
+    object, and its results into an *outcome* object.
     """
 
     #: Build the request and the outcome from their attributes. These are usually just

@@ -116,7 +116,7 @@ class Configuration:
         return tuple(server for server in self.servers if not server.is_voter)
 
     def is_voter(self, server_id: str) -> bool:
-        """Whether that server is a member with a vote."""
+        """Whether the given server is a voting member."""
         return server_id in self.voter_ids
 
     def is_majority(self, server_ids: frozenset[str] | set[str]) -> bool:
@@ -163,7 +163,7 @@ class Configuration:
 
     def without(self, server_id: str) -> Configuration:
         """
-        Return the configuration without a member.
+        Return a new configuration from which the given member has been removed.
 
         :raises KeyError: if there is no such member.
         :raises MembershipConflict: if it is the only voter.
@@ -183,7 +183,7 @@ class Configuration:
 
     def with_voter(self, server_id: str) -> Configuration:
         """
-        Return the configuration in which that member is a voter.
+        Return a new configuration in which the given member is a voter.
 
         :raises KeyError: if there is no such member.
         """
@@ -191,7 +191,7 @@ class Configuration:
 
     def without_vote(self, server_id: str) -> Configuration:
         """
-        Return the configuration in which that member is a learner.
+        Return a new configuration in which the given member is a learner.
 
         :raises KeyError: if there is no such member.
         :raises MembershipConflict: if it is the only voter.

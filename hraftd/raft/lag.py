@@ -2,10 +2,10 @@
 How far a replica is behind, measured in time.
 
 A member that answers heartbeats is alive, but not necessarily up to date: its disk may
-be hung, or its link may be too slow for the entries. A count of missing entries says
-little, since a busy cluster appends thousands in a moment. Instead, a :class:`Lag`
-tracks the most recent time for which the replica has all the entries that existed then.
-The paper has no such measure.
+be hung, or its link may be too slow to carry the entries. A count of missing entries
+says little, since a busy cluster appends thousands in a moment. Instead, a :class:`Lag`
+measures time: a replica is five ticks behind if it has all the entries that existed
+five ticks ago, but lacks later ones. The paper has no such measure.
 """
 
 from __future__ import annotations

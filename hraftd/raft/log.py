@@ -148,7 +148,7 @@ class Log:
         return self._terms[self._run_of(index)][1]
 
     def _run_of(self, index: int) -> int:
-        """Return the position in ``_terms`` of the term that contains an index."""
+        """Return the position in ``_terms`` of the term of the entry at ``index``."""
         position = bisect_right(self._terms, index, key=_first)
         if position == 0:
             raise Compacted(
@@ -233,13 +233,17 @@ class Log:
         return self._bytes_before(last + 1) - self._bytes_before(first)
 
     def _bytes_before(self, index: int) -> int:
-        """Return the size of all entries before an index, up to ``last_index + 1``."""
+        """
+        Return the total size of the entries before ``index``.
+
+        ``index`` must be at most ``last_index + 1``.
+        """
         before = index - self.memory_index - 1
         return self._ends[before - 1] if before > 0 else self._start
 
     def append(self, entries: Sequence[Entry]) -> None:
         """
-        Append entries. A configuration among them is in force at once.
+        Append entries. Any configuration among them takes effect immediately.
 
         :raises ValueError: if their indexes do not follow the last one without a gap.
         """
@@ -358,7 +362,7 @@ class Log:
         self._begin(kept, snapshot)
 
     def _begin_after(self, index: int) -> None:
-        """Discard everything up to the entry at ``index``, keeping only its term."""
+        """Discard the entries up to ``index``, remembering the last one's term."""
         position = self._run_of(index)
         self._terms[: position + 1] = [(index, self._terms[position][1])]
         self.first_index = index + 1

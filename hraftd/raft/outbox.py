@@ -63,7 +63,7 @@ class Outbox(ServerState):
 
     @property
     def is_vote_saved(self) -> bool:
-        """Whether the current term and this server's vote in it are on disk."""
+        """Whether the current term and this server's vote have been saved to disk."""
         saved = self._saved_hard_state
         return (
             saved.current_term == self.current_term
@@ -73,12 +73,12 @@ class Outbox(ServerState):
 
     @property
     def ticks_saving(self) -> int:
-        """How many ticks the running save has taken so far; 0 if none is running."""
+        """How many ticks the disk write in progress has taken; 0 if there is none."""
         return 0 if self._saving is None else self.now - self._saving_since
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the running save has taken so long that the disk counts as hung."""
+        """Whether the current disk write has taken so long that the disk seems hung."""
         return self.ticks_saving >= self.timing.stall_timeout
 
     def is_durable(self, request: Request, response: Response) -> bool:
@@ -141,7 +141,12 @@ class Outbox(ServerState):
         return unsynced < self.max_unsynced_bytes
 
     def hand_out_committed(self) -> tuple[Entry, ...]:
-        """Return the next entries to apply; see :attr:`max_unsynced_bytes`."""
+        """
+        Return the next batch of committed entries for the driver to apply.
+
+        :attr:`max_unsynced_bytes` limits how much may be applied before it is on the
+        local disk.
+        """
         if self.to_restore is not None:
             return ()
         last = min(self.commit_index, self.handed_out + MAX_COMMITTED)

@@ -1,11 +1,12 @@
 """
-Temporary addresses for members that have moved.
+Temporary addresses for members whose network address has changed.
 
 The leader normally updates the addresses of members that have moved, one at a time. But
 if so many move at once that no majority can connect, there is no leader to do that. In
-that case, a member that asks to join is temporarily dialled at the address it gives.
-The members can then elect a leader, which updates the configuration as usual. The
-algorithm is unaware of all this, since it knows members only by their ids.
+that case, when a member asks to join, this server temporarily connects to it at the
+address that it gives. The members can then elect a leader, which updates the
+configuration as usual. The algorithm is unaware of all this, since it knows members
+only by their ids.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class _TemporaryAddress:
 
 @implementer(IPeers)
 class PeerAddressBook:
-    """Wraps an ``IPeers`` to dial moved members at their temporary addresses."""
+    """Wraps an ``IPeers`` to connect to moved members at their temporary addresses."""
 
     def __init__(self, peers: IPeers) -> None:
         self._peers = peers
@@ -65,7 +66,7 @@ class PeerAddressBook:
         self._peers.configure(cluster_id, servers)
 
     def with_dialled_address(self, server: Server) -> Server:
-        """Return the member with the address that is actually dialled."""
+        """Return the member with its temporary address, if it has one."""
         found = self.elsewhere.get(server.id)
         # A new address in the configuration overrides the temporary one.
         if found is None or found.known != server.raft:
@@ -74,7 +75,7 @@ class PeerAddressBook:
 
     def found(self, known: Server, address: str) -> None:
         """
-        Dial a member at a temporary address until its configured address changes.
+        Use a temporary address for a member until its configured address changes.
 
         :param known: the member as it appears in the configuration.
         """

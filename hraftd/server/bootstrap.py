@@ -50,13 +50,15 @@ UNDECIDED = ""
 
 
 def node_of(promise: str) -> str:
-    """Return the id of the founding node that a bootstrap promise names."""
+    """Return the id of the founding node named in a bootstrap promise."""
     return promise.partition("/")[0]
 
 
 def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -> str:
     """
-    Return the founder that a node should promise to follow; it may be unchanged.
+    Choose the node that this node should support as the new cluster's founder.
+
+    The result may be the same as its current choice.
 
     :param name: the value that identifies this node if it stands as founder: its id, a
         slash and its random number.

@@ -77,7 +77,7 @@ class Distances:
         return None if seconds == inf else seconds
 
     def poll(self) -> None:
-        """Decide which servers are distant. Call this about twice a second."""
+        """Decide which servers have high latency. Call this about twice a second."""
         core = self._core
         members = core.configuration.by_id
         self._polls += 1
@@ -99,7 +99,12 @@ class Distances:
             self.gap = min(seconds / BATCHES_PER_ROUND_TRIP, MAX_GAP_SECONDS)
 
     def _round_trip_of_batches(self) -> float:
-        """Return the round-trip time to a majority (on a leader) or to the leader."""
+        """
+        Return the round-trip time that determines how often batches are sent.
+
+        On a leader, this is the time to reach a majority; on a follower, it is the time
+        to reach the leader.
+        """
         core, configuration = self._core, self._core.configuration
         if core.led_term is None:
             return self.round_trip(core.leader_id or "") or 0.0

@@ -1,5 +1,5 @@
 """
-Makes a leader step aside when its own disk or links are blocking writes.
+Makes a leader give up leadership when its own disk or links are blocking writes.
 
 Raft replaces a leader only when its heartbeats stop. A leader with a bad disk or bad
 links keeps sending heartbeats, so it has to detect the problem itself:
@@ -12,9 +12,9 @@ links keeps sending heartbeats, so it has to detect the problem itself:
   sooner if clients are already waiting for the disk.
 - With *links that carry heartbeats but no entries*, it steps down.
 
-The leader steps aside only if the other voters form a majority without it, so nothing
-happens when all disks are equally slow. All of this affects only liveness: a leader may
-step down at any time without harming safety.
+The leader gives up leadership only if the other voters form a majority without it, so
+nothing happens when all disks are equally slow. All of this affects only liveness: a
+leader may step down at any time without harming safety.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class Failover:
-    """Ends the term of a leader whose own disk or links have failed."""
+    """Makes a leader give up leadership when its own disk or links have failed."""
 
     _log = Logger()
 
@@ -49,7 +49,7 @@ class Failover:
 
     def poll(self) -> bool:
         """
-        Hand over or step down if necessary. Call this at every tick.
+        Transfer leadership or step down if necessary. Call this at every tick.
 
         :return: whether the driver has new work to process as a result.
         """

@@ -72,7 +72,7 @@ class ClusterIdentity:
         return cluster_id == self.cluster_id and self.unsaved is None
 
     def join(self, cluster_id: str, *, has_log: bool) -> None:
-        """Join the cluster of a peer that connects, or raise :exc:`WrongCluster`."""
+        """Join the connecting peer's cluster, or raise :exc:`WrongCluster`."""
         if has_log or cluster_id not in (self.expected, self.cluster_id):
             raise WrongCluster(
                 f"{self._server_id} belongs to cluster {self.cluster_id}, not to "

@@ -54,7 +54,7 @@ def _check_drift(_: object, attribute: Attribute[float], value: float) -> None:
 
 @frozen
 class LeasePolicy:
-    """What a leader may assume about clocks."""
+    """The assumptions about clocks that a leader's lease relies on."""
 
     #: By how much the rates of two servers' clocks may differ: 0.05 if one of them may
     #: count 105 seconds while the other one counts 100.
@@ -74,7 +74,11 @@ class Lease:
         drift: float,
         honours: Callable[[str], bool],
     ) -> None:
-        """Start without a lease. ``honours`` says whether a peer respects leases."""
+        """
+        Start without a lease.
+
+        :param honours: returns whether a given peer respects leases.
+        """
         self._core = core
         self._seconds = seconds
         self._honours = honours
@@ -101,7 +105,7 @@ class Lease:
 
     def holds(self) -> bool:
         """
-        Whether it is certain that no later term has a leader yet.
+        Whether the lease is valid, so that no newer leader can exist yet.
 
         If so, this server's ``commit_index`` covers everything that is committed.
         """

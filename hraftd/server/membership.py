@@ -154,7 +154,7 @@ class MembershipChanges:
             raise UnreachableServer(str(error)) from error
 
     async def _check_old_address_is_dead(self, member: Server) -> None:
-        """Check that a moving member no longer responds at its old address."""
+        """Check that a member with a new address no longer responds at its old one."""
         try:
             await self._probe(member)
         except UnreachableServer:
@@ -206,7 +206,7 @@ class MembershipChanges:
         return self._changes.add(change)
 
     def committed(self, index: int, configuration: Configuration) -> None:
-        """Resolve the pending changes that a committed configuration settles."""
+        """Resolve the pending changes that a committed configuration has decided."""
         self._changes.answer(
             index,
             lambda change: change.since <= index and change.is_done(configuration),
@@ -220,7 +220,7 @@ class MembershipChanges:
                 self._changes.answer(overtaken, partial(is_, change))
 
     def stop(self, reason: str) -> None:
-        """Refuse further changes, and fail those that clients wait for."""
+        """Refuse further membership changes, and fail the pending ones."""
         self._stopped = True
         self.fail(reason)
 

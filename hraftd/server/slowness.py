@@ -89,7 +89,7 @@ class SlowPart:
 
 @frozen
 class _Backlog:
-    """The moment when a responsive member was first seen to be missing entries."""
+    """Records when a responsive member was first seen to be missing entries."""
 
     tick: int
     #: What the member had confirmed by then.
@@ -338,7 +338,7 @@ class SlowParts:
             )
 
     def _can_see(self, server_id: str, problems: set[Problem]) -> bool:
-        """Whether this server is still in a position to observe these problems."""
+        """Whether this server can still tell if the given server has these problems."""
         core = self._core
         if server_id == core.server_id:
             return True

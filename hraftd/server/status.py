@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 @frozen
 class Leaderless:
-    """Why a server has no leader, according to the other members."""
+    """The reason why a server has no leader, based on what other members report."""
 
     #: A human-readable explanation, including what to do about it.
     reason: str
@@ -227,7 +227,7 @@ class StatusLog:
         return True
 
     def _lost_majority(self) -> bool:
-        """Whether the previous leadership ended because no majority responded."""
+        """Whether this server last stepped down because no majority was responding."""
         return self._leader is not None and not self._leader.has_majority()
 
     def notify(self) -> None:

@@ -119,7 +119,7 @@ class VoterManager:
     def _silent(
         self, leader: Leader, members: tuple[Server, ...], seconds: float
     ) -> Server | None:
-        """Return the member that has been unresponsive longest, beyond ``seconds``."""
+        """Return the longest-silent member, if silent for at least ``seconds``."""
         last_contact = {
             member.id: leader.progress[member.id].last_contact
             for member in members
@@ -177,7 +177,7 @@ class VoterManager:
 
     @property
     def _learners(self) -> tuple[Server, ...]:
-        """The other members that are meant to vote but currently have no vote."""
+        """The other members that are waiting to be promoted to voters."""
         return tuple(
             member
             for member in self._core.configuration.learners

@@ -46,7 +46,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
         result: _Answer | BaseException,
         concerns: Callable[[_Key], bool] = lambda _: True,
     ) -> None:
-        """Fire and remove the Deferreds whose keys satisfy ``concerns``."""
+        """Fire and remove the Deferreds whose keys match the predicate ``concerns``."""
         answered = [answer for answer, key in self.items() if concerns(key)]
         for answer in answered:
             # An earlier callback may have cancelled this Deferred.

@@ -70,7 +70,7 @@ class Generations:
         self, pieces: Sequence[Piece], snapshot: Snapshot | None
     ) -> list[tuple[int, Piece]]:
         """
-        Record chunks sent by a leader, and make the snapshot current if given.
+        Record snapshot chunks from a leader; make ``snapshot`` current if given.
 
         :return: the chunks to write, each with its generation. Chunks superseded by a
             later chunk at offset 0 are omitted.
@@ -183,6 +183,6 @@ class Generations:
         self.snapshot_index = stored.snapshot.last_index
 
     def _replace(self, before: Incomplete | None, after: Incomplete | None) -> None:
-        """Mark an incomplete snapshot for deletion if a different one replaces it."""
+        """Mark an incomplete snapshot for deletion if another one supersedes it."""
         if before and (after is None or after.generation != before.generation):
             self.garbage.append(before.generation)

@@ -113,7 +113,7 @@ def check_entries(
     snapshot: Snapshot | None,
 ) -> None:
     """
-    Check that entries are consecutive, and continue the log or replace its end.
+    Check that entries are consecutive, and extend the log or overwrite its tail.
 
     :param last_index: the index of the log's last entry, or ``snapshot_index`` if the
         log is empty.
@@ -224,7 +224,11 @@ def _read_rows(
 def _entries(
     first_index: int, term: int, payload: bytes, crc: int, sizes: str | None = None
 ) -> Iterator[Entry]:
-    """Yield the entries of a row. Damage may have left columns of any type."""
+    """
+    Yield the log entries stored in a row.
+
+    In a corrupt row, the columns may have any type.
+    """
     if not is_intact(crc, first_index, term, payload, sizes):
         raise Damage(f"log entry {first_index} has an invalid checksum")
     start = 0
@@ -299,7 +303,7 @@ def truncate_log(
 
 def end_of_batch(connection: sqlite3.Connection, first_index: int) -> int:
     """
-    Return where the next batch of compacted entries to delete ends.
+    Return the index at which the next batch of log entry deletions should stop.
 
     :param first_index: the index of the first entry to keep. It is also the result if
         all remaining entries to delete fit in one batch.
@@ -324,7 +328,9 @@ def _split_row(
     connection: sqlite3.Connection, index: int
 ) -> tuple[Sequence[Entry], Sequence[Entry]]:
     """
-    Split the row that spans an index into the entries before it and the rest.
+    Split the entries of the row containing ``index`` into two sequences.
+
+    The first has the entries before ``index``, and the second has the rest.
 
     :return: two empty tuples if the index is at a row boundary.
     """

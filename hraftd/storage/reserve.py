@@ -116,7 +116,7 @@ class Reserve:
         return disk.free, min(_BYTES, disk.total // 8)
 
     def _is_allocated(self) -> bool:
-        """Whether the file really occupies disk space, which it does not on ZFS."""
+        """Whether the file's space is really allocated on disk. On ZFS it is not."""
         found = self._file.stat()
         blocks: int = getattr(found, "st_blocks", 0)
         return blocks * 512 >= found.st_size // 2

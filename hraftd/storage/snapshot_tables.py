@@ -102,7 +102,7 @@ def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None
 def read_piece(
     connection: sqlite3.Connection, generation: int, offset: int
 ) -> bytes | None:
-    """Return the data of the chunk that begins at an offset; ``None`` if none does."""
+    """Return the data of the chunk that starts at an offset, or ``None``."""
     rows = connection.execute(
         'SELECT crc, data FROM snapshot_piece WHERE generation = ? AND "offset" = ?',
         (generation, offset),

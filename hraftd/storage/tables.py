@@ -111,7 +111,11 @@ def bytes_checksum(
 
 
 def is_intact(crc: object, *columns: Any) -> bool:
-    """Whether ``crc`` matches the columns, which may have any type if corrupt."""
+    """
+    Whether ``crc`` is the checksum of the columns.
+
+    In a corrupt row, the columns may have any type.
+    """
     try:
         return bytes_checksum(*columns) == crc
     except (TypeError, AttributeError, struct.error):

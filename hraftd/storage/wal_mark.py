@@ -1,5 +1,5 @@
 """
-A small marker file (the *mark*) that records how much of the WAL is synced.
+A small marker file that records how much of the write-ahead log (WAL) is synced.
 
 Judging by the write-ahead log alone, a damaged last transaction looks like a torn tail:
 an unacknowledged write that a power cut interrupted. Likewise, a truncated log looks as
@@ -8,20 +8,22 @@ acknowledged, hraftd writes the log's salts and the number of synced frames to a
 separate file (:class:`hraftd.storage.wal_damage.Synced`). A bad or missing frame within
 that range must be damage.
 
-*The mark itself is not synced.* After the process is killed, which is the usual case,
-it is exact. After a power cut it may be missing or cover fewer frames than were synced,
-but never more, as it is written after the sync. Frames that it does not cover can then
-be lost to damage that looks like a torn tail; see :mod:`hraftd.storage.wal_damage`.
+*The marker file itself is not synced.* After the process is killed, which is the usual
+case, the marker is exact. After a power cut it may be missing or cover fewer frames
+than were synced, but never more, as it is written after the sync. Frames that it does
+not cover can then be lost to damage that looks like a torn tail; see
+:mod:`hraftd.storage.wal_damage`.
 
 *When SQLite has reset the log*, the log's first salt has increased, and all frames that
-the mark covers are in the database. Those frames must also be in the database if the
+the marker covers are in the database. Those frames must also be in the database if the
 log is missing, as it is after the ``sqlite3`` shell has been used. To verify this,
 hraftd checks that the database contains the page from the last synced frame. Before
-hraftd itself empties or removes the log, it deletes the mark and syncs the deletion.
+hraftd itself empties or removes the log, it deletes the marker file and syncs the
+deletion.
 
-Layout: two salts, number of frames, page size, number of the last frame's page, CRC-32
-of that page, each with 32 bits, then the CRC-32 of all these. It fits into a sector. A
-mark with a wrong CRC-32 is ignored.
+The file holds these 32-bit fields: the two salts, the number of frames, the page size,
+the page number of the last frame, the CRC-32 of that page, and a CRC-32 of all the
+preceding fields. It fits into one disk sector. A marker with a wrong CRC-32 is ignored.
 """
 
 from __future__ import annotations
