@@ -9,7 +9,8 @@ A good order in which to read the modules:
    :mod:`~hraftd.node.listening` opens its ports, :mod:`~hraftd.node.fd_limits` limits
    their connections, and :mod:`~hraftd.node.disk_space` monitors the disk.
 3. :mod:`~hraftd.node.joining` and :mod:`~hraftd.node.join_attempts` make a node a
-   member of a cluster. :mod:`~hraftd.node.leaderless` diagnoses why it has no leader.
+   member of a cluster. :mod:`~hraftd.node.leaderless` diagnoses why a node has no
+   leader.
 4. :mod:`~hraftd.node.log_writer`, :mod:`~hraftd.node.log_lines`,
    :mod:`~hraftd.node.log_files` and :mod:`~hraftd.node.audit_file` write the logs
    without blocking the reactor. :mod:`~hraftd.node.signals` and
@@ -17,7 +18,8 @@ A good order in which to read the modules:
 5. :mod:`~hraftd.node.secure_setup` and :mod:`~hraftd.node.secure_agent` implement
    ``--secure``.
 6. :mod:`~hraftd.node.recovery` replaces the membership of a stopped node whose cluster
-   has lost its majority; :mod:`hraftd.cli.recover` is its command.
+   has lost its majority; :mod:`hraftd.cli.recover` is the command-line interface for
+   it.
 
 To add an option, add it to ``optParameters`` or ``optFlags`` in
 :mod:`hraftd.cli.node_options`, add a field to ``Settings``, and use that field in

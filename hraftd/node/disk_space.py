@@ -48,7 +48,7 @@ _NO_RESERVE = (
 def disk_space_monitor(
     server: RaftServer, storage: SqliteStorage, clock: IReactorTime
 ) -> Periodic:
-    """Return a service that restricts the server while the disk is full."""
+    """Return a service that restricts writes while the disk is full."""
     started_at = next_hand_over = clock.seconds()
     was_full: bool | None = False
     problem: str | None = None

@@ -7,7 +7,7 @@ The node therefore reserves some descriptors and divides the rest between its tw
 A port that is at its limit closes an idle connection to accept a new one.
 
 Twisted's reactor on Windows and macOS can watch only a few hundred connections. Beyond
-that limit it stops serving all of them.
+that limit, the reactor stops serving any connection.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ HTTP:
 2. If one of them has a leader and lists this node, the node is *cut off*.
 3. Otherwise a majority is unreachable or cannot agree. The node may still have been
    removed, if all the members it knows have moved or been replaced, but only an
-   operator can know that.
+   operator can tell.
 
 The node reports its diagnosis to clients and operators until it has a leader again.
 """

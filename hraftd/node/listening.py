@@ -38,7 +38,7 @@ class Listener(Service):
         :param description: an endpoint string, see
             :func:`~twisted.internet.endpoints.serverFromString`.
         :param before_stop: called before the port is closed. If it returns a Deferred,
-            stopping waits for it.
+            the port stays open until the Deferred fires.
         :param after_stop: like ``before_stop``, but called after the port is closed.
         """
         self._reactor = reactor

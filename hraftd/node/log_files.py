@@ -39,7 +39,7 @@ def write_all(file: IO[bytes], data: bytes) -> None:
 
 class RotatingFile:
     """
-    A regular log file. Older ones are kept as ``NAME.1``, ``NAME.2`` and so on.
+    A regular log file. Rotated files are kept as ``NAME.1``, ``NAME.2``, etc.
 
     Unlike Twisted's ``LogFile``, it never leaves a partial line when the disk is full.
     """
@@ -50,7 +50,11 @@ class RotatingFile:
         self._file = path.open("ab", buffering=0)
 
     def write(self, data: str) -> None:
-        """Append all of the text or none; raise :exc:`ValueError` if closed."""
+        """
+        Append either all of the data or none of it.
+
+        :raises ValueError: if the file is closed.
+        """
         size = self._file.seek(0, os.SEEK_END)
         if size >= self._max_bytes:
             self.rotate()
@@ -121,7 +125,7 @@ def open_log_file(path: Path, max_bytes: int) -> RotatingFile | Stream:
     Open the file, pipe or device at a path, creating a file if none exists.
 
     :param max_bytes: the size at which a regular file is rotated.
-    :raises OSError: if it cannot be written.
+    :raises OSError: if the destination cannot be written to.
     """
     try:
         found = path.stat()

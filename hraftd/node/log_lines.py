@@ -84,7 +84,7 @@ class StreamOutput(LogOutput):
 
     def __init__(self, stream: IO[str] | None) -> None:
         """
-        Write to the raw file underlying a stream; ``None`` means a closed stream.
+        Write to a stream's raw file; ``stream`` is ``None`` if it is closed.
 
         The buffered stream is bypassed because a blocked write would hold the stream's
         lock. Python acquires that lock at exit, so the process would hang.

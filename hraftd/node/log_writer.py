@@ -4,8 +4,8 @@ A thread that writes the log, so that the reactor never waits for a terminal or 
 A write blocks while the terminal is paused with Ctrl-S, the reader of a pipe is stuck,
 or a disk hangs. A write fails, and is retried, while a disk is full or a pipe has no
 reader. Meanwhile, lines wait in a bounded buffer. When the buffer is full the oldest
-lines are dropped, because the last lines before an exit are the most useful. A line
-with the number of dropped lines is written in their place.
+lines are dropped, because the last lines before an exit are the most useful. The
+dropped lines are replaced by one line that says how many there were.
 
 Lines come from any thread, and from signal handlers, which may interrupt this module at
 any point. A handler could deadlock on a lock, so the writer uses the reentrant
@@ -54,7 +54,11 @@ class LogLine:
 
 
 class LogOutput:
-    """A log destination, used by the writer's thread; may raise :exc:`OSError`."""
+    """
+    A log destination, used by the writer's thread.
+
+    Its methods may raise :exc:`OSError`.
+    """
 
     #: The name of this log in messages.
     name = "the log"
@@ -106,7 +110,7 @@ class LogWriter:
         self._is_failing = False
 
     def add(self, line: LogLine) -> None:
-        """Add a line. If too many are waiting, drop the oldest one."""
+        """Queue a line. If too many lines are queued, drop the oldest one."""
         if len(line.text) > MAX_LENGTH:
             # Keep both ends: the last line of a traceback names the error.
             half = MAX_LENGTH // 2

@@ -72,12 +72,12 @@ def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
 
 def remember_security(settings: Settings) -> None:
     """
-    Mark a secure node's data directory, to prevent an accidental insecure start.
+    Write a marker file that keeps a secure node from starting insecurely.
 
-    ``--insecure-too`` and ``--insecure`` remove the mark.
+    The file is in the data directory. ``--insecure-too`` and ``--insecure`` remove it.
 
     :raises CannotStart: if the node was secure and neither ``--secure`` nor
-        ``--insecure`` is given, or if the mark cannot be changed.
+        ``--insecure`` is given, or if the marker file cannot be written or removed.
     """
     if settings.data_dir is None:
         return

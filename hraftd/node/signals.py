@@ -63,7 +63,7 @@ def install_log_signals(writers: Iterable[LogWriter]) -> None:
 @contextmanager
 def exit_on_signal() -> Iterator[None]:
     """
-    Let SIGINT and SIGTERM end the process at once, until the reactor handles them.
+    Exit at once on SIGINT or SIGTERM, until the reactor installs its handlers.
 
     Exiting immediately is safe because a node that is still starting has not
     acknowledged anything yet. Without these handlers, Ctrl-C would show a traceback,

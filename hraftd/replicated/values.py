@@ -97,7 +97,7 @@ def _count(value: object) -> int:
 
 def fill_defaults(value: Any) -> Any:
     """
-    Set fields that were missing from older data to their defaults; return the value.
+    Fill in defaults for fields missing from older data, and return the value.
 
     When msgspec decodes a dataclass, it does not set a missing field on the instance,
     which falls back on the class attribute. msgspec then omits that field when it

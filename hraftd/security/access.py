@@ -76,7 +76,7 @@ class SecureEndpoint:
 
 def _reloading(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
     """
-    Return a getter for the :class:`Access` that reloads it when files change.
+    Return a function that gets the :class:`Access`, reloading changed files.
 
     This lets long-running programs pick up a new certificate authority.
     """

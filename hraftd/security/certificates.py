@@ -185,8 +185,8 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
     Return a new certificate for a node.
 
     :param names: host names and IP addresses by which clients know the node.
-    :raises SecurityError: if the authority or its key is damaged, they do not match, or
-        the authority has expired.
+    :raises SecurityError: if the authority's certificate or key is damaged, the two do
+        not match, or the authority's certificate has expired.
     """
     authority_key = _load_key(ca_key, "ca.key")
     authority = _authority(ca_pem, authority_key)
@@ -256,7 +256,7 @@ def read_certificate(pem: bytes, name: str) -> Certificate:
 
     :param pem: the certificate, any intermediate certificates, and the key.
     :param name: the name of the file, for errors.
-    :raises SecurityError: if it is damaged, or its key does not match.
+    :raises SecurityError: if the certificate is damaged, or its key does not match.
     """
     certificate, *intermediates = _load(pem, name)
     key = _load_key(pem, name)
@@ -283,7 +283,8 @@ def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
     from its peers but never connect to them.
 
     :return: the certificate, with an expiry no later than its authority's.
-    :raises SecurityError: if it is damaged, expired or unsuitable for a node.
+    :raises SecurityError: if the certificate is damaged, expired or unsuitable for a
+        node.
     """
     found = read_certificate(pem, "node.pem")
     if found.has_expired:

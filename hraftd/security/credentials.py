@@ -1,10 +1,10 @@
 """
 The credentials of one node: its certificates, and the users that it knows.
 
-:class:`NodeSecurity` reads them from the directory when the node starts, and again
-every few seconds, so changes take effect without a restart. If a changed file is
-invalid, the node keeps using the previous version, and :attr:`NodeSecurity.outdated`
-says why.
+:class:`NodeSecurity` reads the credentials from the security directory when the node
+starts, and again every few seconds, so changes take effect without a restart. If a
+changed file is invalid, the node keeps using the previous version, and
+:attr:`NodeSecurity.outdated` says why.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Certificates:
 
     @property
     def seconds_left(self) -> float:
-        """Seconds until the first of the node's certificates expires."""
+        """Seconds until the earliest expiry among the node's certificates."""
         both = (self.of_node, self.of_http or self.of_node)
         return min(certificate.seconds_left for certificate in both)
 
@@ -166,7 +166,12 @@ def _is_short(password: str) -> bool:
 
 
 def _reject_short_password(contents: Contents, used: Contents) -> tuple[Contents, str]:
-    """Discard a new admin password if it is too short; also return the error."""
+    """
+    Keep the previous admin passwords if a new one is too short.
+
+    Return the contents to use, and an error message that is empty if nothing was
+    rejected.
+    """
     name = "admin.password"
     try:
         new = {*contents.lines(name)} - {*used.lines(name)}
@@ -186,7 +191,7 @@ class NodeSecurity(Service):
     The credentials of a node, always up to date.
 
     :ivar current: the most recent valid credentials.
-    :ivar insecure_too: whether clients and peers without TLS may do everything.
+    :ivar insecure_too: whether clients and peers without TLS get full access.
     :ivar outdated: why some files in the directory could not be loaded; otherwise
         empty.
     """
@@ -202,7 +207,7 @@ class NodeSecurity(Service):
         insecure_too: bool = False,
     ) -> None:
         """
-        Read the directory. This blocks.
+        Load the credentials from the security directory, with blocking I/O.
 
         :param hosts: the hosts in the node's own addresses.
         :param insecure_too: whether the node also accepts clients and peers without TLS

@@ -11,7 +11,7 @@ The directory that holds a secure cluster's keys, certificates and users.
 ``http.pem``        a separate certificate for the HTTP port (optional)
 ==================  ====================================================================
 
-Every node has a copy.
+Every node has a copy of the directory.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _FILES = ("ca.pem", "users", "names", *_SECRET)
 @frozen
 class Contents:
     """
-    The contents of the files in the directory.
+    The contents of the files in the security directory.
 
     An unusable file raises :exc:`SecurityError` only when it is accessed.
     """
@@ -101,7 +101,7 @@ class Contents:
 
 def read_directory(directory: Path) -> Contents:
     """
-    Read all the files in the directory.
+    Read all the files in the security directory.
 
     A file that is unreadable, or whose permissions are too open, causes an error only
     when it is accessed.
@@ -196,7 +196,7 @@ def add_user(directory: Path, name: str, rights: Sequence[str]) -> str | None:
 
 
 def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
-    """Replace a user's access rights. See :func:`add_user` for the errors."""
+    """Replace a user's access rights; raises the same errors as :func:`add_user`."""
     lines, numbers = _lines_of(directory, name)
     for number in numbers:
         lines[number] = with_rights(lines[number], rights)
@@ -205,7 +205,7 @@ def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
 
 def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
     """
-    Remove a user and their passwords. See :func:`add_user` for the errors.
+    Remove a user and their passwords; raises the same errors as :func:`add_user`.
 
     :param but_newest: whether to keep the most recently added password.
     :return: how many passwords were removed.

@@ -1,7 +1,7 @@
 """
 Protects a node from a flood of clients.
 
-*Slow work takes turns with all other work*, however much of it there is
+*Slow work is interleaved with all other work*, however much slow work there is
 (:class:`TimeSlicer`). A TLS handshake, or a request parsed by twisted.web, costs far
 more than reading a key. Any client can trigger this work, and a thousand clients may do
 so at once when they reconnect after a failure. A leader that served them back to back
@@ -34,7 +34,11 @@ _TURN_SECONDS = 0.002
 
 
 class TimeSlicer:
-    """Limits the share of reactor time spent on one kind of slow connection work."""
+    """
+    Limits the share of reactor time spent on one kind of slow task.
+
+    Examples are TLS handshakes, and requests parsed by twisted.web.
+    """
 
     _log = Logger()
 
@@ -63,7 +67,7 @@ class TimeSlicer:
         return now < self._begun + _TURN_SECONDS
 
     def done(self) -> None:
-        """Record that a piece of slow work has finished."""
+        """Record that a slow task has finished."""
         self._ended = self._clock.seconds()
 
     def add(
@@ -105,8 +109,8 @@ def abort_connection(transport: Any) -> None:
     """
     Abort a connection, and notify its protocol before returning.
 
-    Call this only for a connection that is not currently being read. A transport that
-    is not a TCP connection is only aborted.
+    Call this only for a connection that is not currently being read. If the transport
+    is not a TCP connection, it is aborted without the immediate notification.
     """
     transport.abortConnection()
     # A TLS transport wraps the real connection.

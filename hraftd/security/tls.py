@@ -1,5 +1,5 @@
 """
-TLS between a connection and its protocol.
+A TLS layer that sits between a Twisted transport and its protocol.
 
 A :class:`TlsLayer` acts as the protocol of the transport below it, and as the transport
 of the protocol above it. It encrypts with Python's own ``ssl`` module, because
@@ -7,7 +7,7 @@ Twisted's TLS, which is built on pyOpenSSL, makes local reads much slower. Twist
 also fails if the process is forbidden to have memory that is both writable and
 executable, as it is under the systemd unit in ``conf/``.
 
-The protocol above is connected as soon as the client connects, before the handshake.
+The wrapped protocol is connected as soon as the client connects, before the handshake.
 Its own timeouts and limits therefore apply to clients that never finish the handshake.
 """
 
@@ -101,7 +101,7 @@ def reason_of(error: ssl.SSLError) -> str:
 @implementer(ISSLTransport, IConsumer, IPushProducer)
 class TlsLayer(protocol.Protocol):
     """
-    One connection with TLS.
+    The TLS layer of one connection.
 
     Each call that is delegated to the transport below has an explicit method. Using
     ``__getattr__`` would slow down every attribute lookup, and so every read.
@@ -227,7 +227,12 @@ class TlsLayer(protocol.Protocol):
                 return
 
     def connectionLost(self, reason: Failure = protocol.connectionDone) -> None:
-        """Notify the protocol, or the caller that is waiting for the handshake."""
+        """
+        Report the lost connection to the wrapped protocol.
+
+        On a client that has not finished the handshake, fail the connection attempt
+        instead.
+        """
         self.connected = 0
         above, self.above = self.above, None
         # The error's traceback refers to this layer. Break the cycle, because garbage
@@ -251,7 +256,7 @@ class TlsLayer(protocol.Protocol):
     # The handshake.
 
     def _begin(self, data: bytes) -> bool:
-        """Return whether the peer speaks TLS, and handle the connection if not."""
+        """Return whether the peer uses TLS, and handle a peer that does not."""
         self._has_begun = True
         if self._server_name is None:
             if data[0] != _HANDSHAKE:
@@ -378,7 +383,7 @@ class TlsLayer(protocol.Protocol):
         self.write(b"".join(parts))
 
     def write_directly(self, data: bytes) -> None:
-        """Encrypt data, and send it once the other ready connections are served."""
+        """Encrypt data, and send it after other pending I/O has been handled."""
         if not self._is_ready:
             self._early_writes.append(data)
             return
@@ -399,14 +404,14 @@ class TlsLayer(protocol.Protocol):
         self.transport.registerProducer(producer, streaming)
 
     def unregisterProducer(self) -> None:
-        """Unregister the producer, and finish closing if the protocol asked to."""
+        """Unregister the producer, and complete any pending close."""
         self._is_producing = False
         if self.disconnecting:
             self._send_close_notify()
         self.transport.unregisterProducer()
 
     def loseConnection(self) -> None:
-        """Close the connection when everything is sent."""
+        """Close the connection once all buffered data has been sent."""
         if self.connected and not self.disconnecting:
             self.disconnecting = True
             if not self._is_producing:
@@ -534,9 +539,9 @@ class TlsClientEndpoint:
         """
         See :class:`twisted.internet.interfaces.IStreamClientEndpoint`.
 
-        :return: fires after the handshake; fails with :exc:`ssl.SSLError`, such as
-            :exc:`ssl.SSLCertVerificationError` or :exc:`NotEncrypted`. Cancelling
-            closes the connection.
+        :return: a Deferred that fires after the handshake, or fails with an
+            :exc:`ssl.SSLError` such as :exc:`ssl.SSLCertVerificationError` or
+            :exc:`NotEncrypted`. Cancelling the Deferred closes the connection.
         """
         return Deferred.fromCoroutine(self._connect(protocolFactory))
 

@@ -1,5 +1,5 @@
 """
-Users, their passwords, and what each may do.
+Users, their passwords and their access rights.
 
 ``docs/security.rst`` describes what each access right allows.
 
@@ -75,7 +75,7 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
     Parse rights into the key prefixes that may be read and written.
 
     :param words: rights such as ``read:config/``, with percent-encoded prefixes.
-    :raises SecurityError: if one of them is not a valid right.
+    :raises SecurityError: if one of the words is not a valid right.
     """
     prefixes: dict[str, list[str]] = {"read": [], "write": []}
     for word in words:
@@ -227,8 +227,8 @@ class Users:
         """
         Return the user that a request's credentials identify.
 
-        :param authorization: the value of its ``Authorization`` header.
-        :return: :attr:`anyone` without that header; ``None`` if the header names no
+        :param authorization: the value of the request's ``Authorization`` header.
+        :return: :attr:`anyone` if the header is absent; ``None`` if the header names no
             user, or has a wrong password.
         """
         if authorization is None:
@@ -241,7 +241,7 @@ class Users:
 
     def describe(self, authorization: bytes) -> str:
         """
-        Describe a header that matches no user, in a form that is safe to log.
+        Describe credentials that match no user, in a form that is safe to log.
 
         The description includes the first 8 hex digits of the password's SHA-256, so
         that an operator can look for the password in an earlier version of the

@@ -5,10 +5,10 @@ Deterministic simulation of whole clusters in a single thread.
 virtual time. In each schedule, real :class:`~hraftd.server.raft_server.RaftServer`
 objects, with the real algorithm, store and
 :class:`~hraftd.gateway.client_requests.Gateway`, run on a simulated clock, network and
-disks. These misbehave in every way that real ones can, and in no other way. The
-invariants are checked after each event, and the responses to clients are checked at the
-end. The same seed produces the same history in any process, and a schedule that fails
-prints the command that reproduces it.
+disks. The simulated parts misbehave in every way that real ones can, and in no other
+way. The invariants are checked after each event, and the responses to clients are
+checked at the end. The same seed produces the same history in any process, and a
+schedule that fails prints the command that reproduces it.
 
 Suggested reading order:
 

@@ -111,7 +111,7 @@ class Clients:
     _round: tuple[int, Machine] | None = None
 
     def start(self) -> None:
-        """Start all clients. They send requests until ``are_done`` is set."""
+        """Start all clients. Each sends requests until ``are_done`` is set."""
         self.cluster.on_end = self._ended
         for number in range(self.count):
             client = _Client(number + 1)
@@ -160,7 +160,7 @@ class Clients:
             client.under_way = None
 
     async def _next_server(self, client: _Client) -> Running:
-        """Wait, then choose a server, favouring the previous one and the leader."""
+        """Wait, then choose a server, favouring the last one used and the leader."""
         while True:
             pause: Deferred[None] = Deferred()
             world = self.cluster.world

@@ -73,8 +73,8 @@ def draw(
     Draw a period of a recorded simulation as SVG.
 
     :param command: the command that reproduces the history.
-    :param first: the start time in seconds. Like ``last``, it is chosen automatically
-        if omitted.
+    :param first: the start time in seconds. If ``first`` or ``last`` is omitted, it is
+        chosen automatically.
     :return: the text of an SVG file.
     """
     picture = _Picture(recording, command, *part_of(recording, first, last))
@@ -86,7 +86,7 @@ def draw(
 
 
 class _Picture:
-    """The elements of a diagram, and the positions of its lanes, times and labels."""
+    """The elements of a diagram, and the positions of its columns, times and labels."""
 
     def __init__(
         self, recording: Recording, command: str, first: float, last: float
@@ -134,7 +134,7 @@ class _Picture:
         self._taken += [(-inf, 0.0, _TIMES, inf), (self._right, 0.0, inf, inf)]
 
     def _write_head(self, command: str) -> float:
-        """Write the title and legend; return the y coordinate where lanes begin."""
+        """Write the title and legend; return the y coordinate where columns begin."""
         SubElement(self._svg, "style").text = _STYLE + "".join(
             f".t{term}{{stroke:#{colour};fill:#{colour}}}"
             for term, colour in enumerate(_COLOURS)
@@ -205,7 +205,7 @@ class _Picture:
         style: str,
         title: str,
     ) -> None:
-        """Draw a bar in a server's lane; ``until=None`` extends it to the bottom."""
+        """Draw a bar in a server's column; ``until=None`` extends it to the bottom."""
         y = self._y(since)
         height = max(2.0, self._y(until or self._last) - y)
         places = {"x": x - width / 2, "y": y, "width": width, "height": height}
@@ -240,7 +240,7 @@ class _Picture:
                 return
 
     def _say(self, server: str, time: float, text: str, style: str = "") -> None:
-        """Write a label beside a server's lane at the given time."""
+        """Write a label beside a server's column at the given time."""
         x, y = self._lanes[server], self._y(time) + 4
         sides = ((x + 16, 0), (x - 16, 1))
         places = ((x, y + lift, share) for lift in (0, 12) for x, share in sides)
@@ -320,7 +320,11 @@ class _Picture:
             self._say(server, time, f"={seen['commit']}")
 
     def draw_messages(self) -> None:
-        """Draw the arrows. Messages with no effect are pale and unlabelled."""
+        """
+        Draw an arrow for each message.
+
+        The arrow of a message that has no effect is pale and unlabelled.
+        """
         for message in self._recording.messages:
             is_here = self._is_seen(message.sent, _end_of(message))
             if is_here and self._have_lanes(message.sender, message.receiver):
@@ -415,7 +419,7 @@ def _response_label(request: Operation) -> str:
 
 
 def _end_of(message: Message) -> float:
-    """Return when a message arrives; a lost one ends 1 ms after it was sent."""
+    """Return a message's arrival time, or 1 ms after sending if it was lost."""
     if message.arrived is None:
         return inf if message.is_under_way else message.sent + 0.001
     return message.arrived

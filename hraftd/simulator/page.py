@@ -1,8 +1,8 @@
 """
 Writes a recorded simulation as an interactive HTML page that replays it.
 
-This is the ``hraftd dev`` page packed into a single file. It is fed the same kinds of
-events that real nodes report.
+The result is the ``hraftd dev`` page, packed into a single file. The page receives the
+same kinds of events that real nodes report.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def _pauses(recording: Recording) -> Iterator[_Event]:
 
 
 def _partitions(recording: Recording) -> Iterator[_Event]:
-    """Yield the times at which two servers are cut off in both directions."""
+    """Yield events for when two-way partitions between servers begin and end."""
     blocks = recording.blocks
     for one, other in combinations(sorted(recording.states), 2):
         there, back = blocks.get((one, other), []), blocks.get((other, one), [])

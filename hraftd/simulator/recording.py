@@ -1,11 +1,11 @@
 """
 Records what a diagram shows: all messages, and the states of all servers.
 
-Create a :class:`Recording` before its schedule runs. It wraps methods of the network to
-observe messages, of the monitor to observe servers, and of the world to observe pauses.
-As a result, a schedule without a recording pays no cost, and a schedule with one has
-the same history. Faults and operator actions are kept in the
-:class:`~hraftd.simulator.trace.Transcript`, which the recording enables.
+Create a :class:`Recording` before the schedule runs. The recording wraps the network's
+methods to observe messages, the monitor's methods to observe servers, and the world's
+methods to observe pauses. As a result, there is no overhead without a recording, and
+recording a schedule does not change its history. Faults and operator actions are kept
+in the :class:`~hraftd.simulator.trace.Transcript`, which the recording enables.
 
 For each message, the recording stores when it was sent and when its receiver handled
 it. In between, the message may have been held up by a blocked path or a paused process.

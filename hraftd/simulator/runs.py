@@ -117,7 +117,7 @@ def run_many(
 
 
 def _results(begun: Iterator[Future[Result]], ahead: int) -> Iterator[Result]:
-    """Yield results in order, submitting ahead to keep all workers busy."""
+    """Yield results in order, with up to ``ahead`` runs queued to keep workers busy."""
     waiting = deque(islice(begun, ahead))
     while waiting:
         result = waiting.popleft().result()

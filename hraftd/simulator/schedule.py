@@ -91,7 +91,7 @@ class ScheduleFailed(Exception):
 @implementer(ILogObserver)
 @define(eq=False)
 class Schedule:
-    """One simulation run. It is also a log observer for its servers."""
+    """One simulation run, which also observes its servers' log messages."""
 
     seed: int
     #: Seconds of virtual time before all faults end.
@@ -254,9 +254,9 @@ class Schedule:
         """
         Check that no leader of an earlier term still serves lease reads.
 
-        A leader of a later term than the new leader's may still serve them. This
-        happens when a paused candidate resumes, counts old votes, and wins a term that
-        is already obsolete, in which it can never commit anything.
+        A server that leads a later term than the newly elected leader may still serve
+        lease reads. This happens when a paused candidate resumes, counts old votes, and
+        wins a term that is already obsolete, in which it can never commit anything.
         """
         for machine in self.cluster.running:
             require(

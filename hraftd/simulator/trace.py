@@ -2,8 +2,8 @@
 The transcript of a simulation: one line per event, for reading or comparing.
 
 Each line has a time, a subject and a sentence. The subject is the id of a server or the
-name of a client; ``*`` is the whole world, ``ops`` the operators, ``log`` a line that a
-server logged, and ``!`` a violation.
+name of a client; ``*`` is the whole simulation, ``ops`` the operators, ``log`` a line
+that a server logged, and ``!`` a violation.
 
 Most transcripts are discarded, so code that would have to format a line checks
 :attr:`Transcript.is_open` first.
@@ -60,6 +60,6 @@ class Transcript:
             self.said.append(Line(self._world.now, who, shortened(what), kind))
 
     def count(self, kind: str, who: str, what: str) -> None:
-        """Add a line, and count the event."""
+        """Add a line to the transcript, and count the event."""
         self.seen[kind] += 1
         self.say(who, what, kind)

@@ -4,8 +4,9 @@ The HTTP API of a node.
 Start with the standard path, which can serve every request:
 
 1. :mod:`~hraftd.web.site` accepts connections and limits their number.
-2. :mod:`~hraftd.web.channel` is one connection, and :mod:`~hraftd.web.request` is a
-   request on it. twisted.web parses HTTP, and these two limit size and time.
+2. :mod:`~hraftd.web.channel` handles one connection, and :mod:`~hraftd.web.request`
+   handles one request. twisted.web parses HTTP, and these two modules add size limits
+   and timeouts.
 3. :mod:`~hraftd.web.root` finds the route for a path. :mod:`~hraftd.web.routes` has a
    method for each route, from ``GET /key/{key}`` to ``POST /join``.
 4. :mod:`~hraftd.web.parsing` parses the request and rejects anything ambiguous.

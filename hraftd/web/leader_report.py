@@ -53,7 +53,7 @@ class _Nodes(msgspec.Struct):
 
 class LeaderReport:
     """
-    The most recent response from the leader.
+    The leader's most recent report on the members of the cluster.
 
     :ivar members: the members by id; empty if the leader has not responded recently.
     :ivar tolerates: how many more failures the cluster can tolerate.
@@ -73,8 +73,7 @@ class LeaderReport:
         """
         Query the leader, unless an earlier request is still in flight.
 
-        :return: a Deferred that fires when there is no response left to wait for. It
-            never fails.
+        :return: a Deferred that fires once no request is in flight. It never fails.
         """
         if self._in_flight is not None:
             return succeed(None)

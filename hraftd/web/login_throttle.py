@@ -5,7 +5,7 @@ Each address may try a few wrong passwords without delay, and after that only on
 password every few seconds. While an address is throttled, a correct password that is
 short enough to be guessed gets the same response as a wrong password, so further
 guesses reveal nothing. Correct passwords that are too long to guess are always
-accepted, so an attacker cannot lock out the users who have them.
+accepted, so an attacker cannot lock out users who have long passwords.
 """
 
 from __future__ import annotations

@@ -138,7 +138,7 @@ def rendered(_: Reply, body: bytes) -> bytes:
 
 
 def answer(request: Reply, code: int, content: Mapping[str, object]) -> bytes:
-    """Set status and headers, and return the body, which the caller has to write."""
+    """Set the status and headers, and return a JSON body for the caller to write."""
     # One line, with a space after each comma and colon, as Python's json module writes
     # it. msgspec is much faster than that module.
     body = msgspec.json.format(_encoder.encode(content), indent=0)
@@ -229,7 +229,7 @@ def refused(request: Reply, refusal: Refusal) -> bytes:
 
 def failed(request: Reply, failure: Failure) -> bytes:
     """
-    Respond to a request that has failed.
+    Send an error response for a request whose handling has failed.
 
     The details of an unexpected error go only to the log, not to the client.
     """

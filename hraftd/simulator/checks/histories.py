@@ -2,11 +2,11 @@
 Compares the responses that clients received with the committed log.
 
 The log orders all writes, and a simulation knows the whole log. Unlike a general
-linearizability checker, this one therefore does not have to search for an order that
+linearizability checker, this module therefore does not have to search for an order that
 explains the history. Each response carries the index of its entry, or of the last
 change that a read saw. It is enough to check that a request which began after a
-response arrived does not get an older index. The effect of each command is recomputed
-by a small model here, rather than by the store under test.
+response arrived does not get a lower index than that response. The effect of each
+command is recomputed by a small model here, rather than by the store under test.
 
 :func:`check_history` also checks the other guarantees to clients: an acknowledged write
 is in the log, a rejected write is not, and no write is applied twice.
@@ -327,7 +327,7 @@ def _check_independent(index: int, writes: Sequence[Write]) -> None:
 
 
 def _keys_of(part: Write | Part, *, changed_only: bool) -> set[str]:
-    """Return the keys that a write uses, without relying on the batcher's code."""
+    """Return the keys that a write uses, without reusing the batching code."""
     match part:
         case Set(pairs):
             return {key for key, _ in pairs}
@@ -387,8 +387,9 @@ class Stamps:
         """
         Check that log timestamps never decrease or advance too fast.
 
-        They must not advance faster than the servers' clocks. This is checked only if
-        all clocks run at the same rate, since there is no exact bound otherwise.
+        The timestamps must not advance faster than the servers' clocks. This is checked
+        only if all clocks run at the same rate, since there is no exact bound
+        otherwise.
 
         :param told: each timestamp in the log with its command, in log order.
         :raises InvariantViolated: if either rule is broken.

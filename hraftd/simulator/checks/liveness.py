@@ -40,14 +40,20 @@ _THIN_LINK = 2000
 
 @define(eq=False)
 class DegradedMinority:
-    """One run of the check, on a cluster that has recovered from all faults."""
+    """
+    Checks that writes succeed while a minority of the voters is degraded.
+
+    The cluster must have recovered from all earlier faults.
+    """
 
     _cluster: SimulatedCluster
     _rng: Random
 
     def run(self) -> None:
         """
-        Degrade a minority, write for longer than the stall timeout, then repair it.
+        Degrade a minority of the voters, send writes, then end the degradation.
+
+        The writes continue for longer than the stall timeout.
 
         :raises InvariantViolated: if a write does not succeed in time.
         """

@@ -60,7 +60,7 @@ def state_of(store: KeyValueStore) -> tuple[object, ...]:
 
 
 class MonitoredStore(KeyValueStore):
-    """The real store, with its contents checked against others after each command."""
+    """The real store, compared with the other servers' stores after each command."""
 
     def __init__(
         self, server_id: str, monitor: Monitor, piece_bytes: int, many_keys: int
@@ -77,7 +77,11 @@ class MonitoredStore(KeyValueStore):
     def apply_in_steps(
         self, index: int, command: bytes
     ) -> Generator[None, None, object] | None:
-        """Apply a long command like :meth:`apply`, with up to six extra yields."""
+        """
+        Apply a large command in steps, adding up to six extra yields.
+
+        The store is then checked, as in :meth:`apply`.
+        """
         steps = super().apply_in_steps(index, command)
         return None if steps is None else self._compared(index, steps)
 
@@ -265,7 +269,7 @@ class Monitor:
         self._show(self.observer.answered, server_id, request, response)
 
     def expect_read_index(self, follower_id: str) -> Callable[[int], int]:
-        """Return a function that validates the read index a follower is requesting."""
+        """Return a function that checks the read index that a follower receives."""
         committed = max(self.observer.committed, default=0)
 
         def check(index: int) -> int:
@@ -282,7 +286,7 @@ class Monitor:
     # The state machines.
 
     def applied(self, server_id: str, index: int, store: KeyValueStore) -> None:
-        """Compare a store that has applied a command with others at the same index."""
+        """Compare a store with the other servers' stores at the same log index."""
         state = state_of(store)
         known = self._states.setdefault(index, state)
         self._show(

@@ -4,7 +4,7 @@ Tracks the contents of all disks, and checks the invariants that depend on them.
 :class:`ObservedDisks` is the part of
 :class:`~hraftd.simulator.checks.observer.Observer` that checks writes and messages: no
 disk loses a committed entry, chunks of different snapshots are never mixed, and no
-message is sent before the state that it promises is on disk.
+message is sent before the state that it depends on is on disk.
 
 See Raft 5.1 to 5.4 and 7 ("updated on stable storage before responding"), dissertation
 3.8 and 10.2.1 (what must be on disk, and when), and dissertation 5.1 (what a snapshot
@@ -64,7 +64,7 @@ class ObservedDisk:
 
 class ObservedDisks:
     """
-    Checks each disk write, and each message that promises saved state.
+    Checks each disk write, and each message that depends on saved state.
 
     All methods raise :exc:`~hraftd.raft.invariants.InvariantViolated`.
 
@@ -158,7 +158,7 @@ class ObservedDisks:
         """
         Check that a snapshot is complete, and newer than the one it replaces.
 
-        Camunda had this bug (issue 3573).
+        Camunda had a bug that this check would catch (issue 3573).
         """
         self._check_snapshot(server_id, snapshot)
         require(
@@ -179,9 +179,9 @@ class ObservedDisks:
         """
         Check that a snapshot contains committed entries only.
 
-        Its configuration must be the latest one at or before its last index, because a
-        later configuration might never be committed (a bug seen in canonical/raft,
-        issue 250).
+        The snapshot's configuration must be the latest one at or before its last index,
+        because a later configuration might never be committed (a bug seen in
+        canonical/raft, issue 250).
         """
         last = self.committed.get(snapshot.last_index)
         require(
@@ -278,7 +278,7 @@ class ObservedDisks:
 def check_succession(
     server_id: str, before: HardState, after: HardState | ConsensusModule
 ) -> None:
-    """Check that terms never decrease and a term's vote is final (Raft 5.2)."""
+    """Check that terms never decrease and a vote never changes in a term (Raft 5.2)."""
     require(
         after.current_term > before.current_term
         or (

@@ -58,7 +58,7 @@ class _ServerRun:
 
 class Observer(ObservedDisks):
     """
-    Checks every event at every server, and raises at the first that breaks a rule.
+    Checks every event at every server, and raises on the first violation.
 
     Call these methods:
 
@@ -424,7 +424,7 @@ class Observer(ObservedDisks):
         )
 
     def handed_out(self, server: ConsensusModule, ready: Ready) -> None:
-        """Check the entries a server is about to apply, and the reads it allows."""
+        """Check the entries a server is about to apply and the reads it may serve."""
         life = self._lives[server.server_id]
         disk = self._disks[server.server_id]
         for entry in ready.committed:

@@ -7,9 +7,9 @@ virtual time, excluding any time for which the process was paused, and ignores t
 server's own tick count. The rules are:
 
 - A member that responded recently never loses its vote.
-- A dead voter is useful again as soon as it comes back, so demoting it has a cost. If
-  the number of voters is odd, a dead voter is demoted only if a responsive learner can
-  replace it.
+- An unresponsive voter is useful again as soon as it comes back, so demoting it has a
+  cost. If the number of voters is odd, an unresponsive voter is demoted only if a
+  responsive learner can replace it.
 - A join never weakens a cluster: when a leader promotes a member, the responsive voters
   must form a majority even without that member.
 - A promoted member has every entry that was in the leader's log when the member first

@@ -2,8 +2,8 @@
 Server, disk and network faults, and when each kind of fault occurs.
 
 Faults of each kind begin at random times and end on their own a little later. The seed
-decides which kinds a world has and how often they occur, because some bugs appear only
-when most things are working.
+decides which kinds of fault a simulation has and how often they occur, because some
+bugs appear only when most things are working.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ class Faults:
     """
     Injects the selected kinds of faults until :meth:`heal` is called.
 
-    Each fault method either takes the machine of a running server, or returns whether
-    the fault could be injected.
+    Each fault method either takes the machine of a running server as its argument, or
+    returns whether the fault could be injected.
     """
 
     cluster: SimulatedCluster
@@ -158,7 +158,7 @@ class Faults:
 
     def make_leader_stale(self, followers: int = 0) -> bool:
         """
-        Pause the leader, and resume it while it is cut off from its successor.
+        Pause the leader, then resume it while it is isolated from the new leader.
 
         :param followers: how many followers are paused and cut off with the leader, and
             so continue to follow it.
@@ -195,12 +195,12 @@ class Faults:
         self.cluster.world.after(seconds, None, setattr, machine.disk, "is_hung", False)
 
     def break_disk(self, machine: Machine) -> None:
-        """Make a server's next write fail, which stops it, and restart it later."""
+        """Crash a server by failing its next write, and restart the server later."""
         machine.disk.breaks = True
         self.cluster.world.after(self.rng.uniform(1, 3), None, self._start, machine)
 
     def fill_disk(self, machine: Machine) -> None:
-        """Simulate a full disk: writes fail for a while, across two restarts."""
+        """Make a disk full for a while, during which its server restarts twice."""
         world, disk = self.cluster.world, machine.disk
         disk.is_full = True
         world.after(2.0, None, setattr, disk, "is_full", False)
@@ -243,7 +243,7 @@ class Faults:
         return self._block_for_a_while(_both_ways(names[:size], names[size:]))
 
     def partition_one_way(self) -> bool:
-        """Block one direction between a server and either one peer or all peers."""
+        """Block traffic in one direction between a server and one or all peers."""
         one, *others = self._names()
         if self.rng.random() < 0.5:
             others = others[:1]

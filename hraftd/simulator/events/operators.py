@@ -100,7 +100,7 @@ class Operators:
         self.join(machine)
 
     def join(self, machine: Machine, what: str = "add") -> None:
-        """Request that a server join with its current address and suffrage."""
+        """Ask the cluster to add a server with its current address and suffrage."""
         member = machine.member
         if self.rng.random() < 0.5 and not self.is_over:
             # Restart it during a write, while it receives the log or a snapshot.
@@ -162,7 +162,7 @@ class Operators:
         self._ask_to_remove("replace", machine.server_id, removed)
 
     def move(self) -> None:
-        """Restart a server at another address, and tell the cluster that address."""
+        """Restart a server at a new address, and announce it to the cluster."""
         members = self._members()
         moving = [one for one in self.cluster.running if one.server_id in members]
         elsewhere = [one for one in moving if not self._has_known_address(one)]
@@ -223,8 +223,9 @@ class Operators:
         """
         Return the members known to the leader, or to the most likely next leader.
 
-        Servers are ranked by the term they lead and then by their last log entry. The
-        commit index is not used, because a server may not know it after a restart.
+        Servers are ranked by the term in which they are leader, if any, and then by
+        their last log entry. The commit index is not used, because a server may not
+        know it after a restart.
         """
         latest = max(
             (machine.server.consensus for machine in self.cluster.running),

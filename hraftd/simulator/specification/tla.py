@@ -77,7 +77,11 @@ def literal(value: Value, name: Callable[[Named], str] | None = None) -> str:
 
 
 def module(traces: Sequence[tuple[frozenset[str], Sequence[Event]]]) -> str:
-    """Format traces as a TLA+ module; each has its initial members and its events."""
+    """
+    Format traces as a TLA+ module.
+
+    Each trace is a pair of the initial members and the events.
+    """
     lines = ["---- MODULE Traces ----", "EXTENDS Raft"]
     names: dict[str, str] = {}
 

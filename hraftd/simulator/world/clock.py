@@ -1,14 +1,14 @@
 """
-Virtual time: one queue of events for the whole world, and a clock for each process.
+Virtual time: one event queue for the simulation, and a clock for each process.
 
 Running code takes no virtual time; only delays do. Events run in time order, and
-simultaneous events run in the order in which they were scheduled. A world whose random
-numbers all come from a seed can therefore be reproduced exactly.
+simultaneous events run in the order in which they were scheduled. A simulation whose
+random numbers all come from a seed can therefore be reproduced exactly.
 
-A :class:`Process` represents one run of a server on a machine. Its clock may be faster
-or slower than the world's. While it is paused, as if by ``SIGSTOP``, its events are
-queued; after it exits, they are dropped. :class:`ProcessClock` is the ``IReactorTime``
-that its services use.
+A :class:`Process` represents one run of a server on a machine. Its clock may run faster
+or slower than the simulation's. While the process is paused, as if by ``SIGSTOP``, its
+events are queued; after it exits, they are dropped. :class:`ProcessClock` is the
+``IReactorTime`` that its services use.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class World:
     """
     The virtual time and event queue of one simulation.
 
-    :ivar now: seconds since the world began.
+    :ivar now: seconds since the simulation began.
     :ivar events: how many events have happened.
     :ivar happened: called after each event of a process.
     """
@@ -83,7 +83,11 @@ class World:
         run: Callable[..., object],
         *arguments: Any,
     ) -> ScheduledEvent:
-        """Schedule a call, in a process or globally. A past time means now."""
+        """
+        Schedule a call, in a process or globally.
+
+        If ``time`` is in the past, the call is scheduled for the current time.
+        """
         event = ScheduledEvent(run, arguments, process)
         self.put(time, event)
         return event
@@ -105,7 +109,7 @@ class World:
         return self.at(self.now + seconds, process, run, *arguments)
 
     def run_until(self, time: float) -> None:
-        """Run all events up to ``time``, and advance the clock to it."""
+        """Run all events that are due by ``time``, and advance the clock to then."""
         queue, happened = self._queue, self.happened
         soon = limit = 0.0
         while queue and queue[0][0] <= time:

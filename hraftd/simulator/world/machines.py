@@ -3,8 +3,8 @@ The simulated machines, and the servers that run on them.
 
 :class:`SimulatedCluster` holds the state that the machines share. A :class:`Machine`
 has a disk and an address. It starts a server from the contents of its disk, as a node
-does, and can end it in every possible way: a graceful shutdown, a kill, a power cut or
-a disk error.
+does, and can stop the server in every possible way: a graceful shutdown, a kill, a
+power cut or a disk error.
 """
 
 from __future__ import annotations
@@ -165,7 +165,7 @@ class Machine:
         return f"{self.server_id}:{12000 + self._moves}"
 
     def move(self, address: str | None = None) -> None:
-        """Kill the server, and switch to a new address or back to ``address``."""
+        """Kill the server, and move the machine to ``address`` or a new address."""
         self.kill()
         self._moves += 1
         if address is not None:
@@ -193,7 +193,11 @@ class Machine:
         return self.server.status().configuration.servers
 
     def start(self, *, begins: bool = False) -> None:
-        """Start the server unless it is running. With ``begins``, it bootstraps."""
+        """
+        Start the server unless it is already running.
+
+        :param begins: whether the server bootstraps a new cluster.
+        """
         if self.running is not None:
             return
         cluster, world = self.cluster, self.cluster.world
@@ -269,7 +273,7 @@ class Machine:
         cluster.monitor.poll(self.server_id)
 
     def new_store(self) -> MonitoredStore:
-        """Return an empty state machine for the next server."""
+        """Return an empty state machine for the next start of the server."""
         # Some servers apply every command in steps, and the others apply none in steps.
         many_keys = 1 if self.server_id[-1] in "13579" else MANY_KEYS
         return MonitoredStore(
@@ -324,7 +328,7 @@ class Machine:
         self.cluster.on_end(running)
 
     def stop(self) -> None:
-        """Shut down gracefully: hand over leadership, answer clients, and close."""
+        """Shut down gracefully: transfer leadership, answer clients, then exit."""
         running = self.running
         if running is None or self.is_stopping:
             return

@@ -3,7 +3,7 @@ A simulated server's links to the other members.
 
 The links are real (:mod:`hraftd.peers.links`). Only their connections
 (:mod:`hraftd.simulator.world.network`) and the handshake are simulated. A server
-accepts a Hello only from its own cluster.
+accepts a ``Hello`` handshake only from its own cluster.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class SimulatedPeers(PeerLinks):
         return super().call(call)
 
     def _dial(self, server: Server) -> Deferred[Any]:
-        """Connect to a server and send a Hello."""
+        """Connect to a server and send the ``Hello`` handshake."""
         opening: Deferred[Connection] = Deferred()
         address, cluster_id = server.raft, self._cluster_id
         assert cluster_id is not None

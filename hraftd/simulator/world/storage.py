@@ -1,9 +1,10 @@
 """
 Simulated disks, which can be slow, hang, lose unsynced writes, fail or fill up.
 
-A :class:`Disk` belongs to a machine and outlives its processes; its content is in a
-:class:`~hraftd.storage.memory_storage.MemoryStorage`, which checks each write as the
-real storage does. A process uses it through a :class:`SimulatedStorage`.
+A :class:`Disk` belongs to a machine and outlives the machine's processes. The disk's
+content is in a :class:`~hraftd.storage.memory_storage.MemoryStorage`, which checks each
+write as the real storage does. A process uses the disk through a
+:class:`SimulatedStorage`.
 
 As in the real storage, operations run one at a time, a save takes priority over other
 queued operations, and each write is one transaction. After a crash, every write whose

@@ -147,7 +147,7 @@ class LightRequest(msgspec.Struct, eq=False):
     # Deferred responses. The connection serves no other request in the meantime.
 
     def wait(self, later: PendingResponse) -> bytes | None:
-        """Return the body if it is ready; otherwise send the response later."""
+        """Return the response body if it is ready, or arrange to send it later."""
         self._later = later
         pending = later.pending
         if pending.is_done:

@@ -96,7 +96,7 @@ def _json_body(schema: str, *, required: bool = True) -> Json:
 
 
 def _raw(description: str, *kinds: str) -> Json:
-    """Describe a response or a body that is not JSON, by its Content-Types."""
+    """Describe a non-JSON response or request body by its content types."""
     content = {kind: {"schema": _STRING} for kind in kinds}
     return {"description": description, "content": content}
 

@@ -49,14 +49,14 @@ def document(
     body: bytes, shape: Shape, most_strings: int, too_many: str
 ) -> Generator[None, None, Members]:
     """
-    Return the members of a JSON object, yielding between steps if it is large.
+    Return the fields of a JSON object, yielding between steps if it is large.
 
     An integer that is too large for an index becomes a float, because Python is slow to
     convert thousands of digits. ``NaN`` and ``Infinity`` become ``None``.
 
     :param shape: the type that is required of a large body.
     :param most_strings: how many names and string values a large body may contain.
-    :param too_many: the error message if it contains more.
+    :param too_many: the error message for a body that exceeds ``most_strings``.
     :raises Refusal: if the body is not a valid JSON object, or is too large.
     """
     if len(body) > LARGE_BYTES:
@@ -66,7 +66,7 @@ def document(
 
 def plain_document(body: bytes, shape: Shape) -> Members | None:
     """
-    Quickly return the members of a small body that has the expected shape.
+    Quickly parse a small JSON body that has the expected shape.
 
     :return: ``None`` if the body may be invalid. In that case, call
         :func:`small_document` to parse it or to get the error.
@@ -80,7 +80,7 @@ def plain_document(body: bytes, shape: Shape) -> Members | None:
 
 
 def small_document(body: bytes) -> Members:
-    """Parse a small JSON object in one step, with members of any type."""
+    """Parse a small JSON object in one step, allowing values of any type."""
     # Notepad and PowerShell write a byte order mark.
     body = body.removeprefix(BOM_UTF8)
     text = text_of(body)
@@ -134,7 +134,7 @@ def _large_document(
 
 
 def count_quotes(body: bytes) -> Generator[None, None, int]:
-    """Count the quotes that delimit strings; meaningless for invalid JSON."""
+    """Count the quotes that delimit strings, assuming that the JSON is valid."""
     quotes = start = 0
     while True:
         part = body[start : start + _COUNTED_AT_ONCE]
@@ -154,7 +154,7 @@ def count_quotes(body: bytes) -> Generator[None, None, int]:
 
 
 def text_of(body: bytes, what: str = "the body") -> str:
-    """Return a body as text; ``what`` names it in the error."""
+    """Decode a body as text; ``what`` describes the body in error messages."""
     try:
         return body.decode("utf-8")
     except UnicodeDecodeError as error:
@@ -185,7 +185,7 @@ def _constant_as_none(_: str) -> None:
 
 
 def _object(members: list[tuple[str, object]]) -> dict[str, object]:
-    """Return the members of an object, rejecting duplicate names."""
+    """Return the fields of a JSON object, rejecting duplicate names."""
     found = dict(members)
     if len(found) < len(members):
         names: set[str] = set()

@@ -2,9 +2,10 @@
 ``GET /backup`` and ``POST /restore``, which stream all of the cluster's data.
 
 A backup is never held in memory in full. The node reads it from disk as fast as the
-client reads the response. During a restore, it reads the request as fast as the cluster
-accepts the data. So, unlike on any other route, the body is consumed while it arrives,
-by an :class:`Upload`. :mod:`hraftd.gateway.backups` creates and restores backups.
+client reads the response. During a restore, the node reads the request as fast as the
+cluster accepts the data. This is the only route whose request body is consumed while it
+arrives, by an :class:`Upload`. :mod:`hraftd.gateway.backups` creates and restores
+backups.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class BackupAPI:
     app = new_app()
 
     def __init__(self, backups: Backups, read_level: ReadLevel) -> None:
-        """Serve the backups of one node; ``read_level`` is the default level."""
+        """Serve one node's backups; ``read_level`` is the default consistency."""
         self._backups = backups
         self._read_level = read_level
 
@@ -147,7 +148,7 @@ class _Download:
 
 
 class Upload:
-    """Passes the body of a restore on to the cluster while it arrives."""
+    """Streams the body of a restore request to the cluster as the body arrives."""
 
     def __init__(self, request: Request, backups: Backups) -> None:
         """Start a restore."""
@@ -165,7 +166,7 @@ class Upload:
         self._answer.addCallbacks(self._answered, self._failed)
 
     def received(self, data: bytes) -> None:
-        """Process the next chunk of the body, pausing the client if necessary."""
+        """Process the next chunk of the body, and pause reading if necessary."""
         if len(self._beginning) < FORM_BYTES:
             self._beginning += data[:FORM_BYTES]
         if self._damage is None and not self._answer.called:
@@ -179,9 +180,10 @@ class Upload:
 
     def ended(self) -> Deferred[bytes]:
         """
-        Record that the body is complete.
+        Record that the whole request body has arrived.
 
-        :return: fires with the response body; cancel it to abandon the restore.
+        :return: a Deferred that fires with the response body. Cancel the Deferred to
+            abandon the restore.
         """
         self._has_ended = True
         self._wake()

@@ -69,7 +69,7 @@ class PageAPI:
 
     @app.route("/", methods=["GET"])
     def page(self, request: Request) -> bytes:
-        """Serve the page to a browser; other clients get a 404."""
+        """Serve the status page to a browser; other clients get a 404."""
         if b"text/html" not in (request.getHeader(b"accept") or b""):
             raise NotFound
         query(request)
@@ -77,7 +77,7 @@ class PageAPI:
 
     @app.route("/page/<segment>", methods=["GET"])
     def file(self, request: Request, segment: str) -> bytes:
-        """Serve a file that the page loads."""
+        """Serve one of the status page's static files."""
         query(request)
         if segment not in self._files:
             raise NotFound

@@ -4,7 +4,8 @@ The route ``GET /watch``, which streams key changes as they happen.
 This module parses the request, and either rejects it or starts the response.
 :mod:`hraftd.web.watchers` sends the changes.
 
-Every node serves watchers from its own history, so they add no load to the leader.
+Every node serves watchers from its own history of changes, so watchers add no load to
+the leader.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ def _last_event_id(request: Request) -> int | None:
 
 
 def _index(name: str, number: str) -> int:
-    """Parse an index; ``name`` identifies its source in the error."""
+    """Parse an index; ``name`` says where it came from, for error messages."""
     try:
         index = parse_whole_number(number)
     except ValueError:
