@@ -49,7 +49,7 @@ def three_nodes(
     routes: Sequence[Route] = (),
     options: Sequence[str] = (),
 ) -> AbstractContextManager[Cluster]:
-    """Run a cluster that holds 1,000 keys and accepts writes at every node."""
+    """Run a cluster that holds 1,000 keys and accepts writes on every node."""
     options = (*system.FORWARDING_OPTIONS, *options)
     return Setting(keys=KEYS).cluster(system, trial, options, routes)
 

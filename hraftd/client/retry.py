@@ -236,7 +236,7 @@ class RetryingRequest(Generic[_T]):
         self, address: str, forward: bool = False, others_left: bool = False
     ) -> _T:
         """
-        Make one attempt at one node.
+        Make one attempt on one node.
 
         :param forward: whether the node should forward the request to the leader.
         :param others_left: whether other nodes remain in this round. If so, this node

@@ -6,7 +6,7 @@ entry, and their changes are then made together.
 
 The leader returns all results in one message to the follower that forwarded the batch,
 so the results share a size limit. A write whose result would exceed the limit is
-skipped: it changes nothing, its idempotency token stays unused, and the node that
+skipped: it changes nothing, its idempotency key stays unused, and the node that
 batched it resubmits it as a separate command. One client's large result therefore never
 makes another client's write fail.
 """

@@ -203,7 +203,7 @@ def run_to_completion(steps: Generator[None, None, _T]) -> _T:
 
 def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
     """
-    Parse a command's timestamp and idempotency token, either of which may be absent.
+    Parse a command's timestamp and idempotency key, either of which may be absent.
 
     The result also includes the offset at which the wrapped write begins.
     """
@@ -327,7 +327,7 @@ def encode_command(command: Command) -> bytes:
     Return the encoding of a command.
 
     :raises CodecError: if a key or value is not Unicode text (a lone surrogate) or has
-        4 GiB or more, or if an idempotency token or a time is not valid. The writes in
+        4 GiB or more, or if an idempotency key or a time is not valid. The writes in
         a batch are not checked; :func:`hraftd.kv.batches.batched` has done that.
     """
     try:

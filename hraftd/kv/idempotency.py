@@ -1,7 +1,7 @@
 """
-The idempotency tokens of applied writes, with the results of those writes.
+The idempotency keys of applied writes, with the results of those writes.
 
-A client that gets no response to a write retries it, perhaps at another node, although
+A client that gets no response to a write retries it, perhaps on another node, although
 the write may have been applied. If the write has a token, every node can recognise the
 retry, because this table is part of the replicated state. Only log entries change it,
 and every snapshot includes it, so it is the same on all nodes at the same index, even
@@ -61,7 +61,7 @@ _RESULT = _INDEX + DIGEST_BYTES
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True):
-    """The log index, command digest and result stored for an idempotency token."""
+    """The log index, command digest and result stored for an idempotency key."""
 
     #: The index of the entry that was applied.
     index: int
@@ -75,7 +75,7 @@ class IdempotencyRecord(msgspec.Struct, frozen=True):
 
 
 def scoped_token(user: str, token: str) -> str:
-    """Add a user's name to an idempotency token, to avoid clashes between users."""
+    """Add a user's name to an idempotency key, to avoid clashes between users."""
     return blake2b(f"{user} {token}".encode(), digest_size=24).hexdigest()
 
 
@@ -89,7 +89,7 @@ def _index_in(record: bytes) -> int:
 
 
 class IdempotencyTable:
-    """The idempotency tokens of applied writes, in log order."""
+    """The idempotency keys of applied writes, in log order."""
 
     def __init__(self) -> None:
         #: The chunks, in log order. Tokens are added to the last one.
@@ -109,7 +109,7 @@ class IdempotencyTable:
         return self._count
 
     def find(self, token: str) -> IdempotencyRecord | None:
-        """Return the record of an idempotency token, or ``None`` if it is unknown."""
+        """Return the record of an idempotency key, or ``None`` if it is unknown."""
         record = self._records.get(token)
         if record is None or (index := _index_in(record)) < self._oldest:
             return None
@@ -126,7 +126,7 @@ class IdempotencyTable:
 
     def remember(self, token: str, index: int, digest: bytes, result: bytes) -> None:
         """
-        Record a new idempotency token and the result of its write.
+        Record a new idempotency key and the result of its write.
 
         :param index: the index of its entry, not smaller than any earlier one.
         :param digest: the digest of its command (:func:`digest_of`).
@@ -161,7 +161,7 @@ class IdempotencyTable:
 
     def _evict_batch(self) -> None:
         """
-        Remove a few evicted idempotency tokens from the lookup map.
+        Remove a few evicted idempotency keys from the lookup map.
 
         Each call removes more tokens than are added, so evicted tokens cannot pile up.
         The most recently evicted chunk of tokens is cleared first, so that a large
@@ -179,13 +179,13 @@ class IdempotencyTable:
     # Snapshots.
 
     def view(self) -> list[Leaf]:
-        """Return a point-in-time view of all idempotency tokens, for a snapshot."""
+        """Return a point-in-time view of all idempotency keys, for a snapshot."""
         *full, filling = self._chunks
         return [*full, dict(filling)]
 
     def load(self, token: bytes, record: bytes, *, may_share_index: bool) -> None:
         """
-        Add the next idempotency token from a snapshot.
+        Add the next idempotency key from a snapshot.
 
         :param may_share_index: whether the token may have the same log index as the
             previous token.
@@ -194,22 +194,21 @@ class IdempotencyTable:
         name = token.decode("ascii", "replace")
         if not is_token(name):
             raise CodecError(
-                f"the snapshot contains an invalid idempotency token: {name[:99]!r}"
+                f"the snapshot contains an invalid idempotency key: {name[:99]!r}"
             )
         if len(record) <= _RESULT:
             raise CodecError(
-                f"the snapshot's record for idempotency token {name[:99]!r} is "
-                "truncated"
+                f"the snapshot's record for idempotency key {name[:99]!r} is truncated"
             )
         index = _index_in(record)
         least = max(self._last, 1) if may_share_index else self._last + 1
         if index < least:
             raise CodecError(
-                f"the idempotency token {name[:99]!r} is out of order in the snapshot"
+                f"the idempotency key {name[:99]!r} is out of order in the snapshot"
             )
         if self.find(name) is not None:
             raise CodecError(
-                f"the idempotency token {name[:99]!r} appears twice in the snapshot"
+                f"the idempotency key {name[:99]!r} appears twice in the snapshot"
             )
         # Decoded only to validate it.
         decode_value(record[_RESULT:])

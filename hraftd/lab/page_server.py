@@ -63,12 +63,12 @@ class PageServer:
 
         from hraftd.clock import use_monotonic_time
         from hraftd.lab.routes import Guard, Routes
-        from hraftd.security.access import of_administrator
+        from hraftd.security.access import for_administrator
         from hraftd.web.request import PlainRequest
 
         reactor: Any = SelectReactor()
         use_monotonic_time(reactor)
-        access = None if self._security is None else of_administrator(self._security)
+        access = None if self._security is None else for_administrator(self._security)
         routes = Routes(self._laboratory, reactor, access)
         site: Any = Site(Guard(self._secret, self._port, routes), reactor=reactor)
         site.requestFactory = PlainRequest

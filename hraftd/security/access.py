@@ -106,7 +106,7 @@ def _file_stamp(path: Path) -> tuple[int, ...] | None:
     return status.st_mtime_ns, status.st_size, status.st_ino
 
 
-def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
+def for_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     """
     Return the TLS settings and credentials for an ordinary client.
 
@@ -134,7 +134,7 @@ def of_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     return _reloading([path], read)
 
 
-def of_administrator(directory: str | Path) -> Latest:
+def for_administrator(directory: str | Path) -> Latest:
     """
     Load the administrator's credentials from a copy of the security directory.
 
@@ -143,11 +143,11 @@ def of_administrator(directory: str | Path) -> Latest:
     path = Path(expanduser(directory)).absolute()
     return _reloading(
         [path / name for name in ("ca.pem", "admin.password", "http.pem")],
-        lambda: of_contents(read_directory(path)),
+        lambda: for_loaded_files(read_directory(path)),
     )
 
 
-def of_contents(contents: Contents) -> Access:
+def for_loaded_files(contents: Contents) -> Access:
     """Return the administrator's credentials from files that were already read."""
     passwords = contents.lines("admin.password")
     if not passwords:

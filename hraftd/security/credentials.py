@@ -20,7 +20,7 @@ from twisted.logger import Logger
 
 from hraftd.common.periodic import Periodic
 from hraftd.security import contexts
-from hraftd.security.access import of_contents
+from hraftd.security.access import for_loaded_files
 from hraftd.security.directory import read_directory
 from hraftd.security.errors import SecurityError
 from hraftd.security.users import SHORTEST_PASSWORD, Users
@@ -152,7 +152,7 @@ _PARTS: dict[str, tuple[tuple[str, ...], Callable[..., Any]]] = {
     "users": (("users", "admin.password"), _users),
     "access": (
         ("ca.pem", "admin.password", "http.pem"),
-        lambda contents, _: of_contents(contents),
+        lambda contents, _: for_loaded_files(contents),
     ),
     "certificates": (
         ("ca.pem", "ca.key", "node.pem", "http.pem", "names"),

@@ -109,7 +109,7 @@ class Status:
     snapshot_bytes: int
     configuration: Configuration
     members: tuple[MemberStatus, ...]
-    #: Seconds since this server last heard from the leader; 0.0 at the leader, ``None``
+    #: Seconds since this server last heard from the leader; 0.0 on the leader, ``None``
     #: if it never did.
     last_contact: float | None
     #: How many more voters may fail without losing the majority; ``None`` unless this

@@ -4,7 +4,7 @@ Simulated clients that write, compare-and-set, delete and read keys.
 Each client sends one request at a time, to any server, and records the response.
 Requests go through :class:`~hraftd.gateway.client_requests.Gateway`, as they do in the
 HTTP API. No value is written twice. If a request times out or its server exits, a write
-with an idempotency token is retried on another server. For any other request, the
+with an idempotency key is retried on another server. For any other request, the
 client continues under a new name, because the old request may still take effect.
 
 Usually each write gets its own log entry, which keeps a history easy to read. In *burst

@@ -36,7 +36,7 @@ from hraftd.common.paths import exists, is_dir
 from hraftd.interfaces import StorageError
 from hraftd.storage.tables import (
     FORMAT,
-    Damage,
+    CorruptionError,
     Meta,
     UnknownFormat,
     create_tables,
@@ -145,7 +145,7 @@ class DatabaseFile:
         assert self.connection is not None
         try:
             yield self.connection
-        except (sqlite3.Error, Damage) as error:
+        except (sqlite3.Error, CorruptionError) as error:
             failure = self._damaged(error) or self._explain_failure(error, "read")
             raise self._latched(failure) from error
 
@@ -158,12 +158,12 @@ class DatabaseFile:
         Verify the file's integrity and its owning node, and return its metadata.
 
         :raises StorageError: if it belongs to another node, or has another format.
-        :raises Damage: if SQLite or :func:`~hraftd.storage.tables.read_meta` finds
-            damage.
+        :raises CorruptionError: if SQLite or :func:`~hraftd.storage.tables.read_meta`
+            finds damage.
         """
         faults = connection.execute("PRAGMA quick_check(1)").fetchall()
         if faults != [("ok",)]:
-            raise Damage(" ".join(str(faults[0][0]).split()))
+            raise CorruptionError(" ".join(str(faults[0][0]).split()))
         try:
             meta = read_meta(connection)
         except UnknownFormat as error:
@@ -259,13 +259,13 @@ class DatabaseFile:
             size = self.path.stat().st_size
         except FileNotFoundError:
             if exists(self._wal_path):
-                raise Damage(
+                raise CorruptionError(
                     f"the file is missing, but {self._wal_path.name} exists"
                 ) from None
             return False
         if size == 0:
             # SQLite would treat it as a new database, and delete the -wal file.
-            raise Damage("the file is empty")
+            raise CorruptionError("the file is empty")
         return True
 
     def _create(self) -> None:
@@ -302,13 +302,15 @@ class DatabaseFile:
         synced = self._mark.read()
         damage = describe_damage(self._wal_path, synced)
         if damage is not None:
-            raise Damage(f"in {self._wal_path.name}, {damage}")
+            raise CorruptionError(f"in {self._wal_path.name}, {damage}")
         if (
             synced is not None
             and self._mark.is_wal_lost(synced)
             and not self._mark.is_in_database(synced)
         ):
-            raise Damage(f"{self._wal_path.name} is missing or has been replaced")
+            raise CorruptionError(
+                f"{self._wal_path.name} is missing or has been replaced"
+            )
 
     def explain_refusal(self, error: Exception) -> StorageError:
         """Return an error that explains why opening failed, and what to do."""
@@ -330,7 +332,7 @@ class DatabaseFile:
         )
 
     def _damaged(self, error: Exception) -> StorageError | None:
-        if not isinstance(error, Damage) and error_code(error) not in _DAMAGED:
+        if not isinstance(error, CorruptionError) and error_code(error) not in _DAMAGED:
             return None
         return StorageError(
             f"{self.path} is damaged ({error}); restore an intact copy that includes "

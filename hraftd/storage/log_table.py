@@ -10,7 +10,7 @@ a row, the part that remains is written as a new row.
 Without a snapshot, the log begins with entry 1. With a snapshot, it begins no later
 than the first entry after the snapshot; earlier entries are kept for slow followers.
 Every read validates its data: a gap, a wrong checksum or entries that are inconsistent
-with the snapshot raise :class:`~hraftd.storage.tables.Damage`.
+with the snapshot raise :class:`~hraftd.storage.tables.CorruptionError`.
 
 *Each query returns a single row, so that SQLite runs it in one step.* The disk thread
 releases the GIL for every step, and can take milliseconds to reacquire it while the
@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.encoding.entries import CodecError, decode_payload, encode_payload
 from hraftd.raft.messages import Entry
-from hraftd.storage.tables import Damage, bytes_checksum, is_intact
+from hraftd.storage.tables import CorruptionError, bytes_checksum, is_intact
 
 if TYPE_CHECKING:
     import sqlite3
@@ -145,7 +145,7 @@ def read_log(
     Return all entries in the log.
 
     :param snapshot: the current snapshot, if there is one.
-    :raises Damage: if an entry is missing or corrupt, or if the entries are
+    :raises CorruptionError: if an entry is missing or corrupt, or if the entries are
         inconsistent with the snapshot. The database then refuses to open.
     """
     entries: list[Entry] = []
@@ -166,7 +166,7 @@ def read_log(
         if entries[0].index <= last_index:
             entry = entries[last_index - entries[0].index]
             if entry.term != snapshot.last_term:
-                raise Damage(
+                raise CorruptionError(
                     f"entry {last_index} has term {entry.term} in the log, but term "
                     f"{snapshot.last_term} in the snapshot"
                 )
@@ -181,7 +181,7 @@ def read_entries(
 
     :param max_bytes: the limit for their payloads. The first entry is returned
         regardless.
-    :raises Damage: if an entry is missing or corrupt.
+    :raises CorruptionError: if an entry is missing or corrupt.
     """
     entries: list[Entry] = []
     next_index = first_index
@@ -217,7 +217,9 @@ def _read_rows(
             index, term, crc, payload, sizes = line.split(" ", 4)
             row = int(index), int(term), bytes.fromhex(payload), int(crc)
         except ValueError as error:
-            raise Damage(f"log entry {first} has an invalid checksum") from error
+            raise CorruptionError(
+                f"log entry {first} has an invalid checksum"
+            ) from error
         yield from _entries(*row, sizes or None)
 
 
@@ -230,19 +232,19 @@ def _entries(
     In a corrupt row, the columns may have any type.
     """
     if not is_intact(crc, first_index, term, payload, sizes):
-        raise Damage(f"log entry {first_index} has an invalid checksum")
+        raise CorruptionError(f"log entry {first_index} has an invalid checksum")
     start = 0
     lengths = json.loads(sizes) if sizes else [len(payload)]
     for index, end in enumerate(accumulate(lengths), first_index):
         try:
             yield Entry(index, term, decode_payload(payload[start:end]))
         except CodecError as error:
-            raise Damage(f"in entry {index}, {error}") from error
+            raise CorruptionError(f"in entry {index}, {error}") from error
         start = end
 
 
-def _missing(index: int) -> Damage:
-    return Damage(f"log entry {index} is missing")
+def _missing(index: int) -> CorruptionError:
+    return CorruptionError(f"log entry {index} is missing")
 
 
 def read_term(connection: sqlite3.Connection, index: int) -> int | None:

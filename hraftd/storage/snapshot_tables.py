@@ -8,7 +8,8 @@ updating that row switches to another snapshot.
 
 Obsolete chunks are deleted a few megabytes at a time.
 
-Every read raises :class:`~hraftd.storage.tables.Damage` if data is missing or corrupt.
+Every read raises :class:`~hraftd.storage.tables.CorruptionError` if data is missing or
+corrupt.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from hraftd.raft.snapshot_digest import SnapshotDigest
 from hraftd.storage.generations import StoredSnapshot
 from hraftd.storage.tables import (
     NO_SNAPSHOT,
-    Damage,
+    CorruptionError,
     bytes_checksum,
     is_intact,
     read_row,
@@ -63,9 +64,9 @@ def read_snapshot(connection: sqlite3.Connection) -> StoredSnapshot | None:
     try:
         configuration = decode_payload(payload)
     except CodecError as error:
-        raise Damage(f"invalid data in the snapshot table: {error}") from error
+        raise CorruptionError(f"invalid data in the snapshot table: {error}") from error
     if not isinstance(configuration, Configuration):
-        raise Damage("the snapshot table has no cluster configuration")
+        raise CorruptionError("the snapshot table has no cluster configuration")
     return StoredSnapshot(
         generation, Snapshot(last_index, last_term, configuration, size, digest)
     )
@@ -94,7 +95,7 @@ def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None
     if expected < stored.snapshot.size:
         raise _missing(expected)
     if expected > stored.snapshot.size:
-        raise Damage(
+        raise CorruptionError(
             f"the snapshot has {expected} bytes instead of {stored.snapshot.size}"
         )
 
@@ -111,7 +112,9 @@ def read_piece(
         return None
     [(crc, data)] = rows
     if not is_intact(crc, generation, offset, data):
-        raise Damage(f"the snapshot chunk at offset {offset} has an invalid checksum")
+        raise CorruptionError(
+            f"the snapshot chunk at offset {offset} has an invalid checksum"
+        )
     piece: bytes = data
     return piece
 
@@ -128,7 +131,7 @@ def read_pieces(
         content.update(data)
         yield data
     if not content.matches(stored.snapshot):
-        raise Damage("the stored chunks belong to a different snapshot")
+        raise CorruptionError("the stored chunks belong to a different snapshot")
 
 
 def read_generations(connection: sqlite3.Connection) -> list[int]:
@@ -152,5 +155,5 @@ def delete_pieces(generation: int) -> Statement:
     )
 
 
-def _missing(offset: int) -> Damage:
-    return Damage(f"the snapshot chunk at offset {offset} is missing")
+def _missing(offset: int) -> CorruptionError:
+    return CorruptionError(f"the snapshot chunk at offset {offset} is missing")

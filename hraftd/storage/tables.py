@@ -8,8 +8,8 @@ reads and writes ``snapshot_piece``). The table ``log`` is described in
 
 SQLite does not notice a flipped bit, so each row has a CRC-32 of its other columns,
 which every read verifies. A missing or unexpected table, row or index raises
-:class:`Damage`, as does a wrong checksum. :mod:`hraftd.storage.database` decides when
-the database is read and written.
+:class:`CorruptionError`, as does a wrong checksum. :mod:`hraftd.storage.database`
+decides when the database is read and written.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ NO_SNAPSHOT = (0, None, None, None, None, None)
 _TWO_NUMBERS = Struct(">qq")
 
 
-class Damage(Exception):
+class CorruptionError(Exception):
     """The database is corrupt. The message says what is wrong."""
 
 
@@ -158,14 +158,14 @@ def read_row(connection: sqlite3.Connection, table: str) -> tuple[Any, ...]:
     """
     Return the only row of a table, without its checksum.
 
-    :raises Damage: if the row is missing or corrupt.
+    :raises CorruptionError: if the row is missing or corrupt.
     """
     rows = connection.execute(f"SELECT * FROM {table}").fetchall()
     if len(rows) != 1:
-        raise Damage(f"the {table} table has {len(rows)} rows instead of 1")
+        raise CorruptionError(f"the {table} table has {len(rows)} rows instead of 1")
     *columns, crc = rows[0]
     if checksum(*columns) != crc:
-        raise Damage(f"the {table} table has an invalid checksum")
+        raise CorruptionError(f"the {table} table has an invalid checksum")
     return tuple(columns)
 
 
@@ -174,19 +174,19 @@ def read_meta(connection: sqlite3.Connection) -> Meta:
     Verify the schema, and return the node and cluster that own the database.
 
     :raises UnknownFormat: if the database has an unsupported format version.
-    :raises Damage: if a table or the ``meta`` row is missing or corrupt.
+    :raises CorruptionError: if a table or the ``meta`` row is missing or corrupt.
     """
     tables = connection.execute(
         "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite^_%' "
         "ESCAPE '^' ORDER BY name"
     ).fetchall()
     if "meta" not in [name for name, _ in tables]:
-        raise Damage("the meta table is missing")
+        raise CorruptionError("the meta table is missing")
     # The format version is read alone first: other versions may have other columns.
     versions = connection.execute("SELECT format FROM meta").fetchall()
     if versions and versions[0] != (FORMAT,):
         raise UnknownFormat(versions[0][0])
     if tables != _TABLES:
-        raise Damage("the tables do not match hraftd's schema")
+        raise CorruptionError("the tables do not match hraftd's schema")
     _, node_id, cluster_id = read_row(connection, "meta")
     return Meta(node_id, cluster_id)

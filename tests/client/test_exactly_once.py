@@ -1,7 +1,7 @@
 """
 Despite faults, a write is applied at most once, and never wrongly reported as failed.
 
-A model cluster tracks idempotency tokens as the real one does, and Hypothesis chooses
+A model cluster tracks idempotency keys as the real one does, and Hypothesis chooses
 the faults. Tests with real processes are in :mod:`tests.client.test_processes`.
 """
 

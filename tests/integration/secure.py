@@ -12,7 +12,7 @@ import pytest
 
 from hraftd.client import OutcomeUnknown, Refused
 from hraftd.client.blocking import Client
-from hraftd.security.access import of_administrator
+from hraftd.security.access import for_administrator
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import make_directory
 from tests import nodes
@@ -86,7 +86,7 @@ def as_tls_admin(secure_directory: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 
     They fall back to plain HTTP without a password if a node does not speak TLS.
     """
-    latest = of_administrator(secure_directory)
+    latest = for_administrator(secure_directory)
 
     class Either(HTTPConnection):
         def connect(self) -> None:

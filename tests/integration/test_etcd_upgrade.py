@@ -36,7 +36,7 @@ COUNTER = {"key": "counter"}
 
 
 class Holder:
-    """A thread that renews a lease and increments a shared counter, at one node."""
+    """A thread that renews a lease and increments a shared counter, on one node."""
 
     def __init__(self, node: Node, lease: int) -> None:
         self._connection = Connection(node.http_port)

@@ -1,5 +1,5 @@
 """
-Batches: their encoding, their effect, and how they affect idempotency tokens and
+Batches: their encoding, their effect, and how they affect idempotency keys and
 snapshots.
 """
 
@@ -35,7 +35,7 @@ from tests.kv.stores import COMMANDS, WRITES, restored
 
 def batch(*writes, result_bytes=1 << 20) -> bytes:
     """
-    Return the bytes of a batch of these writes, each with its idempotency token or
+    Return the bytes of a batch of these writes, each with its idempotency key or
     ``None``.
     """
     batched = tuple(
@@ -163,10 +163,10 @@ def test_skipped_write_changes_nothing_and_leaves_its_idempotency_key_unused() -
     ]
 
 
-def test_idempotency_tokens_from_one_entry_are_evicted_together(monkeypatch) -> None:
+def test_idempotency_keys_from_one_entry_are_evicted_together(monkeypatch) -> None:
     """
     Otherwise a node restored from a snapshot would remember different idempotency
-    tokens.
+    keys.
     """
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     monkeypatch.setattr(tokens, "MAX_TOKENS", 16)

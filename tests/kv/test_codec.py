@@ -160,7 +160,7 @@ def test_command_encoding_is_stable() -> None:
 
 
 def test_transaction_encoding_is_stable() -> None:
-    """The test covers conditions, both lists of operations, and idempotency tokens."""
+    """The test covers conditions, both lists of operations, and idempotency keys."""
     conditions = (
         Exists("a"),
         Absent("b"),

@@ -39,9 +39,9 @@ def test_retry_is_not_applied_again() -> None:
     assert store.get("a") == Versioned("2", 8)
 
 
-def test_oldest_idempotency_token_is_evicted_first() -> None:
+def test_oldest_idempotency_key_is_evicted_first() -> None:
     """
-    The number of idempotency tokens is limited, and their age is their position in the
+    The number of idempotency keys is limited, and their age is their position in the
     log.
     """
     table = IdempotencyTable()
@@ -69,7 +69,7 @@ def test_oldest_idempotency_token_is_evicted_first() -> None:
 def test_stored_results_stay_within_the_byte_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Large results evict many small idempotency tokens, and are not held for long."""
+    """Large results evict many small idempotency keys, and are not held for long."""
     monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 20_000)
     monkeypatch.setattr(tokens, "CHUNK_BYTES", 2_000)
     # Clear so few at a time that the large results would have to wait a long time.
@@ -103,10 +103,10 @@ def test_idempotency_table_chunks_stay_within_the_byte_limit() -> None:
     assert len(sizes) == 5
 
 
-def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_tokens(
+def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its chunks start at the same idempotency tokens as the original's."""
+    """Its chunks start at the same idempotency keys as the original's."""
     monkeypatch.setattr(tokens, "MAX_TOKENS", 20)
     monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
     monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 700)
@@ -130,7 +130,7 @@ def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_tokens(
 @pytest.mark.skipif(
     sys.version_info >= (3, 14), reason="the collector knows every dictionary there"
 )
-def test_idempotency_tokens_are_not_tracked_by_the_garbage_collector() -> None:
+def test_idempotency_keys_are_not_tracked_by_the_garbage_collector() -> None:
     gc.collect()
     before = len(gc.get_objects())
     store = KeyValueStore()

@@ -233,15 +233,15 @@ def test_chunks_after_the_first_are_accepted_in_any_order() -> None:
             "record for .* truncated",
         ),
         ([header(0, 1) + tokens(token_record(b"t", 1, b"x"))], "unknown value type"),
-        ([header(0, 1) + tokens(token_record(b"", 1))], "invalid idempotency token"),
-        ([header(0, 1) + tokens(token_record(b"a b", 1))], "invalid idempotency token"),
+        ([header(0, 1) + tokens(token_record(b"", 1))], "invalid idempotency key"),
+        ([header(0, 1) + tokens(token_record(b"a b", 1))], "invalid idempotency key"),
         (
             [header(0, 1) + tokens(token_record(b"\xff", 1))],
-            "invalid idempotency token",
+            "invalid idempotency key",
         ),
         (
             [header(0, 1) + tokens(token_record(b"t" * 129, 1))],
-            "invalid idempotency token",
+            "invalid idempotency key",
         ),
         (
             [header(0, 2) + tokens(token_record(b"t", 1), token_record(b"t", 2))],
@@ -316,7 +316,7 @@ def test_chunks_added_after_a_restore_has_ended_do_not_reach_the_store() -> None
 
 
 def four_pieces(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """Return a snapshot of a few keys and idempotency tokens."""
+    """Return a snapshot of a few keys and idempotency keys."""
     monkeypatch.setattr(snapshot, "PIECE_KEYS", 2)
     store = filled({"a": "1", "é": "ж", "": "", "d": "4", "e": "5"})
     store.apply(2, encode_command(Idempotent("t", Delete("no such key"))))

@@ -59,7 +59,7 @@ def test_backup_replaces_the_state_atomically_at_the_last_chunk() -> None:
 def test_restore_carries_over_indexes_idempotency_keys_and_ttls() -> None:
     """
     Each key gets an index that no other change has had. A deadline is as far away as it
-    was when the backup was made. Only writes whose idempotency tokens are in the backup
+    was when the backup was made. Only writes whose idempotency keys are in the backup
     count as done.
     """
     restored = Restored()

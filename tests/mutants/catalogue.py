@@ -305,7 +305,7 @@ MUTANTS = (
         ("slow disk", "take snapshot"),
     ),
     Mutant(
-        "snapshots omit idempotency tokens",
+        "snapshots omit idempotency keys",
         "hraftd.kv.store",
         "        tokens = contents.tokens.view()\n",
         "        tokens = []\n",
@@ -465,7 +465,7 @@ MUTANTS = (
     ),
     # Clients.
     Mutant(
-        "a retry is applied again despite its idempotency token",
+        "a retry is applied again despite its idempotency key",
         "hraftd.kv.idempotency",
         "        known = self.find(token)\n        if known is None:\n",
         "        known = None\n        if known is None:\n",

@@ -147,7 +147,7 @@ class Traffic:
                 self._highest = max(self._highest, length)
 
     def wait_for_more(self, members, outcome="answered", times=10):
-        """Wait for so many further calls and reads with an outcome at each member."""
+        """Wait for so many further calls and reads with an outcome on each member."""
         keys = [(m.id, kind, outcome) for m in members for kind in ("call", "read")]
         goals = {key: self.counts[key] + times for key in keys}
 

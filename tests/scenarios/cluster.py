@@ -103,7 +103,7 @@ class Cluster(Group):
                 self.tick(server_id)
 
     def campaign(self, server_id: str) -> None:
-        """Let time pass at one server until it asks for pre-votes."""
+        """Let time pass on one server until it asks for pre-votes."""
         role = self[server_id].role
         for _ in range(10 * self.timing.election_timeout):
             now = self[server_id].role

@@ -18,9 +18,9 @@ Commands that set up a cluster:
 Commands that make something happen:
 
 ``tick NAME [N]``, ``run N``
-    Time passes at one server (``tick``), or everywhere with all messages delivered.
+    Time passes on one server (``tick``), or everywhere with all messages delivered.
 ``campaign NAME``
-    Time passes at one server until it asks for pre-votes.
+    Time passes on one server until it asks for pre-votes.
 ``patience``
     Time passes at all servers until they would vote for another leader.
 ``elect NAME [holding back requests | holding back entries of term N]``
@@ -28,7 +28,7 @@ Commands that make something happen:
 ``propose NAME KEY[=VALUE] ...``, ``read NAME``
     Clients send that leader writes or a read.
 ``get NAME KEY [by ASSURANCE]``
-    A client reads at any server, which may have to ask the leader.
+    A client reads on any server, which may have to ask the leader.
 ``add NAME SERVER [nonvoter] [at HOST]``, ``remove NAME SERVER [by force]``,
 ``transfer NAME [TO]``
     An operator sends that leader a request. Adding a member again changes its

@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.security import certificates
-from hraftd.security.access import of_administrator, of_user
+from hraftd.security.access import for_administrator, for_user
 from hraftd.security.credentials import POLL_SECONDS, Credentials, NodeSecurity
 from hraftd.security.directory import (
     add_user,
@@ -89,7 +89,7 @@ def test_new_directory_holds_admin_credentials_and_keeps_secrets_private(
         "admin.password": 0o600,
         "users": 0o600,
     }
-    access = of_administrator(directory)()
+    access = for_administrator(directory)()
     assert access.authorization is not None
     assert access.authorization.startswith(b"Basic ")
     assert (directory / "admin.password").read_text().strip() not in repr(access)
@@ -98,7 +98,7 @@ def test_new_directory_holds_admin_credentials_and_keeps_secrets_private(
 def test_client_reloads_changed_credential_files_but_ignores_incomplete_ones(
     directory: Path,
 ) -> None:
-    latest = of_administrator(directory)
+    latest = for_administrator(directory)
     before = latest()
     assert latest() is before
     password = directory / "admin.password"
@@ -176,9 +176,9 @@ def test_error_names_the_missing_file_and_how_to_create_it(
     with pytest.raises(SecurityError, match="hraftd secure"):
         read_directory(tmp_path)
     with pytest.raises(SecurityError, match="cannot read"):
-        of_user(ca=tmp_path / "ca.pem")
+        for_user(ca=tmp_path / "ca.pem")
     with pytest.raises(SecurityError, match="cannot read ~nobody-here/ca"):
-        of_user(ca="~nobody-here/ca.pem")
+        for_user(ca="~nobody-here/ca.pem")
     if os.name == "posix":
         (tmp_path / "loop").symlink_to("loop")
         with pytest.raises(SecurityError, match="cannot read"):
@@ -187,7 +187,7 @@ def test_error_names_the_missing_file_and_how_to_create_it(
     with pytest.raises(SecurityError, match=r"ca\.key is missing"):
         NodeSecurity(directory, [], Reactor())
     # An administrator needs no key.
-    of_administrator(directory)
+    for_administrator(directory)
 
 
 def test_error_names_the_damaged_file(directory: Path) -> None:
@@ -219,7 +219,7 @@ def test_certificate_file_may_have_non_ascii_comments(directory: Path) -> None:
     """The CA bundles of many systems contain such comments."""
     path = directory / "ca.pem"
     path.write_bytes("# Főtanúsítvány\n".encode() + path.read_bytes())
-    of_user(path)
+    for_user(path)
     Credentials.of(read_directory(directory), [])
 
 

@@ -37,7 +37,7 @@ def slow_down(group: Group, names: str, seconds: float) -> None:
 
 
 def write(group: Group, value: str = "v") -> float:
-    """Write at the leader, and return how many seconds that took."""
+    """Write on the leader, and return how many seconds that took."""
     began = group.clock.seconds()
     answer = group.leader().propose(set_command("k", value))
     group.until(lambda: answer.called)

@@ -146,7 +146,7 @@ def test_retried_write_must_take_effect_only_once(
     command: Write, token: str | None, outcome: object, sentence: str | None
 ) -> None:
     """
-    The first entry with an idempotency token determines both the state and the
+    The first entry with an idempotency key determines both the state and the
     response.
     """
     operation = evolve(done(command, outcome, 1, 2), token=token)

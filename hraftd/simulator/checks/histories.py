@@ -87,7 +87,7 @@ class Operation:
     outcome: Applied | Read | Refusal | None = None
     #: The server that it was first sent to.
     server: str = ""
-    #: The idempotency token that makes a write safe to retry.
+    #: The idempotency key that makes a write safe to retry.
     token: str | None = None
     #: Whether any attempt had an unknown outcome. If so, a later error does not prove
     #: that the request had no effect.
@@ -298,7 +298,7 @@ class _Order:
 
 
 def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
-    """Return the client writes in a command, each with its idempotency token."""
+    """Return the client writes in a command, each with its idempotency key."""
     match command:
         case Batch(writes):
             return [(each.token, each.write) for each in writes]

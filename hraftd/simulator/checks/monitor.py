@@ -52,7 +52,7 @@ def state_of(store: KeyValueStore) -> tuple[object, ...]:
     """
     Return the contents of a store in a form that can be compared.
 
-    The result holds the keys, the number of idempotency tokens, the store's clock, the
+    The result holds the keys, the number of idempotency keys, the store's clock, the
     number of keys with a TTL, and the time of the next expiry.
     """
     keys = store.page("", None, 99).items

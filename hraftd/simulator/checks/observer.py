@@ -1,7 +1,7 @@
 """
 Checks Raft's invariants (figure 3 and related rules) throughout a simulation.
 
-:class:`Observer` is called for each event at each server. It remembers all leaders, all
+:class:`Observer` is called for each event on each server. It remembers all leaders, all
 committed entries, the contents of each disk and the last index that each state machine
 has applied. It raises :exc:`~hraftd.raft.invariants.InvariantViolated` at the first
 event that breaks a rule. The checks on disks and messages are in
@@ -58,11 +58,11 @@ class _ServerRun:
 
 class Observer(ObservedDisks):
     """
-    Checks every event at every server, and raises on the first violation.
+    Checks every event on every server, and raises on the first violation.
 
     Call these methods:
 
-    - :meth:`observe` after each event at a server;
+    - :meth:`observe` after each event on a server;
     - :meth:`handed_out` for each Ready, and :meth:`saved` when its content is on disk;
     - :meth:`called` and :meth:`answered` when a request or a response is sent;
     - :meth:`compacted` when a server's own snapshot is on its disk, and
