@@ -71,7 +71,11 @@ def check_backup(options: Namespace, screen: Screen) -> None:
 
 
 def check_restore(options: Namespace, screen: Screen) -> None:
-    """Check the backup file and confirm the restore, or raise :exc:`CommandError`."""
+    """
+    Check the backup file, and ask the user to confirm the restore.
+
+    :raises CommandError: if the file cannot be used, or the restore is not confirmed.
+    """
     if options.file == "-":
         if sys.stdin is None:
             raise CommandError(USAGE, "standard input is closed; specify a file")
@@ -130,7 +134,8 @@ def _progress_bar(
     Show a progress bar on the standard error, if that is a terminal.
 
     :param total: the size in bytes; ``None`` if it is not known.
-    :return: yields a function that counts each chunk of data and returns it unchanged.
+    :return: a context manager that provides a function to call with each block of data.
+        The function advances the bar and returns the block unchanged.
     """
     # Imported here so that other commands start faster.
     from rich.console import Console

@@ -1,7 +1,7 @@
 """
-The names of all commands, each with a short description for the help.
+The names of all commands, each with a short description for the help text.
 
-For an unknown word, this module also suggests the command that was probably meant.
+This module also suggests the closest match when a command is not recognized.
 """
 
 from __future__ import annotations
@@ -96,10 +96,11 @@ _DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 
 def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """
-    Split the arguments into the options before the command, and the rest.
+    Split the arguments into the leading global options and everything after them.
 
-    The rest is normally a command and its arguments. However, ``--secure`` is also used
-    when running a node, in which case the rest holds the node's remaining arguments.
+    The second part is normally a command and its arguments. But ``--secure`` is also a
+    node option, so if the command line starts a node, the second part holds the node's
+    remaining arguments instead.
     """
     position = 0
     while position < len(arguments):
@@ -111,7 +112,7 @@ def split_at_command(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 def find_command_option(before: Sequence[str]) -> str | None:
-    """Return the first option that is valid only with a command, if any."""
+    """Return the first global option that cannot be used without a command, if any."""
     options = [word.partition("=")[0] for word in before]
     return next(
         (one for one in options if one in _GLOBAL_OPTIONS and one != "--secure"), None
@@ -119,7 +120,7 @@ def find_command_option(before: Sequence[str]) -> str | None:
 
 
 def suggest_command(word: str) -> str | None:
-    """Return the command that an unknown word probably means, or ``None``."""
+    """Return the command that the user probably meant by ``word``, or ``None``."""
     if word.lower() in _SYNONYMS:
         return _SYNONYMS[word.lower()]
     if not word.isalpha():
@@ -150,7 +151,12 @@ def unknown_command_message(word: str) -> str:
 
 
 def fix_typographic_dash(argument: str) -> str | None:
-    """Return the intended option if it was typed with a typographic dash, or None."""
+    """
+    Replace an option's leading typographic dash with ``--``.
+
+    :return: the corrected option, or ``None`` if the argument does not start with such
+        a dash.
+    """
     if argument[:1] not in tuple(_DASHES):
         return None
     return "--" + argument.lstrip(f"-{_DASHES}")

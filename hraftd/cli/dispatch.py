@@ -126,7 +126,7 @@ async def ask(
     screen: Screen,
     reactor: IReactorTime,
 ) -> int:
-    """Run the command with this client; see :func:`perform`."""
+    """Run a command like :func:`perform`, but with an existing client."""
     waiting = None
     # For commands that use timers or start programs.
     options.reactor = reactor

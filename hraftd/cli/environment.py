@@ -42,7 +42,7 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
 
 def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
     """
-    Fill in the TLS and login options from the environment.
+    Fill in the TLS options and the user's credentials from the environment.
 
     :raises CommandError: if the variables conflict or are invalid.
     """

@@ -43,7 +43,7 @@ class Parameter:
 
     @property
     def brief(self) -> str:
-        """The first clause of the help, short enough for a completion menu."""
+        """The first clause of the help text, short enough for a completion menu."""
         return re.split(r"[.;,] | \[", self.help)[0]
 
 

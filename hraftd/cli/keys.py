@@ -1,4 +1,4 @@
-"""The commands for keys: get, set, delete, ttl, list and watch."""
+"""The commands that work with keys: get, set, delete, ttl, list and watch."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 
 def read_value(text: str, stdin: BinaryIO | None = None) -> str:
     """
-    Return the value as given, or read it from the standard input for ``-``.
+    Return ``text``, or read the value from standard input if ``text`` is ``-``.
 
     :raises CommandError: if the input is closed, too large, or not UTF-8.
     """
@@ -127,7 +127,7 @@ async def set_key(client: Client, options: Namespace, screen: Screen) -> int:
 
 async def delete(client: Client, options: Namespace, screen: Screen) -> int:
     """
-    Delete a key, or all keys with a prefix.
+    Delete one key or, with ``--prefix``, all keys that start with the given prefix.
 
     :raises CommandError: if a single key is given and it does not exist.
     """
@@ -153,7 +153,7 @@ async def _delete_prefix(client: Client, options: Namespace, screen: Screen) -> 
 
 
 async def ttl(client: Client, options: Namespace, screen: Screen) -> int:
-    """Show the TTL of a key, after changing it if a new one is given."""
+    """Set a key's TTL if a new one is given, then print the key's TTL."""
     if options.time is None:
         found = await client.get(options.key, level=options.level)
         exists, seconds = found is not None, found.ttl if found else None
@@ -189,7 +189,7 @@ def _print_index(index: int, options: Namespace, screen: Screen) -> None:
 
 
 async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
-    """Print the keys with a prefix, fetching one page at a time."""
+    """Print the keys that start with the given prefix, fetching one page at a time."""
     after = options.after
     left = options.limit
     has_ttl = options.ttl

@@ -1,4 +1,4 @@
-"""The commands for the cluster: status, nodes, remove and transfer."""
+"""The cluster management commands: status, nodes, remove and transfer."""
 
 from __future__ import annotations
 
@@ -89,11 +89,11 @@ async def _query_all(
     seen: Mapping[str, Any],
 ) -> list[dict[str, Any]]:
     """
-    Request the status of these members concurrently.
+    Request the status of the given members concurrently.
 
     :param seen: the status already received from the first node contacted. It is used
-        if that node does not respond at its advertised address, since it may be
-        reachable only at the address that the user gave.
+        as a fallback if that node does not respond at its advertised address, because
+        the node may be reachable only at the address that the user gave.
     """
     found: list[dict[str, Any]] = await gatherResults(
         [Deferred.fromCoroutine(_query(client, one, timeout)) for one in named]
@@ -223,7 +223,7 @@ def _slow_parts(
     members: Iterable[Mapping[str, Any]], leader: Mapping[str, Any] | None
 ) -> list[str]:
     """
-    Describe each slow disk or network link.
+    Return a message for each disk or network link that is reported to be slow.
 
     If several members report the same slow disk, the leader's report is used.
     """
@@ -236,7 +236,11 @@ def _slow_parts(
 
 
 def _member_warnings(members: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return warnings about members' problems and about mismatched users files."""
+    """
+    Return warnings about members that are unreachable or have insecure settings.
+
+    A further warning is added if the members' users files differ.
+    """
     lines = []
     members_by_users: dict[str, list[str]] = {}
     for member in members:
@@ -285,7 +289,7 @@ def _ago(milliseconds: int) -> str:
 
 
 async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
-    """Print the cluster's members, as reported by the node that responds."""
+    """Print the cluster's members, as seen by the node that handles the request."""
     content = await client.nodes()
     if options.json:
         screen.json(content["nodes"])

@@ -40,7 +40,7 @@ def endpoints(text: str) -> list[str]:
 
 
 def seconds(text: str) -> float:
-    """Parse a positive duration."""
+    """Parse a positive duration, and return it in seconds."""
     read = float(_read(parse_duration, text))
     if not read:
         raise ArgumentTypeError(f"{text!r} is not a positive duration")
@@ -53,7 +53,7 @@ def seconds_or_zero(text: str) -> float:
 
 
 def new_ttl(text: str) -> float:
-    """Parse a positive duration, or ``none``, which is returned as infinity."""
+    """Parse a TTL: a positive duration, or ``none``, which is returned as infinity."""
     return inf if text.lower() == "none" else seconds(text)
 
 

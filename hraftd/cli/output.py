@@ -67,7 +67,7 @@ class OutputError(OSError):
 @contextmanager
 def writing() -> Iterator[None]:
     """
-    Translate errors raised while writing to standard output.
+    Convert standard output write errors to :exc:`OutputError`, except broken pipes.
 
     :raises OutputError: if the output cannot be written.
     :raises BrokenPipeError: if the reader has closed the pipe.
@@ -112,7 +112,11 @@ class Screen:
     _console: Console | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Make both streams accept any text; files and pipes always get UTF-8."""
+        """
+        Configure both streams to escape any characters that they cannot encode.
+
+        A stream that is redirected to a file or a pipe always uses UTF-8.
+        """
         for stream in (self.out, self.err):
             if hasattr(stream, "reconfigure"):
                 # Characters that a terminal lacks are written as escapes.
@@ -156,7 +160,7 @@ class Screen:
         self.exact("".join(f"{text}\n" for text in texts))
 
     def exact(self, data: str) -> None:
-        """Write exactly this text, in UTF-8 whatever the locale is."""
+        """Write text to standard output verbatim, as UTF-8 regardless of the locale."""
         # In tests the stream may have no binary buffer.
         binary = getattr(self.out, "buffer", None)
         with writing():
@@ -190,8 +194,8 @@ class Screen:
         Write a table. On a terminal, the last column is truncated to fit.
 
         :param columns: the headings. A column whose heading starts with ``>`` is
-            right-aligned. If the first heading is empty, rows with text in that column
-            are highlighted.
+            right-aligned. If the first heading is empty, the first column holds
+            markers, and every row that has a marker is highlighted.
         :param has_head: whether to write the headings; false when continuing a table.
         """
         cells = [

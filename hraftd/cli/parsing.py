@@ -473,7 +473,10 @@ def runs_program(options: Namespace) -> bool:
 
 def read_options(name: str, arguments: Sequence[str]) -> Namespace:
     """
-    Return the options of a command, with ``warnings`` about ignored variables.
+    Parse a command's options from its arguments and the environment.
+
+    The result's ``warnings`` attribute lists warnings about ignored environment
+    variables.
 
     :raises CommandError: if the command line or the environment is invalid.
     """

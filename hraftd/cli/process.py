@@ -113,9 +113,10 @@ def _run_on_reactor(name: str, options: Namespace, screen: Screen) -> int:
 
 def _interrupted(name: str) -> int:
     """
-    Return the exit status after Ctrl-C.
+    Return the exit status for a command that was interrupted by Ctrl-C.
 
-    :raises CommandError: if the interrupted command may have made a change.
+    :raises CommandError: if the command is one that makes changes, because its outcome
+        is then unknown.
     """
     if name == "watch":
         return DONE

@@ -86,7 +86,7 @@ def recover(options: Namespace, screen: Screen) -> int:
 
 
 def _check_leaderless(node: StoppedNode) -> None:
-    """Refuse to recover if another member is ready, since a leader then exists."""
+    """Refuse to recover if another member's ``/readyz`` shows that it has a leader."""
     for server in node.configuration.servers:
         if server.http and server.id != node.id and _is_ready(server):
             raise CannotRecover(

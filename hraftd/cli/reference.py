@@ -1,9 +1,9 @@
 """
 The commands ``hraftd completion`` and ``hraftd manual``.
 
-This module builds the help data for running a node, because doing so requires importing
-the node's code. The help data for all other commands comes from
-:mod:`hraftd.cli.help_data`, which avoids that import.
+The help data for a node's options is built here, because that requires importing the
+node's code. The help data for the commands comes from :mod:`hraftd.cli.help_data`,
+which avoids that import.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def all_commands() -> tuple[Command, ...]:
-    """Return the help data for running a node, followed by that of each command."""
+    """Return the help data for running a node, then the help data for each command."""
     node = Command(
         "",
         "replicated key-value store: runs a node, or acts as a client",
@@ -51,7 +51,7 @@ def _parameters(options: Options) -> Iterator[Parameter]:
 
 
 def write_reference(options: Namespace, screen: Screen) -> int:
-    """Print a completion script if a shell is given, or else the manual page."""
+    """Print the completion script for ``options.shell`` if set, or the manual page."""
     if "shell" in options:
         from hraftd.cli.completion import script
 

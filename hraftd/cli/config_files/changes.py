@@ -53,7 +53,7 @@ async def make_plan(
     client: Client, values: Mapping[str, str], prune_prefix: str | None
 ) -> Plan:
     """
-    Read the store, and plan the import of these values.
+    Read the current keys, and work out the changes needed to import ``values``.
 
     :param prune_prefix: if given, keys with this prefix that are not in ``values`` are
         deleted.
@@ -81,7 +81,12 @@ async def make_plan(
 
 
 async def _read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
-    """Read the given keys in pages, skipping over unrelated keys between them."""
+    """
+    Fetch the given keys by listing the store one page at a time.
+
+    Each page starts just before the next wanted key, so long runs of unrelated keys are
+    skipped.
+    """
     ordered = sorted(keys)
     wanted, prefix = set(ordered), _common_prefix(ordered)
     stored: dict[str, Item] = {}
@@ -112,7 +117,12 @@ def _common_prefix(ordered: list[str]) -> str:
 
 
 async def _read_prefix(client: Client, prefix: str, kept: int) -> dict[str, Item]:
-    """List the keys under a prefix, stopping early if there are too many to prune."""
+    """
+    List the keys under a prefix.
+
+    :param kept: the number of keys in the imported file.
+    :raises InvalidFile: as soon as there are too many keys to prune in one transaction.
+    """
     stored = {}
     async for item in client.items(prefix, level="linearizable"):
         stored[item.key] = item

@@ -35,9 +35,12 @@ class Setting:
 
 def flatten(table: Table, prefix: str) -> dict[str, Setting]:
     """
-    Return a file's settings, indexed by full key. Empty tables are skipped.
+    Flatten a parsed file into a dict that maps each full key to its setting.
 
-    :raises InvalidFile: if keys collide, or one of them cannot be stored.
+    A full key consists of ``prefix`` and the nested names. Empty tables are skipped.
+
+    :raises InvalidFile: if two settings have the same key, or a setting cannot be
+        stored.
     """
     settings: dict[str, Setting] = {}
     size = 0

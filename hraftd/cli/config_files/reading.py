@@ -28,7 +28,7 @@ def read_settings(
     file: str, file_format: str | None, prefix: str
 ) -> dict[str, Setting]:
     """
-    Return the settings of a file, or of the standard input for ``-``.
+    Read the settings from a file, or from standard input if ``file`` is ``-``.
 
     :param file_format: one of ``FORMATS``, or ``None`` to detect it.
     :raises CommandError: if the file cannot be imported. The message names the file,
@@ -98,7 +98,11 @@ def _decode(data: bytes) -> str:
 
 
 def _format_of(file: str, text: str) -> str:
-    """Detect a file's format from its extensions, falling back to its content."""
+    """
+    Detect a file's format from its name or, failing that, from its content.
+
+    If the name has several extensions, the last recognized one is used.
+    """
     _, *extensions = Path(file).name.lower().split(".")
     for extension in reversed(extensions):
         if extension in _EXTENSIONS:

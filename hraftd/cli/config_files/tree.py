@@ -53,7 +53,7 @@ class Scalar:
 
     @property
     def is_json_literal(self) -> bool:
-        """Whether the text is a valid unquoted JSON literal."""
+        """Whether the text is valid in JSON without quotes, like ``42`` or ``true``."""
         return not self.is_string and _JSON_LITERAL.fullmatch(self.text) is not None
 
 
@@ -71,7 +71,7 @@ Node: TypeAlias = "Scalar | list[Node] | Table"
 
 def new_table(members: Iterable[tuple[str, Member]]) -> Table:
     """
-    Return a table of named members.
+    Build a table from ``(name, member)`` pairs.
 
     :raises InvalidFile: if a name occurs twice.
     """

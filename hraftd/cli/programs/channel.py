@@ -50,7 +50,11 @@ def now() -> float:
 
 
 def share(descriptor: int) -> int:
-    """Let a child process inherit a descriptor; return the number for :func:`adopt`."""
+    """
+    Make a file descriptor inheritable by child processes.
+
+    :return: the number that the child must pass to :func:`adopt`.
+    """
     os.set_inheritable(descriptor, True)
     if sys.platform == "win32":
         import msvcrt

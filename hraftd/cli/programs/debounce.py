@@ -18,7 +18,7 @@ class Debouncer:
     """Records changes, and wakes a single consumer when a burst has ended."""
 
     def __init__(self, clock: IReactorTime, quiet: float) -> None:
-        """:param quiet: a burst ends after this many seconds without a change."""
+        """:param quiet: how many seconds without a change mark the end of a burst."""
         self._clock = clock
         self._quiet = quiet
         self._first_change: float | None = None

@@ -90,7 +90,11 @@ def _group_exists(leader: int) -> bool:
 
 
 def kill_adopted(excluded: Collection[int]) -> None:
-    """Kill this subreaper process's descendants, and wait for them to exit."""
+    """
+    Kill this process's descendants, except ``excluded``, and wait for them to exit.
+
+    This process must be a subreaper, so that orphaned descendants are included.
+    """
     while pids := linux.descendants(excluded):
         _send(pids, signal.SIGKILL)
         time.sleep(0.005)
@@ -206,7 +210,11 @@ class PosixTree:
                     os.tcsetpgrp(_STDIN, self._original_group)
 
     def _members(self) -> list[int]:
-        """Return the ids to pass to ``kill`` to signal the whole process tree."""
+        """
+        Return the ids to pass to ``kill`` in order to signal the whole process tree.
+
+        These are either the PIDs of all its processes, or its negated process group id.
+        """
         return linux.descendants() if self._is_subreaper else [-self._pid]
 
     def _group(self) -> list[int]:

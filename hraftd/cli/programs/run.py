@@ -1,4 +1,4 @@
-"""``hraftd run``: runs a program with keys as its environment variables."""
+"""``hraftd run``: runs a program with environment variables taken from the store."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ class _Runner:
         return environment
 
     async def _supervise(self) -> int:
-        """Run the program until it ends for any reason other than a restart."""
+        """Run the program, restarting it as needed; return its final exit status."""
         options = self._options
         while True:
             self._is_restarting = False
@@ -116,7 +116,11 @@ class _Runner:
                 self._environment = self._current_environment()
 
     async def _restart_on_change(self, supervisor: Supervisor) -> None:
-        """Stop the program for a restart once its variables change to valid values."""
+        """
+        Wait for the program's variables to change, then stop it so that it restarts.
+
+        If the new values cannot be used, the program keeps running with the old ones.
+        """
         while True:
             await self._changes.wait()
             try:

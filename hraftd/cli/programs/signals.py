@@ -35,7 +35,7 @@ class Signal:
 
     @property
     def status(self) -> int:
-        """The exit status that a shell reports after this signal."""
+        """The exit status that a shell reports for a process killed by this signal."""
         return 128 + self.number
 
 
@@ -44,8 +44,8 @@ class Signals:
     Receives this process's signals, and delivers them in the reactor thread.
 
     :ivar listeners: called with each signal.
-    :ivar ending: the first signal that requested termination. No program is started
-        after it.
+    :ivar ending: the first termination signal received, if any. Once it is set, no more
+        programs are started.
     :ivar allows_reload: whether SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, rather
         than treated as requests to terminate.
     """
@@ -57,7 +57,11 @@ class Signals:
         self.allows_reload = False
 
     def install(self) -> None:
-        """Install permanent signal handlers. Call this before starting threads."""
+        """
+        Install the signal handlers for the rest of this process's life.
+
+        Call this before starting any threads.
+        """
         known = [getattr(signal, name, None) for name in (*_ENDING, *_RELOADING)]
         # Signals that are ignored, as under nohup, stay ignored for the program too.
         numbers = [
@@ -91,7 +95,7 @@ class Signals:
 
     async def interruptible(self, work: Coroutine[Any, Any, _T]) -> _T:
         """
-        Run a coroutine, and cancel it when a signal requests termination.
+        Run a coroutine, and cancel it if a termination signal arrives.
 
         :raises CommandError: if the coroutine was cancelled. The error carries the exit
             status for that signal.

@@ -42,7 +42,11 @@ class Outcome:
     error: str | None = None
 
     def exit_status(self, name: str) -> int:
-        """Return the exit status, or raise :exc:`CommandError` if the run failed."""
+        """
+        Return the program's exit status.
+
+        :raises CommandError: if the program could not be started or supervised.
+        """
         status = NOT_RUN if self.status is None else self.status
         if self.error is not None:
             raise CommandError(status, f"{name}: {self.error}")
@@ -65,11 +69,11 @@ class Supervisor:
         keep_leftovers: bool = False,
     ) -> None:
         """
-        Prepare to run a program.
+        Create a supervisor; the program is not started yet.
 
         :param grace: seconds between SIGTERM and SIGKILL.
         :param keep_leftovers: whether the program's descendants may keep running after
-            the program has ended without a signal.
+            the program exits. They are stopped anyway if hraftd has forwarded a signal.
         """
         self._reactor = reactor
         self._signals = signals
@@ -112,7 +116,11 @@ class Supervisor:
         return self._ended
 
     def set_deadline(self, terminate_at: float, kill_at: float) -> None:
-        """Set when to terminate and kill the processes, as ``channel.now`` times."""
+        """
+        Set the times at which to terminate, and then to kill, the process tree.
+
+        Both times are measured on the ``channel.now`` clock.
+        """
         self._deadline = terminate_at, kill_at
         self._send("deadline", terminate_at, kill_at)
 

@@ -58,7 +58,8 @@ def to_variables(
     """
     Return the environment variables for the keys under ``prefix``.
 
-    :param allowed: the protected variables that keys are explicitly allowed to set.
+    :param allowed: the names given with ``--allow``. Keys may not set a protected
+        variable, such as ``PATH``, unless it is listed here.
     :raises UnusableKeys: if a key cannot be used. The message names the first such key.
     """
     keys: dict[str, str] = {}

@@ -46,7 +46,7 @@ async def run_on_changes(client: Client, options: Namespace, screen: Screen) -> 
 
 
 def _check_executable(name: str) -> None:
-    """Report a mistyped program name now rather than at the first change."""
+    """Check that the program can be run, without waiting for a key to change."""
     if shutil.which(name) is not None:
         return
     if os.path.dirname(name) and os.path.exists(name):
@@ -61,7 +61,7 @@ async def _connect(client: Client, watch: Watch) -> None:
 
 
 async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
-    """Run the program after each burst of changes, until a signal or an error."""
+    """Run the program after each burst of changes; stop on a signal or an error."""
     changes = Debouncer(options.reactor, options.debounce)
     failures: list[Failure] = []
 
