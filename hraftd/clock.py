@@ -42,9 +42,9 @@ def steady_seconds(reactor: IReactorTime) -> Callable[[], float]:
     """
     Return a clock that keeps counting while the machine is suspended.
 
-    This is for client code, which must not change the clock of its host program's
-    reactor. If ``reactor`` is a test clock rather than a real reactor, its own time is
-    used.
+    This is for client code, which must not change the clock of the application's
+    reactor. If ``reactor`` is a test clock rather than a real reactor, the returned
+    clock reports the test clock's time.
     """
     if isinstance(reactor, ReactorBase):
         return boottime_clock()
@@ -69,7 +69,7 @@ async def sleep_until(
     reactor: IReactorTime, seconds: Callable[[], float], time: float
 ) -> None:
     """
-    Wait until the clock function ``seconds`` returns ``time`` or later.
+    Sleep until ``time``, as measured by the clock function ``seconds``.
 
     Timers stop while the machine is suspended, so this checks the clock every second.
     """

@@ -49,7 +49,11 @@ class Mirrored(Mapping[str, str]):
 
     @abstractmethod
     def _now(self) -> dict[str, str]:
-        """Return the current keys, in a dictionary that is replaced, never mutated."""
+        """
+        Return the current keys and values.
+
+        The dictionary is never mutated: an update replaces it with a new one.
+        """
 
     def __getitem__(self, key: str) -> str:
         return self._now()[key]
@@ -71,11 +75,11 @@ class Mirrored(Mapping[str, str]):
 
 class Mirror(Mirrored):
     """
-    A local copy of keys; returned by ``Client.mirror``.
+    A local copy of all keys with a given prefix; returned by ``Client.mirror``.
 
-    Use it with ``async with``, or call ``start`` to keep it running.
+    Use it with ``async with``, or call ``start`` to run it outside such a block.
 
-    :ivar on_change: called after each change of a value.
+    :ivar on_change: called with the mirror whenever its contents have changed.
     """
 
     def __init__(self, watch: Watch, on_change: OnChange | None) -> None:
@@ -165,13 +169,15 @@ class Mirror(Mirrored):
 
     async def follow(self, notify: Callable[[OnChange], Awaitable[object]]) -> None:
         """
-        Apply changes until the mirror closes; do nothing if already following.
+        Apply changes until the mirror closes.
+
+        If another call is already applying them, this one does nothing.
 
         :param notify: calls ``on_change`` in the thread or event loop where the program
             expects it.
-        :raises Exception: any error that stops the mirror, other than closing or
-            cancelling it. Reading a key then raises the same error, so that the program
-            never mistakes stale values for current ones.
+        :raises Exception: any error that stops the mirror; being closed or cancelled
+            does not count as an error. Reading a key then raises the same error, so
+            that the program never mistakes stale values for current ones.
         """
         if self._is_followed:
             return

@@ -1,5 +1,5 @@
 """
-Idle connections, which all threads and event loops of a client share.
+A pool of idle connections, shared by all threads and event loops that use a client.
 
 The pool has no lock, because a signal handler or a ``__del__`` method may use the
 client in the middle of another call, and would deadlock if that call held the lock.
@@ -35,7 +35,11 @@ class ConnectionPool:
     """A pool of idle connections. All methods except ``close`` are thread-safe."""
 
     def __init__(self, reactor: Any) -> None:
-        """Start empty. The reactor runs the timer that closes expired connections."""
+        """
+        Create an empty pool.
+
+        :param reactor: runs the timer that closes expired connections.
+        """
         self._reactor = reactor
         self._seconds = steady_seconds(reactor)
         self._idle: dict[str, _Idle] = {}
@@ -78,7 +82,11 @@ class ConnectionPool:
                     connection.close()
 
     def close(self) -> None:
-        """Close all idle connections and accept no more. Reactor thread only."""
+        """
+        Close all idle connections, and stop accepting new ones.
+
+        Call this only from the reactor's thread.
+        """
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()

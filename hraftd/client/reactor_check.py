@@ -1,8 +1,9 @@
 """
 Warns when requests are never sent because the program does not run a reactor.
 
-A program may make requests before it starts the reactor, as ``task.react`` does. So a
-forgotten reactor can only be detected when the program exits.
+A program may make requests before it starts the reactor, as it does under
+``task.react``. A failure to start the reactor can therefore be detected only when the
+program exits.
 """
 
 from __future__ import annotations

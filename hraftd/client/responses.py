@@ -1,5 +1,5 @@
 """
-Nodes' responses as Python objects, and how they are parsed from JSON.
+Classes that represent responses from nodes, and functions that parse them from JSON.
 
 Parsing is strict. It raises :exc:`InvalidResponse` for a response that does not come
 from hraftd, or that comes from a much newer version of hraftd.
@@ -53,7 +53,7 @@ class Item:
 
 @frozen
 class Page:
-    """A page of keys, in order."""
+    """One page of a listing of keys, sorted by key."""
 
     #: The index of the last change before the page was read.
     index: int
@@ -90,7 +90,7 @@ class Deleted:
 
 @frozen
 class DeletedKeys:
-    """The result of deleting a prefix."""
+    """The result of deleting all keys with a given prefix."""
 
     index: int
     #: How many keys had that prefix.
@@ -131,7 +131,7 @@ class Reply:
     def read(
         cls, status: int, headers: Mapping[str, str], body: bytes | bytearray
     ) -> Reply:
-        """Return a reply with its body parsed."""
+        """Create a reply from an HTTP response, parsing its body as JSON."""
         try:
             content = json.loads(body)
         except (ValueError, RecursionError):

@@ -17,10 +17,12 @@ times out.
   ends either with a definite response from the cluster or with
   :exc:`~hraftd.client.errors.OutcomeUnknown`, never with an error that claims that
   nothing happened.
-- A cluster change has no idempotency key, so it is not retried after a lost response.
+- A request that changes the cluster itself, rather than its keys, has no idempotency
+  key, so it is not retried after a lost response.
 
-All three clients use this code. It runs in the caller's thread or event loop, so it
-must await nothing but its :class:`~hraftd.client.waiters.Waiter`.
+The Twisted, blocking and asyncio clients all use this code. It runs in the caller's
+thread or event loop, so it must await nothing but its
+:class:`~hraftd.client.waiters.Waiter`.
 """
 
 from __future__ import annotations
@@ -109,7 +111,7 @@ _REASONS = 8
 
 @frozen
 class Call(Generic[_T]):
-    """A client method call that consists of a single request."""
+    """The request that a client method sends, and how to parse its response."""
 
     request: Request
     #: Turns a reply with an expected status into the result.
@@ -137,7 +139,11 @@ class _RetryLater(Exception):
 
 
 def backoff(rounds: int) -> float:
-    """Return the delay in seconds, with jitter, after this many failed rounds."""
+    """
+    Return how many seconds to wait after ``rounds`` failed rounds, with jitter.
+
+    In a round, the client tries each node in turn.
+    """
     longest = min(LONGEST_PAUSE, SHORTEST_PAUSE * 2.0 ** min(rounds, 16))
     return uniform(longest / 2, longest)
 
@@ -170,7 +176,7 @@ class RetryingRequest(Generic[_T]):
         """
         Try the nodes one by one, until one responds or the timeout expires.
 
-        :raises HraftdError: any error of :mod:`hraftd.client.errors`.
+        :raises HraftdError: any of the errors in :mod:`hraftd.client.errors`.
         """
         by_leader = self._request.kind is not RequestKind.LOCAL
         rounds = 0
@@ -236,16 +242,16 @@ class RetryingRequest(Generic[_T]):
         self, address: str, forward: bool = False, others_left: bool = False
     ) -> _T:
         """
-        Make one attempt on one node.
+        Send the request to one node, without retrying.
 
         :param forward: whether the node should forward the request to the leader.
-        :param others_left: whether other nodes remain in this round. If so, this node
-            gets only half of the remaining time, and has to begin its response
-            promptly.
+        :param others_left: whether there are more nodes to try before backing off. If
+            so, this node gets only half of the remaining time, and must start
+            responding promptly.
         :raises _RedirectToLeader: if the node is not the leader.
         :raises _RetryLater: if the node is unreachable, or cannot handle the request
             now.
-        :raises HraftdError: if there is nothing left to try.
+        :raises HraftdError: if the request has failed and will not be retried.
         """
         request, session = self._request, self._session
         began = session.seconds()
@@ -381,7 +387,7 @@ class Session:
     """
     The state that a client's requests share. No request outlives its session.
 
-    :ivar seconds: a monotonic clock, in seconds.
+    :ivar seconds: a function that returns the monotonic time in seconds.
     :ivar timeout: the default timeout for a request, in seconds.
     :ivar waiter: the waiter for requests that are made in the reactor's thread.
     :ivar watches: the watches to close along with the client.
@@ -398,11 +404,11 @@ class Session:
         wait_for_nodes: bool,
     ) -> None:
         """
-        Create a session that reaches these nodes over these connections.
+        Create a session for the nodes in ``endpoints``.
 
         :param level: the default read consistency level.
-        :param wait_for_nodes: whether to keep retrying while no node runs at any of the
-            addresses.
+        :param wait_for_nodes: whether to keep retrying even if no node is running at
+            any of the addresses.
         """
         self.reactor = reactor
         self.seconds = steady_seconds(reactor)
@@ -458,7 +464,7 @@ class Session:
 
     def attempts(self, call: Call[_T], waiter: Waiter) -> Coroutine[Any, Any, _T]:
         """
-        Return the coroutine that makes a request. Safe in any thread.
+        Return a coroutine that sends a request, with retries. Thread-safe.
 
         :raises ValueError: if the call's timeout or endpoint is invalid.
         """

@@ -1,5 +1,5 @@
 """
-The transport for ordinary requests: it runs in the caller's thread or event loop.
+The transport for non-streaming requests; it runs in the caller's thread or event loop.
 
 It takes a connection from the pool or opens a new one, sends a request, and reads the
 whole response. It never retries; retries are left to :mod:`hraftd.client.retry`.
@@ -50,7 +50,7 @@ class SocketTransport:
     """
     Sends requests over connections that are not tied to an event loop.
 
-    :ivar pool: its idle connections.
+    :ivar pool: the pool of idle connections.
     """
 
     def __init__(
@@ -103,7 +103,12 @@ class SocketTransport:
     def _open(
         self, address: str, request: Request, seconds: float
     ) -> Deferred[Connection]:
-        """Open a connection; fail with ``NotSent`` or ``ResponseLost``."""
+        """
+        Open a connection for a request.
+
+        :return: a Deferred that fails with ``NotSent`` or ``ResponseLost`` if the
+            connection cannot be opened.
+        """
         is_unsent = request.is_mutating
 
         def failed(failure: Failure) -> Failure:
@@ -125,7 +130,11 @@ class SocketTransport:
         head_timeout: float,
         waiter: Waiter,
     ) -> Response:
-        """Send a request and read its response. Both timeouts count from ``began``."""
+        """
+        Send a request and read its response.
+
+        :param began: the time from which ``seconds`` and ``head_timeout`` are measured.
+        """
         elapsed = self._seconds() - began
         if elapsed >= seconds:
             raise timed_out(seconds, is_unsent=request.is_mutating)

@@ -35,7 +35,7 @@ _LONGEST_WAIT = 60.0
 
 
 async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
-    """Connect through a TCP endpoint, and detach the socket from its reactor."""
+    """Connect to a TCP endpoint, and return the socket, detached from the reactor."""
     protocol: Any = await endpoint.connect(Factory.forProtocol(Protocol))
     transport = protocol.transport
     transport.stopReading()
@@ -64,7 +64,8 @@ class Connection:
         """
         Take ownership of a socket.
 
-        :param seconds: the clock against which deadlines are measured.
+        :param seconds: a function that returns the current time, for checking
+            deadlines.
         """
         self._socket = sock
         self._seconds = seconds
@@ -74,7 +75,11 @@ class Connection:
         self.is_reused = False
 
     def close(self) -> None:
-        """Close the socket without ``shutdown``, as a forked process may share it."""
+        """
+        Close the socket.
+
+        This does not call ``shutdown``, because a forked process may share the socket.
+        """
         self._socket.close()
 
     def __del__(self) -> None:

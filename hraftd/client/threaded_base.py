@@ -1,10 +1,11 @@
 """
-Base classes for the clients that work without a reactor in the application.
+Base classes for the clients that do not require the application to run a reactor.
 
-These clients are :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`. Each has a
-:class:`hraftd.client.Client` in the thread of :mod:`hraftd.client.background`, which
-runs its locks, watches and backups. Ordinary requests share that client's nodes and
-connections, but run in the caller's thread (:mod:`hraftd.client.caller_waiter`).
+These clients are :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio`. Each wraps
+a Twisted :class:`hraftd.client.Client`, which runs locks, watches and backups in a
+background thread (:mod:`hraftd.client.background`). All other requests use the Twisted
+client's nodes and connections, but run in the caller's thread
+(:mod:`hraftd.client.caller_waiter`).
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         return _Backend(thread, client, self._waiter_class(thread, client._session))
 
     def _current_backend(self) -> _Backend:
-        """Return the backend of this process."""
+        """Return the client's per-process state, creating it anew after a fork."""
         backend = self._backend
         if backend.background.abandon_if_inherited():
             # The process was forked since the last call. If two threads make a backend
@@ -112,11 +113,11 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
 
     @property
     def _background(self) -> Background:
-        """The background thread of this process, which changes after a fork."""
+        """The current process's background thread; a forked child gets its own."""
         return background()
 
     def _twisted(self) -> Client:
-        """Return the Twisted client of this process."""
+        """Return the underlying Twisted client; a forked child gets its own."""
         return self._current_backend().client
 
     def _send(
@@ -125,7 +126,11 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         args: Iterable[Any],
         kwargs: Mapping[str, Any],
     ) -> Coroutine[Any, Any, _T]:
-        """Return the coroutine that makes a method's request in the caller's thread."""
+        """
+        Return a coroutine that sends the request for a client method.
+
+        The coroutine runs in the caller's thread.
+        """
         backend = self._current_backend()
         return backend.waiter.send(method.function(backend.client, *args, **kwargs))
 
@@ -139,7 +144,8 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         """
         Call a method of the Twisted client. Runs in the reactor's thread.
 
-        :param tell: forwards callback invocations to the caller's thread.
+        :param tell: sends a message to the caller's thread. It is used to run any
+            callbacks among the arguments in that thread.
         """
 
         def proxied(argument: Any) -> Any:
@@ -153,20 +159,20 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         return result if method.may_change_something else result.addErrback(_closed)
 
     def _begin_closing(self) -> Callable[[], Deferred[None]]:
-        """Wake waiting callers; return the function that finishes closing."""
+        """Interrupt waiting callers, and return a function that closes the client."""
         backend = self._current_backend()
         backend.waiter.interrupt()
         return backend.client.close
 
 
 def _closed(failure: Failure) -> Failure:
-    """Convert the ``CancelledError`` from closing a client into ``Closed``."""
+    """Convert the ``CancelledError`` caused by closing the client into ``Closed``."""
     failure.trap(CancelledError)
     return Failure(closed_error(may_have_happened=False))
 
 
 def reads(work: Callable[[], Awaitable[_T]]) -> Callable[[], Deferred[_T]]:
-    """Wrap read-only work so that it fails with ``Closed`` if the client closes."""
+    """Wrap a read-only operation to fail with ``Closed`` if the client is closed."""
 
     async def waited() -> _T:
         return await work()
@@ -180,9 +186,10 @@ def makes(
     like: Callable[..., Any] | None = None,
 ) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
     """
-    Wrap a method of the Twisted client, adapting the object that it returns.
+    Wrap a Twisted client method that returns an object such as a watch or a lock.
 
-    :param kind: called with the background thread and the method's result.
+    :param kind: creates the blocking or asyncio version of that object. It is called
+        with the background thread and the object.
     :param like: the method to copy the signature and docstring from, if not ``method``.
     """
 
@@ -198,7 +205,7 @@ def wraps_mirror(
     method: Callable[Concatenate[Any, _P], Mirror],
     kind: Callable[[Callable[[], Mirror]], _T],
 ) -> Callable[Concatenate[ClientWithoutReactor, _P], _T]:
-    """Wrap the ``mirror`` method, so that its mirrors restart after a fork."""
+    """Wrap ``Client.mirror`` so that the mirrors it returns restart after a fork."""
 
     def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         return kind(lambda: method(self._twisted(), *args, **kwargs))
@@ -216,16 +223,16 @@ class BaseWatch:
     @property
     def index(self) -> int | None:
         """
-        The index up to which all changes have been returned; ``None`` if unknown.
+        The log index up to which this watch has yielded all changes.
 
-        A program can store this index and :attr:`cluster`, and later resume the watch
-        by passing the index as ``after``.
+        It is ``None`` if unknown. A program can store this index and :attr:`cluster`,
+        and later resume the watch by passing the index as ``after``.
         """
         return self._watch.index
 
     @property
     def cluster(self) -> str | None:
-        """The id of the cluster that the index belongs to, or ``None`` if unknown."""
+        """The id of the cluster that ``index`` refers to, or ``None`` if unknown."""
         return self._watch.cluster
 
     def __del__(self) -> None:
@@ -233,7 +240,11 @@ class BaseWatch:
         self._close()
 
     def _take(self) -> Event | None:
-        """Return the next change if it has arrived; always ``None`` after a fork."""
+        """
+        Return the next buffered change, or ``None`` if there is none.
+
+        In a forked child, this always returns ``None``.
+        """
         return self._watch.take() if self._background.is_usable else None
 
     def _close(self) -> None:
@@ -256,7 +267,7 @@ class LocalMirror:
     successors: dict[Background, LocalMirror] = field(factory=dict)
 
     def is_shutdown(self, error: BaseException) -> bool:
-        """Return whether an error was caused by mirror closure or program exit."""
+        """Return whether an error is due to mirror shutdown or program exit."""
         is_exiting = isinstance(error, Closed) and not self.background.is_usable
         return is_exiting or self.mirror.is_shutdown(error)
 
@@ -299,11 +310,15 @@ class BaseMirror(Mirrored):
 
     @abstractmethod
     def _follow(self, local: LocalMirror) -> None:
-        """Start following changes once the keys are loaded, and set ``is_started``."""
+        """
+        Start applying changes to the mirror, and set ``local.is_started``.
+
+        This is called once the keys have been loaded.
+        """
 
 
 class BaseKeptKey:
-    """The base class for keys that are kept alive during a block, such as locks."""
+    """The base class for context managers that keep renewing a key, such as locks."""
 
     def __init__(self, background: Background, kept: Any) -> None:
         self._background = background
@@ -337,13 +352,13 @@ class BaseLock(BaseKeptKey):
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock is certainly still held, judging by this machine's clock."""
+        """Whether the lock is definitely still held, based on this machine's clock."""
         self._background.check_usable()
         return self._kept.is_held
 
     def check(self) -> None:
         """
-        Check that the lock is certainly still held.
+        Raise an error unless the lock is definitely still held.
 
         :raises LockLost: if it may have been lost.
         """

@@ -58,7 +58,7 @@ class TlsConnection(Connection):
             has_replied = True
 
     def _advance_handshake(self) -> bool:
-        """Return whether the handshake is complete."""
+        """Continue the handshake without blocking; return whether it is complete."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -100,7 +100,11 @@ class TlsConnection(Connection):
                 return b""
 
     async def _exchange_records(self, waiter: Waiter, deadline: float) -> bytes:
-        """Send pending TLS records, then receive data, feed it to TLS and return it."""
+        """
+        Send any pending TLS records, and wait for data from the node.
+
+        :return: the raw bytes received, which are also passed to the TLS layer.
+        """
         super().write(self._outgoing.read())
         records = await super().receive(waiter, deadline)
         self._incoming.write(records)

@@ -111,7 +111,7 @@ def as_body(
     otherwise: Iterable[Operation],
 ) -> bytes:
     """
-    Return the body of the request for a transaction.
+    Encode a transaction as a request body.
 
     :raises TypeError: if a condition, operation, key or value has the wrong type.
     :raises ValueError: if a TTL is outside the range that nodes accept.

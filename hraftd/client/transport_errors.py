@@ -1,10 +1,10 @@
 """
-The ways in which a request to one node can fail, with either transport.
+The ways in which a request to one node can fail, whether sent by treq or on a socket.
 
-For a write, the difference between the two outcomes matters: after :exc:`NotSent` the
-node has certainly not received the request, and after :exc:`ResponseLost` it may have.
-The other exceptions here are underlying causes, which :func:`classify` converts to one
-of those two.
+Every failure is reported as one of two errors, and for a write the difference matters:
+after :exc:`NotSent` the node has definitely not received the request, whereas after
+:exc:`ResponseLost` it may have. The other exceptions here are underlying causes, which
+:func:`classify` converts to one of those two.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ class _NoReply(Exception):
     A request received no usable response. The error message says why.
 
     :ivar is_late: whether the request failed only because it timed out.
-    :ivar is_not_a_node: whether there appears to be no node at this address: nothing
-        listens there, or it does not speak HTTP.
+    :ivar is_not_a_node: whether there appears to be no node at this address: nothing is
+        listening there, or the server does not speak HTTP.
     :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.
     """
 
@@ -51,7 +51,7 @@ class TruncatedResponse(Exception):
 
 class NotHttp(Exception):
     """
-    The server speaks another protocol.
+    The server speaks a protocol other than HTTP.
 
     :ivar greeting: the first line that it sent.
     """

@@ -1,4 +1,4 @@
-"""Checks the arguments of a client's methods, and encodes them for a request."""
+"""Validates the arguments of client methods, and encodes them for use in requests."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def checked_ttl(ttl: Duration) -> float:
 
 def ttl_options(ttl: Duration | None, *, keep_ttl: bool) -> dict[str, float]:
     """
-    Return the TTL options for setting a key, named as in the HTTP API.
+    Return the HTTP API's TTL parameters for a request that sets a key.
 
     :raises ValueError: if both ``ttl`` and ``keep_ttl`` are given.
     """
@@ -123,10 +123,10 @@ def ttl_options(ttl: Duration | None, *, keep_ttl: bool) -> dict[str, float]:
 
 def renewable(ttl: Duration) -> float:
     """
-    Return the TTL in seconds for a key that is renewed three times per TTL.
+    Validate the TTL of an automatically renewed key, and return it in seconds.
 
-    :raises ValueError: if the TTL is too short to be renewed that often, or is outside
-        the range that nodes accept.
+    :raises ValueError: if the TTL is too short for the key to be renewed three times
+        within it, or is outside the range that nodes accept.
     """
     seconds = checked_ttl(ttl)
     if seconds < _SHORTEST_RENEWABLE:
@@ -152,7 +152,7 @@ def query(**parameters: str | float | None) -> dict[str, str]:
 
 def in_json(content: object) -> bytes:
     """
-    Return a JSON document as the body of a request.
+    Encode ``content`` as JSON for a request body.
 
     :raises ValueError: if a string in it cannot be encoded in UTF-8.
     """

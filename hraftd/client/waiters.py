@@ -41,7 +41,11 @@ class Waiter(Protocol):
         """
 
     def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> Awaitable[_T]:
-        """Run an infrequent step, such as connecting or backing off, on the reactor."""
+        """
+        Run a function in the reactor's thread, and wait for its result.
+
+        This is meant for infrequent steps, such as connecting or backing off.
+        """
 
 
 class ReactorWaiter:
@@ -63,7 +67,7 @@ class ReactorWaiter:
 
 @implementer(IReadWriteDescriptor)
 class _SocketWait:
-    """Registers a socket with a reactor until its first event, or a timeout."""
+    """Uses a reactor to wait until a socket is ready or a timeout expires."""
 
     def __init__(
         self, reactor: Any, sock: socket, seconds: float, *, sending: bool

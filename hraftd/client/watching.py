@@ -61,10 +61,11 @@ class _Cursor:
 @frozen
 class _Listing:
     """
-    The index at which each range of keys was listed.
+    Records the log index at which each page of a key listing was read.
 
-    Each page is read at its own index, and covers the keys up to its last one. The
-    final page covers all remaining keys, even if it is empty.
+    Pages may be read at different indexes. Each covers the range of keys from the end
+    of the previous page up to its own last key. The final page, even if it is empty,
+    covers all remaining keys.
     """
 
     #: The last key of each page except the final one.
@@ -146,17 +147,17 @@ class Watch:
     @property
     def index(self) -> int | None:
         """
-        The index up to which all changes have been returned; ``None`` if unknown.
+        The log index up to which this watch has yielded all changes.
 
-        The index advances only once all changes of a transaction have been returned. A
-        program can store this index and :attr:`cluster`, and later resume the watch by
-        passing the index as ``after``.
+        It is ``None`` if unknown, and advances only once all changes of a transaction
+        have been yielded. A program can store this index and :attr:`cluster`, and later
+        resume the watch by passing the index as ``after``.
         """
         return self._cursor.index
 
     @property
     def cluster(self) -> str | None:
-        """The id of the cluster that the index belongs to, or ``None`` if unknown."""
+        """The id of the cluster that ``index`` refers to, or ``None`` if unknown."""
         return self._cursor.cluster
 
     @property
@@ -195,7 +196,11 @@ class Watch:
         return self._one_at_a_time(self._next()) if event is None else succeed(event)
 
     def take(self) -> Event | None:
-        """Return the next change if it has arrived. Safe in any thread."""
+        """
+        Return the next buffered change, or ``None`` if there is none.
+
+        This method is thread-safe.
+        """
         try:
             event, cursor = self._events.popleft()
         except IndexError:
@@ -208,7 +213,8 @@ class Watch:
         """
         Wait until :meth:`take` has a change to return.
 
-        :return: fails with ``StopAsyncIteration`` if the watch is closed.
+        :return: a Deferred that fails with ``StopAsyncIteration`` if the watch is
+            closed.
         """
         return self._one_at_a_time(self._until_arrived())
 
@@ -352,7 +358,7 @@ class Watch:
 
     async def _begin(self, after: _Cursor) -> None:
         """
-        Connect to a node that can stream the changes following ``after``.
+        Connect to a node that can stream the changes made since the given cursor.
 
         :raises Compacted: if those changes are no longer available.
         """
@@ -396,7 +402,8 @@ class Watch:
         """
         Back off before trying all nodes again.
 
-        :raises Unavailable: if the last success was too long ago.
+        :raises Unavailable: if attempts have been failing for longer than the reconnect
+            timeout.
         """
         now = self._session.seconds()
         if self._failing_since is None:

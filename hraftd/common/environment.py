@@ -63,7 +63,12 @@ _MEANT = {
 
 
 def is_known(name: str) -> bool:
-    """Return whether a variable is used by hraftd, its systemd unit or a container."""
+    """
+    Return whether an environment variable's name is recognized.
+
+    This covers the variables of hraftd and its systemd unit, and those that Kubernetes
+    and Docker set for a service called hraftd.
+    """
     return (
         name in CLIENT_VARIABLES
         or name in LOCK_VARIABLES
@@ -81,9 +86,9 @@ def client_warnings(
     environment: Mapping[str, str], *, has_endpoints: bool
 ) -> Iterator[str]:
     """
-    Yield a warning for each variable that seems meant for a client but is ignored.
+    Yield a warning for each ignored variable that looks like a client setting.
 
-    Warnings never include a value, which may be a password.
+    Warnings never include a variable's value, because it could be a password.
 
     :param has_endpoints: whether the cluster's addresses were given explicitly, as an
         option or an argument.

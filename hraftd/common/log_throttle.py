@@ -57,8 +57,8 @@ class LogThrottle:
         """
         Log a line, unless this peer has reached its limit for this error category.
 
-        :param who: the remote peer's host, and also the peer's id if its connection was
-            accepted.
+        :param who: identifies the remote peer by its host and, if its connection was
+            accepted, by its id as well.
         :param kind: the error category. It must not be controlled by the peer, which
             could otherwise evade the limit by varying it.
         :param write: a function that logs the line. It is passed a suffix to append,

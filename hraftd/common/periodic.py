@@ -1,8 +1,9 @@
 """
 A service that calls a function at regular intervals.
 
-Twisted's ``TimerService`` and ``LoopingCall`` install the global reactor even when they
-are given another clock, which a node embedded in another program must not do.
+Twisted's ``TimerService`` and ``LoopingCall`` are not used because they install the
+global reactor even when they are given another clock. A node that is embedded in
+another program must not install it.
 """
 
 from __future__ import annotations

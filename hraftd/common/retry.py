@@ -23,7 +23,7 @@ RETRY_SECONDS = 0.05
 
 class Retrier:
     """
-    Retries, for a few seconds, an operation that fails while there is no leader.
+    Retries an operation for a few seconds if it fails because there is no leader.
 
     Use it only for errors which guarantee that the failed attempt had no effect.
     """
@@ -34,7 +34,7 @@ class Retrier:
         self._ended = False
 
     def end(self) -> None:
-        """Stop retrying from now on."""
+        """Disable retries: from now on, a failed attempt is final."""
         self._ended = True
 
     def call(

@@ -1,4 +1,4 @@
-"""Timeouts for Deferreds, either individually or with one timer for thousands."""
+"""Timeouts for Deferreds, with either one timer each or one shared by thousands."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ def with_timeout(
     on_timeout: Callable[[], _T | Failure],
 ) -> Deferred[_T]:
     """
-    Wait for a Deferred, but not longer than a timeout.
+    Wait for a Deferred, with a timeout.
 
     When the timeout expires, or the returned Deferred is cancelled, ``pending`` is
     cancelled too. Any later result of ``pending`` is ignored, because HTTP clients, for
     example, report a cancelled request with many different errors.
 
     :param seconds: the timeout; ``None`` for no limit.
-    :param on_timeout: called when the timeout expires. Returns the result to fire with
-        instead, or a :class:`~twisted.python.failure.Failure`.
+    :param on_timeout: called when the timeout expires. The returned Deferred fires with
+        its result, which may be a :class:`~twisted.python.failure.Failure`.
     """
     expiry = None
     is_waiting = True
