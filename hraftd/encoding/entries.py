@@ -63,7 +63,7 @@ class _Member(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Document(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON text of a configuration."""
+    """The schema of a configuration's JSON encoding."""
 
     servers: list[_Member]
 

@@ -2,11 +2,11 @@
 The binary encoding of command results, which are *plain* (JSON-compatible) values.
 
 A plain value is anything that JSON can express: a string, a number, a boolean,
-``None``, or a list or object of plain values. Servers send each other results with
-megabytes of text. In this encoding a string takes exactly as many bytes as in UTF-8, so
-its size is known in advance, whereas JSON writes some characters as six bytes. A result
-that may have to be returned again, for a retried request, is stored in the same
-encoding (:mod:`hraftd.kv.idempotency`).
+``None``, or a list or object of plain values. The results that servers send each other
+can contain megabytes of text. In this encoding a string takes exactly as many bytes as
+in UTF-8, so its size is known in advance, whereas JSON writes some characters as six
+bytes. The same encoding is used to store a result in case the client retries the
+request (:mod:`hraftd.kv.idempotency`).
 
 A value is encoded as one letter for its type, followed by its content. Numbers are
 big-endian; lengths and counts are unsigned 32-bit integers::

@@ -54,7 +54,7 @@ class BackupHeader:
     digest: bytes
 
     def encode(self) -> bytes:
-        """Return the first two lines of the backup."""
+        """Encode this header as the first two lines of a backup file."""
         content = {
             "cluster": self.cluster,
             "index": self.index,

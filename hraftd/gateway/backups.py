@@ -9,9 +9,9 @@ effect until the last command replaces the whole state, at the same index on eve
 A node that was down, or that joins later, therefore ends up with the same state as the
 others.
 
-These commands are numbered, and repeating one that was already applied has no effect.
-So a chunk whose outcome is unknown is simply sent again, and a restore survives the
-election of a new leader.
+The chunks are numbered, and repeating one that was already applied has no effect. So a
+chunk whose outcome is unknown is simply sent again, and a restore survives the election
+of a new leader.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Backup:
         self._reading = reading
 
     async def read(self) -> bytes:
-        """Return the next bytes after the header, or empty bytes at the end."""
+        """Return the next length-prefixed chunk, or empty bytes at the end."""
         piece = await self._reading.read()
         return frame(piece) if piece else b""
 
@@ -106,7 +106,7 @@ class RestoreUpload:
     """Uploads one backup to the cluster in chunks."""
 
     def __init__(self, backups: Backups, on_follower: OnFollower | None) -> None:
-        """Start an upload under a unique name, so concurrent uploads stay separate."""
+        """Give the upload a unique name, to distinguish it from concurrent uploads."""
         self._backups = backups
         self._on_follower = on_follower
         self._name = uuid.uuid4().hex
@@ -115,11 +115,12 @@ class RestoreUpload:
 
     def continue_after(self, index: int) -> None:
         """
-        Ensure that indexes after the restore exceed any that clients have seen.
+        Keep the indexes that clients see from going backwards after the restore.
 
         Call this before sending the first chunk. It sets an offset that is added to the
-        log indexes shown to clients. If any server is too old to support the offset,
-        indexes simply continue from the current position in the log.
+        log indexes shown to clients, so that new indexes exceed any that they have
+        seen. If any server is too old to support the offset, indexes simply continue
+        from the current position in the log.
 
         :param index: the last index in the backup. Clients may have seen higher
             indexes, from writes made after the backup was taken.
@@ -141,7 +142,8 @@ class RestoreUpload:
         """
         Replicate and apply the next chunk of the backup.
 
-        :param piece: empty to mark the end, which replaces the state with the backup.
+        :param piece: the chunk. An empty chunk marks the end of the backup, and causes
+            the backup to replace the cluster's state.
         :raises Refusal: if the chunk was not applied, or its outcome is unknown.
         """
         requests = self._backups.requests

@@ -1,26 +1,27 @@
 """
 The cluster's clock, which determines when keys expire.
 
-Cluster time is defined solely by log entries, and the same entries remove the keys that
-are due; see :mod:`hraftd.kv.ttl`. This module proposes those entries. Wall clocks, and
-changes to them, do not matter: a node only measures how much time has *elapsed* since
-the last timestamped entry.
+Cluster time is defined solely by timestamped log entries. Applying such an entry also
+removes the keys that have expired; see :mod:`hraftd.kv.ttl`. This module proposes those
+entries. Wall clocks, and changes to them, do not matter: a node only measures how much
+time has *elapsed* since the last timestamped entry.
 
 Only the leader assigns timestamps. It stamps each write that has a TTL as the write
 enters the log (:meth:`Expiry.stamp`), whichever node received it. While any keys have a
-TTL, the leader also proposes a clock entry when the next key is due, and at least every
-:data:`TIMESTAMP_SECONDS`. If nothing can expire, it proposes nothing.
+TTL, the leader also proposes a *clock entry*, which holds only a timestamp, when the
+next key is due to expire, and at least every :data:`TIMESTAMP_SECONDS`. If nothing can
+expire, it proposes nothing.
 
 All other nodes set their clocks from these entries. A new leader continues from the
 last timestamp that it received, plus the time elapsed since then, so its clock is never
 ahead of the previous leader's. It is behind by at most the time that the entry took to
 arrive, plus any time that its own process was suspended.
 
-A new leader knows which timestamp was the last only once it has applied all entries
-from earlier terms. Until then it assigns no timestamps, and writes with a TTL wait.
-Since cluster time can fall behind real time but never runs ahead of it, a key lives for
-its TTL or slightly longer, and never less, apart from hardware clock drift. While no
-node is running, cluster time stands still.
+A new leader cannot know the latest timestamp until it has applied all entries from
+earlier terms. Until then it assigns no timestamps, so any write that has a TTL must
+wait. Since cluster time can fall behind real time but never runs ahead of it, a key
+lives for its TTL or slightly longer, and never less, apart from hardware clock drift.
+While no node is running, cluster time stands still.
 
 Unlike the other nodes, the leader does not reset its clock when it applies a
 timestamped entry. Doing so would lose the time that it took to replicate the entry.
@@ -56,14 +57,14 @@ POLL_SECONDS = 0.1
 
 
 class Expiry(Service):
-    """Advances the cluster's clock while this node is the leader, so keys expire."""
+    """Expires keys by advancing the cluster's clock while this node is the leader."""
 
     _log = Logger()
 
     def __init__(
         self, server: RaftServer, store: KeyValueStore, clock: IReactorTime
     ) -> None:
-        """Timestamp this server's proposals. ``clock`` must be monotonic."""
+        """Arrange to timestamp the server's proposals. ``clock`` must be monotonic."""
         self._server = server
         self._store = store
         self._clock = clock
@@ -88,8 +89,8 @@ class Expiry(Service):
         """
         Add a timestamp to a command, if it needs one.
 
-        :return: ``None`` if the command has to wait until this node knows the cluster
-            time.
+        :return: the command, or ``None`` if it has to wait until this node knows the
+            cluster time.
         """
         if not needs_stamp(command):
             return command
@@ -121,7 +122,7 @@ class Expiry(Service):
             self._poll_timer = None
 
     def _poll_soon(self, seconds: float = 0.0) -> None:
-        """Schedule an expiry check, unless one is pending or no key can expire."""
+        """Schedule an expiry check, unless one is pending or no key has a TTL."""
         if (
             self.running
             and self._store.deadlines
@@ -131,7 +132,7 @@ class Expiry(Service):
             self._poll_timer = self._clock.callLater(seconds, self._poll)
 
     def _poll(self) -> None:
-        """Propose an entry to advance the clock if due, or schedule another check."""
+        """Propose a clock entry if one is due; otherwise schedule another check."""
         self._poll_timer = None
         due = self._store.next_due
         if due is None or not self._server.is_established_leader:

@@ -12,7 +12,8 @@ def outcome_of(index: int, plain: object) -> Applied:
     """
     Convert a write's raw result into a :mod:`hraftd.kv.results` outcome.
 
-    :param index: the index of the write's log entry, plus any offset from a restore.
+    :param index: the index of the write's log entry as clients see it, including any
+        offset that was added when a backup was restored.
     :param plain: the raw result that the store returned.
     :raises Refusal: if the write was not carried out.
     """

@@ -78,9 +78,9 @@ class Timeline:
     :ivar moments: the events, at most :data:`KEPT` of them.
     :ivar silences: seconds since each member last responded to the leader, if the
         leader has reported that to this node.
-    :ivar listeners: called with each new event. An event's timestamp may be slightly
-        earlier than the previous event's, because a node's silence is only detected
-        after a delay.
+    :ivar listeners: functions to call with each new event. An event's timestamp may be
+        slightly earlier than the previous event's, because it takes a while to detect
+        that a node has stopped responding.
     """
 
     def __init__(self, server: RaftServer, clock: IReactorTime) -> None:

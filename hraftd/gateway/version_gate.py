@@ -6,8 +6,8 @@ its data diverge. So each command has a minimum wire version
 (:func:`hraftd.kv.codec.version_of`), and there are two rules:
 
 1. The leader accepts a command only if every member is known to support the command's
-   version. The node that creates the command makes the same check, and falls back on
-   older commands until it passes.
+   version. The node that creates the command makes the same check, and uses older kinds
+   of commands for as long as the check fails.
 2. Once such a command is in the log, the cluster *requires* that version, and refuses
    older servers. The requirement is part of the replicated state, so it survives
    restarts and snapshots. Commands of that version can then be used even while a member
@@ -73,8 +73,8 @@ class VersionGate:
         """
         Check that an encoded command may be used now, and return its wire version.
 
-        :raises Overloaded: if a member may not support the command. This error type
-            tells the client that nothing was written and that it may retry.
+        :raises Overloaded: if any member is not known to support the command. This
+            error type tells the client that nothing was written and that it may retry.
         """
         version = version_of(command)
         if version > FIRST_VERSION and not self.allows(version):
@@ -82,7 +82,7 @@ class VersionGate:
         return version
 
     def why_not(self, version: int) -> str:
-        """Return the error message for a command that some members do not support."""
+        """Return an error message naming the members that may need an upgrade."""
         members = ", ".join(self.outdated_members(version))
         return (
             "this request requires every member to support wire protocol version "
@@ -90,5 +90,9 @@ class VersionGate:
         )
 
     def accept(self, command: bytes) -> None:
-        """Check that all members support a command before the leader appends it."""
+        """
+        Check a command that the leader is about to append, and record its version.
+
+        From then on, peers must support that wire version.
+        """
         self._accepted = max(self._accepted, self.check(command))
