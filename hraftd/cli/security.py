@@ -58,7 +58,11 @@ def _secure(options: Namespace, screen: Screen) -> int:
 
 
 def _user(options: Namespace, screen: Screen) -> int:
-    """List, change, remove or add users. A new password is shown only once."""
+    """
+    Run ``hraftd user``: list, add, change or remove users.
+
+    When a password is generated, it is printed once and cannot be shown again.
+    """
     directory, name = options.dir, options.name
     see = "see hraftd user --help"
     if options.operation != "list" and not name:

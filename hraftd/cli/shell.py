@@ -109,7 +109,7 @@ class _Shell:
             raise CommandError(INTERRUPTED, f"interrupted{unknown}") from None
 
     def _client_for(self, options: Namespace) -> Client:
-        """Return the current client, replacing it if the connection options differ."""
+        """Return the cached client, or a new one if the connection options changed."""
         client_options = options.endpoint, options.timeout, options.secure
         if self._client is None or client_options != self._client_options:
             self.close()
@@ -147,7 +147,12 @@ def _commands_in(file: BinaryIO) -> Iterator[tuple[int, list[str]]]:
 
 
 def run_shell(options: Namespace, screen: Screen) -> int:
-    """Run the shell; when reading a script, raise at the first failing command."""
+    """
+    Run the shell, and return its exit status.
+
+    When reading a script, raise ``CommandError`` as soon as a command fails, unless
+    ``--keep-going`` was given.
+    """
     given = ["--endpoint", ",".join(options.endpoint), "--timeout", options.timeout]
     if options.secure is not None:
         given += ["--secure", options.secure]

@@ -1,5 +1,5 @@
 """
-The ``hraftd`` plugin for ``twistd``: a node's service and its process-wide setup.
+The ``twistd`` plugin, which runs a node as a service and sets up the process.
 
 The options of a node are in :mod:`hraftd.cli.node_options`. This module is for a node
 that runs in a dedicated process. Programs that embed a :class:`~hraftd.node.node.Node`
@@ -70,7 +70,7 @@ class _LookupThread(Thread):
 
 
 class _NodeService(Node):
-    """A node that exits with a message and status 1 if it cannot start."""
+    """A node that exits the process with a message and status 1 if it cannot start."""
 
     def __init__(
         self,
@@ -79,12 +79,12 @@ class _NodeService(Node):
         on_failure: Callable[[str], object],
         log: LogLines | None,
     ) -> None:
-        """Prepare a node; if ``log`` is ``None``, ``twistd`` sets up logging."""
+        """Create the node; if ``log`` is ``None``, ``twistd`` sets up logging."""
         super().__init__(settings, reactor, on_failure)
         self._log_lines = log
 
     def setServiceParent(self, parent: Any) -> None:
-        """Register the log observer on the application, where ``twistd`` finds it."""
+        """Attach to the application, and register the log observer for ``twistd``."""
         cast("Any", super()).setServiceParent(parent)
         if self._log_lines is not None and isinstance(parent, Componentized):
             cast("Any", parent).setComponent(ILogObserver, self._log_lines)
@@ -137,7 +137,7 @@ class _NodeService(Node):
 
 
 def makeService(options: Options) -> IService:
-    """Return the service of a node; raise :exc:`Exit` if its log cannot be opened."""
+    """Create the service that runs a node; raise :exc:`Exit` if log setup fails."""
     from twisted.internet import reactor
 
     def end(reason: str) -> None:
@@ -157,7 +157,7 @@ def makeService(options: Options) -> IService:
 
 def _log_lines(options: Options) -> LogLines | None:
     """
-    Return the log observer selected by the options.
+    Return a log observer configured from the command-line options.
 
     :return: ``None`` if the node is not running under ``twistd``, or if an observer was
         already chosen with ``twistd --logger``.

@@ -38,7 +38,7 @@ class Lines:
         return bool(self._lines)
 
     def add(self, line: str) -> list[str] | None:
-        """Add a line; return the command's words, or ``None`` if it is incomplete."""
+        """Add a line; return the command's words, or ``None`` if a quote is open."""
         if not self._lines and line.lstrip().startswith("#"):
             return []
         self._lines.append(line)

@@ -152,14 +152,14 @@ class BackupUpload:
     :ivar is_complete: whether the end of the body may have been sent. While it is
         false, the restore has certainly not happened.
     :ivar is_stuck: whether the upload stalled and timed out.
-    :ivar failure: the error of the program's ``read``, if there was one.
+    :ivar failure: the error that ``read`` raised, if any.
     """
 
     length = UNKNOWN_LENGTH
 
     def __init__(self, reactor: IReactorTime, read: Read, seconds: float) -> None:
         """
-        Prepare to upload a backup.
+        Create the request body, and start the timer that detects a stalled upload.
 
         :param seconds: the timeout for each chunk, and for the response.
         """
@@ -187,7 +187,7 @@ class BackupUpload:
 
     def over(self) -> None:
         """
-        Stop reading the backup, because the request was answered or has failed.
+        Stop reading the backup, because a response arrived or the request failed.
 
         A node may respond before the whole body has been sent, and Twisted does not
         stop the producer in that case.

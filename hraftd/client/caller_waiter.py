@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 
 class CallerWaiter(ABC):
-    """Runs a client's requests in the calling thread, and can interrupt them."""
+    """Runs a client's requests in the calling thread, and aborts them on close."""
 
     def __init__(self, background: Background, session: Session) -> None:
         self._background = background
@@ -45,7 +45,7 @@ class CallerWaiter(ABC):
         self._lock = RLock()
 
     async def send(self, call: Call[_T]) -> _T:
-        """Make a request, with all its retries, and return its result."""
+        """Send a request, retrying as needed, and return its result."""
         self._background.check_usable()
         if self._is_interrupted or self._session.is_closed:
             raise Closed("the client is closed")
@@ -59,7 +59,11 @@ class CallerWaiter(ABC):
             raise error.with_traceback(None) from None
 
     def interrupt(self) -> None:
-        """Abort all current and future socket waits, because the client is closing."""
+        """
+        Wake all callers that are waiting on a socket, and abort any later waits.
+
+        This is called when the client is closed.
+        """
         with self._lock:
             self._is_interrupted = True
             for sock in self._sockets.copy():
@@ -95,8 +99,16 @@ class CallerWaiter(ABC):
 
     @abstractmethod
     async def _poll(self, sock: socket, seconds: float, *, sending: bool) -> None:
-        """Wait for a socket, by blocking or on an event loop."""
+        """
+        Wait until a socket is ready, or ``seconds`` have passed.
+
+        A subclass either blocks the thread or suspends on its event loop.
+        """
 
     @abstractmethod
     async def _wait_for_reactor(self, work: Callable[[], Awaitable[_T]]) -> _T:
-        """Wait for work in the background thread, by blocking or on an event loop."""
+        """
+        Run ``work`` in the background thread, and wait for its result.
+
+        A subclass either blocks the thread or suspends on its event loop.
+        """

@@ -88,14 +88,14 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param agent: a Twisted agent that makes the HTTP requests, using its own TLS
             trust settings. By default the client uses its built-in transport, which is
             faster.
-        :param wait_for_nodes: whether a request keeps trying, up to its timeout, while
-            nothing listens at any of the addresses, as when all nodes are restarting.
-            Otherwise it fails immediately.
+        :param wait_for_nodes: whether a request keeps retrying until its timeout if
+            nothing is listening at any of the addresses, for example because all nodes
+            are restarting. If false, the request fails immediately in that case.
         :param ca: the path of a secure cluster's ``ca.pem``, which is reloaded when it
             changes. Without it, the client trusts the system's certificate authorities.
         :param user: the credentials for a secure cluster, as ``NAME:PASSWORD``.
-        :param secure: a secure cluster's directory, instead of ``ca`` and ``user``. The
-            client then authenticates as the administrator.
+        :param secure: the cluster's security directory, as an alternative to ``ca`` and
+            ``user``. The client then authenticates as the administrator.
         :raises ValueError: if an argument is invalid.
         """
         if reactor is None:
@@ -149,12 +149,12 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
     def present(self, key: str, value: str, ttl: Duration) -> Presence:
         """
-        Return a context manager that keeps a key set during an ``async with`` block.
+        Return an asynchronous context manager that sets a key and keeps it alive.
 
         When the block ends, the key is removed. If the program dies, the key expires.
 
-        :param ttl: seconds after which the key expires; it is renewed three times per
-            TTL.
+        :param ttl: seconds after which the key expires unless it is renewed. The client
+            renews it three times per TTL.
         """
         return Presence(self, key, value, ttl)
 

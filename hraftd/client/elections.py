@@ -1,8 +1,8 @@
 """
 Leader election among application processes, observable by any client.
 
-An election is a lock (:mod:`hraftd.client.locks`) whose key names the holder. It has
-nothing to do with how the cluster elects its own leader.
+An election is a lock (:mod:`hraftd.client.locks`); the value of the lock's key contains
+the winner's name. It has nothing to do with how the cluster elects its own leader.
 """
 
 from __future__ import annotations

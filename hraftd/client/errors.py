@@ -1,10 +1,10 @@
 """
-The errors of the client.
+The exceptions that the client raises.
 
-What a program can do next depends on the base class: after :exc:`Failed`, the request
-has had no effect and never will. After :exc:`OutcomeUnknown`, a write may have
+An exception's base class tells a program what it can assume. After :exc:`Failed`, the
+request has had no effect and never will. After :exc:`OutcomeUnknown`, a write may have
 happened, may still happen, or may never happen. A read changes nothing, so it never
-ends with :exc:`OutcomeUnknown`.
+raises :exc:`OutcomeUnknown`.
 
 A Deferred that is cancelled fails with Twisted's
 :exc:`~twisted.internet.defer.CancelledError`. The outcome of a write that was cancelled
@@ -113,11 +113,11 @@ class Compacted(Failed):
     """
     A watch cannot continue, because the changes it needs have been discarded.
 
-    Read all keys again and start a new watch from there, or pass ``resync`` to have the
-    watch do so automatically.
+    Read all keys again and start a new watch from the index of that read, or pass
+    ``resync`` to have the watch do so automatically.
 
-    :ivar first: the index of the first entry whose changes the node still has; ``None``
-        if the node did not report it.
+    :ivar first: the index of the oldest log entry whose changes the node still has;
+        ``None`` if the node did not report it.
     """
 
     def __init__(self, text: str, first: int | None) -> None:

@@ -107,7 +107,7 @@ class ExclusiveFunctions:
 def _lock_of(
     client: Any, name: str, ttl: Duration, **options: Any
 ) -> Callable[[], Any]:
-    """Return a factory that creates a new lock object for each call."""
+    """Return a function that creates a new lock object each time it is called."""
     new_lock = partial(client.lock, name, ttl, **options)
     # Create one lock now, so that invalid arguments fail immediately.
     new_lock()

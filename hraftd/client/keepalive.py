@@ -1,8 +1,9 @@
 """
-Renews and removes the keys of ``Client.lock`` and ``Client.present``.
+Renews and removes the keys that ``Client.lock`` and ``Client.present`` create.
 
-A lock is released even if a timeout or Ctrl-C interrupts the wait for the release.
-Otherwise other programs could not acquire the lock until its TTL ran out.
+Once the release of a lock has begun, it continues even if a timeout or Ctrl-C
+interrupts the caller. Otherwise other programs could not acquire the lock until its TTL
+ran out.
 """
 
 from __future__ import annotations
@@ -41,12 +42,12 @@ async def renew(
     timeout: float | None = None,
 ) -> int:
     """
-    Set a key again, and return its new index.
+    Set a key again to restart its TTL, and return its new index.
 
     :param value: a value unique to this program, so that an earlier renewal whose
         response was lost can be recognized.
-    :param index: the index of the previous renewal; ``None`` if the key should not
-        exist.
+    :param index: the index of the previous renewal; ``None`` to set the key only if it
+        does not exist.
     :raises PreconditionFailed: if another program has changed the key, or it is gone.
     """
     while True:
@@ -67,14 +68,18 @@ async def renew(
 
 
 def shield(pending: Deferred[_T]) -> Deferred[_T]:
-    """Return a cancellable wrapper that shields ``pending`` from cancellation."""
+    """
+    Return a Deferred for the result of ``pending``, like ``asyncio.shield``.
+
+    Cancelling the returned Deferred does not cancel ``pending``.
+    """
     waiting: Deferred[_T] = Deferred()
     pending.addBoth(waiting.callback)
     return waiting
 
 
 def await_at_shutdown(reactor: IReactorTime, pending: Deferred[Any]) -> Deferred[Any]:
-    """Delay reactor shutdown briefly until ``pending`` fires; return ``pending``."""
+    """Make reactor shutdown wait briefly for ``pending``; return ``pending``."""
     stopping: Any = reactor
     if pending.called or not IReactorCore(stopping, None):
         return pending
@@ -103,9 +108,9 @@ async def release_keys(
     timeout: float,
 ) -> None:
     """
-    Run a transaction that removes keys, even if the client is closed.
+    Run a transaction that removes keys. This works even after the client is closed.
 
-    Errors are ignored: if the transaction fails, the keys expire.
+    Errors are ignored, because the keys will expire anyway.
     """
     session = client._session
     request = client._write("POST", "/txn", as_body(conditions, then, otherwise))

@@ -1,9 +1,9 @@
 """
 The queue of programs that wait for a lock.
 
-Each waiter has a key of its own, its *queue entry*, whose name records when it arrived.
-The first waiter watches the lock, and every other waiter watches the entry ahead of its
-own, so a release wakes one program rather than all of them.
+Each waiter has a key of its own, its *queue entry*, whose name records when the waiter
+arrived. The first waiter watches the lock, and every other waiter watches the entry
+ahead of its own, so releasing the lock wakes one program rather than all of them.
 
 The queue is only an optimization that reduces requests. A lock belongs to the program
 that creates its key, and each waiter tries to create that key whenever it renews its
@@ -34,18 +34,18 @@ class QueueEntry:
     """
     A program's entry in the queue for a lock.
 
-    :ivar key: the entry's key; empty while the program is not queued. Earlier waiters
-        have smaller keys.
+    :ivar key: the entry's key; empty while the program is not queued. Keys sort in
+        order of arrival.
     """
 
     def __init__(
         self, client: KeyIterators, lock: str, holder: str, ttl: float
     ) -> None:
         """
-        Prepare to join the queue.
+        Create an entry that is not in the queue yet.
 
         :param lock: the key of the lock.
-        :param holder: the name of the program that waits.
+        :param holder: the name of the waiting program.
         :param ttl: the TTL of the lock.
         """
         self._client = client
@@ -72,7 +72,7 @@ class QueueEntry:
         self.key = f"{self._queue_prefix}{index:016x}-{token_hex(8)}"
 
     def renewed(self) -> list[Set]:
-        """Return the operations to create or renew the entry; empty if not queued."""
+        """Return the operations that create or renew the entry (none if not queued)."""
         return (
             [Set(self.key, self._holder, self._renewal_interval * 3)]
             if self.key
@@ -80,15 +80,16 @@ class QueueEntry:
         )
 
     def removed(self) -> list[Delete]:
-        """Return the operations to remove the entry; empty if not queued."""
+        """Return the operations that remove the entry (none if not queued)."""
         return [Delete(self.key)] if self.key else []
 
     async def wait(self, index: int, seconds: float) -> None:
         """
         Wait until the lock may be available, or the queue entry needs renewing.
 
-        :param index: a log index at which another program held the lock.
-        :param seconds: the longest time to wait.
+        :param index: the log index at which the lock was found to be held; only later
+            changes are watched.
+        :param seconds: the maximum time to wait.
         """
         self._woken = Deferred()
         if self._watching is None:

@@ -109,7 +109,7 @@ class Lock:
         holder: str,
         wait: Duration | None,
     ) -> None:
-        """Prepare a lock; the arguments are the same as for ``Client.lock``."""
+        """Create a lock without acquiring it; see ``Client.lock`` for the arguments."""
         in_path(name)
         utf8(holder, "a holder")
         self._client = client
@@ -230,8 +230,8 @@ class Lock:
         """
         Wait until the lock is lost or released.
 
-        :return: fires with the error if the lock is lost, and with ``None`` when it is
-            released. It may be cancelled.
+        :return: a cancellable Deferred that fires with the ``LockLost`` error if the
+            lock is lost, or with ``None`` if it is released.
         """
         waiter: Deferred[LockLost | None] = Deferred(self._loss_waiters.remove)
         loss = self._loss()
@@ -246,9 +246,10 @@ class Lock:
         Await ``work`` while the lock is held; cancel it if the lock is lost.
 
         :param work: a coroutine or a Deferred.
-        :return: fires as ``work`` does, or fails with
-            :exc:`~hraftd.client.errors.LockLost` if the lock is lost first. If it is
-            lost already, a coroutine is not even started.
+        :return: a Deferred with the result of ``work``. It fails with
+            :exc:`~hraftd.client.errors.LockLost` if the lock is lost before ``work``
+            finishes. If the lock has already been lost and ``work`` is a coroutine, it
+            is never started.
         """
         loss = self._loss()
         if loss is not None:
@@ -281,7 +282,7 @@ class Lock:
         return self._valid_until - self._seconds() if self._reason is None else 0.0
 
     def _loss(self) -> LockLost | None:
-        """Return why the lock is not held, or ``None``. Safe in any thread."""
+        """Return a ``LockLost`` error, or ``None`` if the lock is held. Thread-safe."""
         reason = self._reason
         if reason is None:
             if self._seconds() < self._valid_until:
@@ -296,7 +297,7 @@ class Lock:
         self._end(reason, LockLost(f"the lock {self.name!r} is not held: {reason}"))
 
     def _end(self, reason: str, loss: LockLost | None) -> None:
-        """Record why the lock is no longer held, and wake the callers of ``lost``."""
+        """Record why the lock is no longer held; fire the Deferreds from ``lost()``."""
         self._reason = reason
         waiters, self._loss_waiters = self._loss_waiters, []
         for waiter in waiters:
@@ -386,10 +387,10 @@ class Lock:
 
     def _removal(self) -> Callable[[], Coroutine[Any, Any, None]]:
         """
-        Stop waiting for the lock, and return a cleanup function.
+        Stop waiting for the lock, if queued, and return a cleanup function.
 
-        :return: a function that removes the queue entry, and the lock's key if this
-            program set it.
+        :return: a function that deletes this program's queue entry, and also deletes
+            the lock's key if this program set it.
         """
         entry = self._queue_entry.removed()
         self._queue_entry.leave()
@@ -403,7 +404,11 @@ class Lock:
         )
 
     def _poll(self) -> None:
-        """Mark the lock as lost if its TTL may have run out, even during a renewal."""
+        """
+        Watch the clock, and mark the lock as lost once its key may have expired.
+
+        This runs on its own timer, so it works even while a renewal is in flight.
+        """
         left = self._valid_until - self._seconds()
         if left > 0:
             # Timers stop while the machine is suspended, so poll the clock.
@@ -412,7 +417,7 @@ class Lock:
             self._lose(_TOO_LATE)
 
     async def _renew_periodically(self) -> None:
-        """Renew the key periodically."""
+        """Renew the lock three times per TTL, until cancelled or the lock is lost."""
         # Counted from the request that took the lock, whose response may have been
         # slow.
         requested = self._valid_until + self._margin - self._ttl
@@ -448,7 +453,7 @@ class Lock:
             renewing.cancel()
 
     def _renewal_ended(self, failure: Failure) -> None:
-        """Mark the lock as lost when the renewal loop fails."""
+        """Handle an error from the renewal loop by marking the lock as lost."""
         if self._renewing is None:
             failure.trap(CancelledError)
             return
