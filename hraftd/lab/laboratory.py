@@ -99,7 +99,7 @@ class Laboratory:
         return self._disks.get(name, "healthy")
 
     def _report(self, name: str) -> dict[str, Any]:
-        """Return a node's latest state report, which may predate a restart."""
+        """Return a node's latest state report, even if it has restarted since."""
         state = self.nodes.children[name].state
         if state is not None:
             self._latest[name] = state
@@ -148,7 +148,11 @@ class Laboratory:
         raise LabError(f"unknown node {name!r}")
 
     def any_node(self) -> NodePlan:
-        """Return the leader with the highest term, or else any running node."""
+        """
+        Return the leader, or any running node if there is no leader.
+
+        If several nodes claim to be the leader, return the one with the highest term.
+        """
         up = [one for one in self.nodes.places if self._state_of(one.id) == "up"]
         if not up:
             raise LabError("no node is running")
@@ -157,7 +161,7 @@ class Laboratory:
         return max(up, key=lambda one: (is_leader[one], reports[one]["term"]))
 
     def change_process(self, node: object, state: object) -> None:
-        """Kill a node (``down``), pause it (``still``), or run it (``up``)."""
+        """Kill (``down``), pause (``still``), or start or resume (``up``) a node."""
         place = self.place(node)
         child = self.nodes.children[place.id]
         try:

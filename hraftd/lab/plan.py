@@ -80,10 +80,10 @@ class NodePlan:
         self, directory: Path, first: NodePlan, security: Path | None = None
     ) -> list[str]:
         """
-        Return the ``hraftd`` arguments that run this node.
+        Return the command-line arguments for running this node with ``hraftd``.
 
         :param first: the node that starts the cluster; the others join it.
-        :param security: the directory of a secure cluster.
+        :param security: the security directory, if the cluster is secure.
         """
         join = [] if self == first else ["--join", first.http]
         secure = [] if security is None else ["--secure", str(security)]
@@ -97,7 +97,11 @@ class NodePlan:
 
 @frozen
 class DevOptions:
-    """The options from :mod:`~hraftd.cli.dev_options`; ``None`` if not given."""
+    """
+    The parsed options of ``hraftd dev``; see :mod:`~hraftd.cli.dev_options`.
+
+    A value of ``None`` means that the option was not given.
+    """
 
     nodes: int | None = None
     port: int | None = None
@@ -138,7 +142,7 @@ def choose(wanted: DevOptions, is_free: Callable[[int], bool] = is_free) -> Plan
     """
     Return a plan for a cluster whose ports are free.
 
-    Creates the directory of ``--data-dir`` if it is new, and stores the ports there.
+    If ``--data-dir`` names a new directory, create it and store the ports there.
 
     :raises CommandError: if a port is taken, or the directory cannot be used with these
         options.

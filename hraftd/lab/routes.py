@@ -14,7 +14,7 @@ The HTTP API behind the ``hraftd dev`` page.
 ===========================  ===========================================================
 
 Every path is prefixed with a secret, which :class:`Guard` checks. Other programs and
-web pages therefore cannot reach any route unless they have seen the address.
+web pages therefore cannot reach any route unless they know the full URL.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Guard(Resource):
 
     def __init__(self, secret: str, port: int, routes: Routes) -> None:
         """
-        Protect all routes.
+        Wrap the routes, so that every request is checked before it reaches them.
 
         :param port: the loopback port on which the server listens.
         """
@@ -87,7 +87,7 @@ class Guard(Resource):
         self._inside: Any = routes.app.resource()
 
     def render(self, request: Request) -> Any:
-        """Answer a request whose path begins with the secret."""
+        """Check a request's origin and secret, and then pass it to the routes."""
         host = request.getHeader(b"host")
         origin = request.getHeader(b"origin")
         if host not in self._hosts or origin not in (None, b"http://" + host):
@@ -138,7 +138,7 @@ class _Stream:
         self._request.write(waiting)
 
     def stopProducing(self) -> None:
-        """Do nothing: the request itself reports a lost connection."""
+        """Do nothing: ``request.notifyFinish()`` already reports a lost connection."""
 
 
 class Routes:
@@ -174,7 +174,7 @@ class Routes:
 
     @app.route("/save", methods=["GET"])
     def save(self, request: Request) -> bytes:
-        """Return the page as one file, to which the browser adds the recording."""
+        """Return the page as one HTML file, in which the browser embeds a recording."""
         return raw_answer(request, 200, KINDS[".html"], as_one_file(None).encode())
 
     @app.route("/page/<name>", methods=["GET"])
@@ -199,7 +199,7 @@ class Routes:
         return b"".join(map(_event, past))
 
     def begin(self) -> None:
-        """Mark the cluster as ready, and send its past events to the open pages."""
+        """Mark the cluster as ready, and send the events so far to all open pages."""
         self.is_ready = True
         self._broadcast(self._past())
 

@@ -35,8 +35,8 @@ def as_one_file(content: object) -> str:
     """
     Return the page as a self-contained HTML document.
 
-    :param content: the recording to play, as JSON-serializable data. ``None`` leaves
-        ``null`` as a placeholder.
+    :param content: the recording to play, as JSON-serializable data. If this is
+        ``None``, the document contains ``null`` as a placeholder for a recording.
     """
     script = "".join(_modules("stage", {}))
     style = "".join(
@@ -63,7 +63,11 @@ def _hash(text: str) -> str:
 
 
 def _modules(name: str, done: dict[str, None]) -> list[str]:
-    """Return a JavaScript module wrapped in a function, preceded by its imports."""
+    """
+    Return the source of a JavaScript module and of the modules that it imports.
+
+    Each module is wrapped in a function, and comes after the modules that it imports.
+    """
     if name in done:
         return []
     done[name] = None

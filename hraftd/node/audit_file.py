@@ -21,7 +21,7 @@ MAX_LINES = 20_000
 
 
 class AuditFile(FileOutput):
-    """Writes lines that are JSON objects, and adds a timestamp to each."""
+    """A log file with one JSON object per line; a timestamp is added to each object."""
 
     max_bytes = 100_000_000
     missing = '{{"missing": {}}}'

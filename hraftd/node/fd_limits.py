@@ -66,7 +66,11 @@ def connection_limits(reactor: IReactorCore) -> tuple[int | None, int | None]:
 
 
 def _raised_limit() -> int | None:
-    """Raise the descriptor limit if possible, and return it; ``None`` if unlimited."""
+    """
+    Increase the file descriptor limit if possible, and return the new limit.
+
+    :return: ``None`` if there is no limit.
+    """
     if sys.platform == "win32":
         return None
     limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)

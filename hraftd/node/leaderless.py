@@ -55,7 +55,12 @@ class LeaderlessDiagnosis(Service):
         clock: IReactorTime,
         new_agent: Callable[[], IAgent],
     ) -> None:
-        """Prepare the service; ``new_agent`` is called only when there is no leader."""
+        """
+        Create the service that diagnoses why a server has no leader.
+
+        :param new_agent: returns an HTTP agent for querying the other members. It is
+            called only when there is no leader.
+        """
         self._server = server
         self._clock = clock
         self._new_agent = new_agent
@@ -145,12 +150,12 @@ def conclude(
     answers: Mapping[str, Mapping[str, Any]],
 ) -> Leaderless:
     """
-    Return why a node has no leader.
+    Return a diagnosis of why a node has no leader.
 
     :param me: the node's id.
     :param commit_index: the node's commit index. Members that have not reached this
         index are ignored, because they may not know yet that this node is a member.
-    :param members: the members according to this node.
+    :param members: the members in this node's configuration.
     :param answers: the status of each other member that responded, by id.
     """
     for answer in answers.values():

@@ -21,7 +21,7 @@ class CannotStart(Exception):
 
 
 class Listener(Service):
-    """A service that listens on an endpoint, with hooks around closing the port."""
+    """A service that listens on an endpoint, with hooks before and after it stops."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Listener(Service):
         after_stop: Callable[[], object] = lambda: None,
     ) -> None:
         """
-        Prepare to listen.
+        Create the service. The port is not opened until the service starts.
 
         :param description: an endpoint string, see
             :func:`~twisted.internet.endpoints.serverFromString`.

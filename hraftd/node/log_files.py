@@ -66,7 +66,11 @@ class RotatingFile:
             raise
 
     def rotate(self) -> None:
-        """Start a new file with the same permissions, if the directory is writable."""
+        """
+        Rotate the file, unless its directory is not writable.
+
+        The new file gets the same permissions as the old one.
+        """
         if not os.access(self._path.parent, os.W_OK) or not exists(self._path):
             return
         mode = stat.S_IMODE(self._path.stat().st_mode)
@@ -89,7 +93,11 @@ class Stream:
     """A pipe, a device or a standard stream: it cannot seek, and is never rotated."""
 
     def __init__(self, path: Path, descriptor: int | None = None) -> None:
-        """:param descriptor: a descriptor that is already open for the path, if any."""
+        """
+        Create the stream, which is not opened until the first write.
+
+        :param descriptor: an open file descriptor for ``path``, if there is one.
+        """
         self._path = path
         self._descriptor = descriptor
         self._file: IO[bytes] | None = None
@@ -107,7 +115,7 @@ class Stream:
             write_all(self._file, data.encode())
 
     def is_at_path(self) -> bool:
-        """Return whether the stream is open and its path still refers to it."""
+        """Return whether the stream is open and is still the file at its path."""
         if self._file is None or not exists(self._path):
             return False
         return os.path.samestat(os.fstat(self._file.fileno()), self._path.stat())

@@ -53,7 +53,7 @@ class LogLines:
 
 def output_for(twistd: Mapping[str, Any]) -> LogOutput:
     """
-    Return the log destination that the options of ``twistd`` select.
+    Return the log destination selected by the ``twistd`` options.
 
     :raises OSError: if the log file cannot be opened.
     :raises ValueError: if a daemon is told to log to the standard output.
@@ -84,10 +84,12 @@ class StreamOutput(LogOutput):
 
     def __init__(self, stream: IO[str] | None) -> None:
         """
-        Write to a stream's raw file; ``stream`` is ``None`` if it is closed.
+        Write directly to the unbuffered file that underlies a text stream.
 
-        The buffered stream is bypassed because a blocked write would hold the stream's
+        The stream's buffer is bypassed because a blocked write would hold the buffer's
         lock. Python acquires that lock at exit, so the process would hang.
+
+        :param stream: the standard output, or ``None`` if it is closed.
         """
         # Files and pipes get UTF-8, on Windows too.
         is_terminal = stream is not None and stream.isatty()
@@ -105,7 +107,7 @@ class StreamOutput(LogOutput):
 
 
 class FileOutput(LogOutput):
-    """A log file. Like ``twistd``, it rotates a regular file at one megabyte."""
+    """Writes the log to a file; like ``twistd``, rotates a regular file at 1 MB."""
 
     max_bytes = 1_000_000
 

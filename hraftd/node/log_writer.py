@@ -7,9 +7,9 @@ reader. Meanwhile, lines wait in a bounded buffer. When the buffer is full the o
 lines are dropped, because the last lines before an exit are the most useful. The
 dropped lines are replaced by one line that says how many there were.
 
-Lines come from any thread, and from signal handlers, which may interrupt this module at
-any point. A handler could deadlock on a lock, so the writer uses the reentrant
-:class:`~queue.SimpleQueue` instead.
+Lines can be logged from any thread, and from signal handlers, which may interrupt this
+module's code at any point. A signal handler could deadlock if it had to acquire a lock,
+so the writer uses the reentrant :class:`~queue.SimpleQueue` instead.
 """
 
 from __future__ import annotations
@@ -72,7 +72,11 @@ class LogOutput:
     gathers = 0.0
 
     def write(self, *lines: LogLine) -> None:
-        """Write lines, possibly blocking; raise :exc:`ValueError` to reject them."""
+        """
+        Write log lines; this may block.
+
+        :raises ValueError: if the lines are rejected. They are then dropped.
+        """
 
     def reopen(self) -> None:
         """Reopen the log file by name, if the destination is a file."""
@@ -85,10 +89,10 @@ class LogWriter:
     """
     Writes lines in the order in which they were added.
 
-    Before the reactor starts and after it stops, :meth:`add` waits until the line is
-    written, for at most :data:`PATIENCE` in total. This ensures that the last lines are
-    written before the process exits, and that no thread is running when ``twistd``
-    forks.
+    Before the reactor starts and after it stops, :meth:`add` blocks until the line is
+    written. This ensures that the last lines are written before the process exits, and
+    that no thread is running when ``twistd`` forks. The total time spent blocking is
+    limited to :data:`PATIENCE` during startup, and again during shutdown.
     """
 
     def __init__(self, output: LogOutput, max_lines: int = MAX_LINES) -> None:
@@ -140,7 +144,7 @@ class LogWriter:
         self._wake()
 
     def finish(self) -> None:
-        """Flush the buffer, and make :meth:`add` block until its line is written."""
+        """Flush the buffer for shutdown, and make :meth:`add` blocking again."""
         self._callers_wait = True
         self._wait_budget = PATIENCE
         self._finishing.set()

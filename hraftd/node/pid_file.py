@@ -24,7 +24,7 @@ _PROC = "/proc"
 
 
 def remove_if_stale(pid_file: Path) -> None:
-    """Remove a pid file, unless its process may still be a running ``twistd``."""
+    """Remove a pid file, unless its pid may belong to a running ``twistd`` process."""
     try:
         # A power failure may leave an empty file, or one with zeros.
         content = pid_file.read_bytes().strip(b"\0 \r\n")
@@ -57,7 +57,7 @@ def _is_stale(pid: int) -> bool:
 
 
 def _command_line(pid: int) -> list[str]:
-    """Return a process's command line, or "twistd" if it cannot be determined."""
+    """Return a process's command line, or ``["twistd"]`` if it cannot be determined."""
     with suppress(OSError):
         return os.fsdecode(Path(_PROC, str(pid), "cmdline").read_bytes()).split("\0")
     try:

@@ -72,9 +72,10 @@ def open_security(settings: Settings, reactor: Any) -> NodeSecurity | None:
 
 def remember_security(settings: Settings) -> None:
     """
-    Write a marker file that keeps a secure node from starting insecurely.
+    Write a marker file, so that a secure node is not restarted without security.
 
-    The file is in the data directory. ``--insecure-too`` and ``--insecure`` remove it.
+    The file is in the data directory. Starting the node with ``--insecure-too`` or
+    ``--insecure`` removes it.
 
     :raises CannotStart: if the node was secure and neither ``--secure`` nor
         ``--insecure`` is given, or if the marker file cannot be written or removed.

@@ -32,7 +32,7 @@ class Count(StrictArgument):
     """A term, an index or a version: decimal digits, 0 to ``MAX_COUNT``."""
 
     def fromString(self, inString: bytes) -> int:
-        """Parse digits only, with no sign, space, underscore or leading zero."""
+        """Parse a number, rejecting signs, spaces, underscores and leading zeros."""
         # Check the length first, since converting a very long number is slow.
         if len(inString) > 19 or not inString.isdigit():
             raise ValueError("a number must have 1 to 19 digits")
@@ -117,14 +117,18 @@ class Name(StrictArgument):
 
 
 class NewServerId(Name):
-    """The id of a server that is to become a member."""
+    """The id of a server that is being added to the cluster."""
 
     def _check(self, encoded: bytes, name: str) -> None:
         check_server_id(name)
 
 
 class DialledAddress(Name):
-    """A ``host:port`` address to connect to; empty only if ``may_be_empty``."""
+    """
+    A ``host:port`` address to connect to.
+
+    An empty string is accepted only if ``may_be_empty`` is true.
+    """
 
     def __init__(self, *, may_be_empty: bool = False) -> None:
         Name.__init__(self)

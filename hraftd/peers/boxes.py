@@ -130,7 +130,7 @@ class BoxStream(Protocol):
         write_directly(self.transport, written)
 
     def dataReceived(self, data: bytes) -> None:
-        """Dispatch each complete AMP box, unless reading is paused or has ended."""
+        """Parse and handle complete boxes, unless reading is paused or has stopped."""
         self._unread += data
         while (
             self._unread
@@ -196,7 +196,7 @@ class BoxStream(Protocol):
         self._unread, self._box = b"", {}
 
     def limit_unanswered(self) -> None:
-        """Enable backpressure: stop reading while the peer does not read responses."""
+        """Enable backpressure: pause reading while the peer isn't reading responses."""
         self._is_producer = True
         self.transport.registerProducer(self, True)
 
@@ -210,7 +210,7 @@ class BoxStream(Protocol):
 
     def asked(self, size: int) -> None:
         """
-        Count a pending request, and pause reading if the size limit is exceeded.
+        Record a pending request, and pause reading if too much data is pending.
 
         Call this only after the box has been handled. Otherwise a response sent while
         handling it could re-enter the parser.
@@ -236,7 +236,7 @@ class BoxStream(Protocol):
         self._pause_or_resume()
 
     def stopProducing(self) -> None:
-        """Do nothing: the connection is lost."""
+        """Do nothing; Twisted calls this when the connection is lost."""
 
     def _pause_or_resume(self) -> None:
         should_pause = self._congested or self._unanswered > MAX_BOX

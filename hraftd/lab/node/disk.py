@@ -1,9 +1,9 @@
 """
-A simulated disk fault for this node: writes can be slowed down or made to hang.
+Simulates disk faults on this node: writes can be slowed down or made to hang.
 
-A save waits on the storage's own thread before it writes anything. So other disk work
-queues up behind it, as it does on a real disk, and a node that is killed in the
-meantime loses the save.
+The delay is added on the storage thread, before a save writes anything. Other disk
+operations therefore queue up behind the save, as they do on a real disk, and the
+unsaved data is lost if the node is killed during the delay.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Disk:
 
     @property
     def delay(self) -> float | None:
-        """How many seconds a save has to wait; ``None`` if the disk hangs."""
+        """The delay added to each save, in seconds; ``None`` if the disk is hung."""
         if self._is_released or self._state is DiskState.HEALTHY:
             return 0.0
         if self._state is DiskState.HUNG:

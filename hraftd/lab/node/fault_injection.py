@@ -77,13 +77,18 @@ class Wires:
         return self.times * (slow + _USUAL_SECONDS * length)
 
     def appears_connected(self, other: str) -> bool:
-        """Return whether a connection is intact, or its loss is not yet detectable."""
+        """
+        Return whether the connection to another member appears to be up.
+
+        A connection that has been cut still appears to be up until a request on it
+        would have timed out.
+        """
         since = self.clock.seconds() - self._cut_at.get(other, 0.0)
         return self[other] is not Wire.CUT or since < ANSWER_SECONDS
 
     def lose(self, other: str, seconds: float, error: Exception) -> Deferred[_T]:
         """
-        Return a Deferred for a request whose message or response is lost.
+        Simulate a lost request or response: return a Deferred that will fail.
 
         :param seconds: the timeout after which the Deferred fails.
         :param error: the exception with which the Deferred fails.
@@ -124,13 +129,13 @@ class Wires:
         return Deferred.fromCoroutine(round_trip())
 
     async def _pass(self, other: str, seconds: float, error: Exception) -> None:
-        """Wait for a message's simulated delay, or for the timeout if it is lost."""
+        """Simulate one message's trip: wait for its delay, and fail if it is lost."""
         if delay := self.seconds(other):
             await deferLater(self.clock, delay)
         if self[other] is Wire.CUT:
             await self.lose(other, seconds, error)
 
     def stop(self) -> None:
-        """Fail all the lost requests that are still pending."""
+        """Fail all pending Deferreds whose request or response was lost."""
         for answer, (_, error) in list(self._lost.items()):
             answer.errback(error)

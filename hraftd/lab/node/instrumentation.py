@@ -81,15 +81,14 @@ class Instrumentation:
         self, other: str = "", state: str = "", times: int | None = None, disk: str = ""
     ) -> None:
         """
-        Change the simulated disk, a connection or the slow-motion factor.
+        Change the disk state, a connection's state or the slow-motion factor.
 
-        Changes to a connection or to the slow-motion factor block until the simulated
+        Unless it changes the disk state, this method blocks until the simulated
         connections have been created.
 
-        Call this from a thread other than the reactor's.
+        Do not call this from the reactor thread.
 
-        :param other: the id of the member whose connection is changed to ``state``, a
-            :class:`Wire` value.
+        :param other: the id of the member at the other end of the connection to change.
         :param times: the slow-motion factor for ticks and messages.
         :param disk: the new :class:`DiskState`.
         """
@@ -132,8 +131,8 @@ class Instrumentation:
         """
         Report that a message was sent, received or lost.
 
-        Messages without a label are not reported, except for heartbeats. Receiving a
-        heartbeat is always reported. Sending one is reported only if the heartbeat is
+        Messages without a label are not reported, except for heartbeats. A received
+        heartbeat is always reported. A sent heartbeat is reported only if it is
         delayed, as in slow motion, so that the web page can show it in flight.
         """
         what, words = shown
@@ -162,7 +161,7 @@ class Instrumentation:
             self.reports.detail("asked", node=core.server_id, **fields)
 
     def poll_soon(self) -> None:
-        """Report the commit index after the consensus module has updated it."""
+        """Schedule a check that reports the commit index if it has advanced."""
         if not self._is_poll_scheduled:
             self._is_poll_scheduled = True
             self._clock.callLater(0, self._poll)
@@ -265,7 +264,7 @@ class _Links(PeerLinks):
 
 
 class _Distances(Distances):
-    """Reports round-trip times as they would be without slow motion."""
+    """Reports round-trip times to peers, divided by the slow-motion factor."""
 
     def __init__(self, lab: Instrumentation, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -277,7 +276,7 @@ class _Distances(Distances):
 
 
 class _DiskThread(DiskThread):
-    """A storage thread whose urgent jobs (saves) are delayed by a :class:`Disk`."""
+    """A storage thread on which a :class:`Disk` delays saves (the urgent jobs)."""
 
     def __init__(
         self, disk: Disk, reactor: IReactorFromThreads, idle: Callable[[], bool]
@@ -323,7 +322,7 @@ class _Storage(SqliteStorage):
         return saving.addCallback(saved)
 
     def check_free_space(self) -> Deferred[int | None]:
-        """Reserve no disk space: the directory is temporary, and may be in RAM."""
+        """Do not reserve disk space: the directory is temporary, and may be in RAM."""
         return succeed(None)
 
 

@@ -33,7 +33,7 @@ _TAIL, _TEXT = 16, 24
 
 
 def seen(core: ConsensusModule) -> dict[str, Any]:
-    """Return a server's state as shown in figures 2 and 6 of the Raft paper."""
+    """Return the server state that figures 2 and 6 of the Raft paper describe."""
     log = core.log
     first = max(log.first_index, log.last_index - _TAIL + 1)
     # Older entries are only on the disk.
@@ -104,7 +104,11 @@ def request_label(request: Request) -> tuple[str, str]:
 
 
 def response_label(request: Request, response: Response) -> tuple[str, str]:
-    """Return a response's arrow style and label; empty for a successful heartbeat."""
+    """
+    Return a response's arrow style and label.
+
+    The label is empty for a successful heartbeat.
+    """
     match response:
         case RequestVoteResponse(vote_granted=granted):
             return "voted", "yes" if granted else "no"

@@ -27,8 +27,8 @@ class Reports:
     """
     Reports this node's events to the parent process.
 
-    Times are in milliseconds by the monotonic clock, which all processes of a machine
-    share.
+    Timestamps are in milliseconds. They come from the monotonic clock, which is shared
+    by all processes on a machine.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -38,13 +38,13 @@ class Reports:
         threading.Thread(target=self._write, daemon=True).start()
 
     def send(self, kind: str, **content: object) -> None:
-        """Report an event, which is dropped only if the queue is full."""
+        """Report an event, bypassing the rate limit; drop it if the queue is full."""
         at = round(time.monotonic() * 1000, 2)
         with suppress(Full):
             self._queue.put_nowait({"kind": kind, "at": at, **content})
 
     def detail(self, kind: str, **content: object) -> None:
-        """Report a frequent event, subject to the rate limit."""
+        """Report a frequent event, or drop it if the rate limit has been reached."""
         if self._left:
             self._left -= 1
             self.send(kind, **content)
