@@ -88,9 +88,11 @@ class Schema:
         """
         Create a schema for AMP boxes with the given fields.
 
-        :param make: builds the decoded object, given the fields as keyword arguments.
-        :param flat: a function that converts an object into one with an attribute for
-            each field. Pass ``None`` if objects need no conversion.
+        :param make: a function that builds the decoded object, given the fields as
+            keyword arguments.
+        :param flat: a function that flattens an object before it is encoded, so that
+            each field is an attribute of the result. Pass ``None`` if the objects are
+            already flat.
         :param kind: the AMP key that holds the box's tag: ``ASK`` for a request, or
             ``ANSWER`` for a response.
         :param rest: additional keys and values to write at the beginning of each box.
@@ -200,10 +202,10 @@ def _split_value(key: bytes, string: bytes) -> list[bytes | memoryview]:
 
 class PeerCommand(amp.Command):
     """
-    The base class of AMP Commands between hraftd servers.
+    The base class of the AMP Commands that hraftd servers send each other.
 
-    Each Command is named after its class. Its arguments are decoded into a *request*
-    object, and its results into an *outcome* object.
+    Each Command's name on the wire is the name of its class. Its arguments are decoded
+    into a *request* object, and its response into an *outcome* object.
     """
 
     #: Build the request and the outcome from their attributes. These are usually just

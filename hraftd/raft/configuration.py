@@ -43,7 +43,7 @@ def check_server_id(server_id: str) -> None:
 
 
 class Suffrage(Enum):
-    """Whether a member counts in elections and for commitment."""
+    """Whether a member counts towards majorities in elections and commits."""
 
     VOTER = "voter"
     #: Receives entries and does not count yet. The leader makes it a voter when it has
@@ -67,7 +67,7 @@ class Server:
 
     @property
     def is_voter(self) -> bool:
-        """Whether this member counts in elections and for commitment."""
+        """Whether this member counts towards majorities in elections and commits."""
         return self.suffrage is Suffrage.VOTER
 
 
@@ -112,7 +112,7 @@ class Configuration:
 
     @property
     def learners(self) -> tuple[Server, ...]:
-        """The members without a vote: both learners and nonvoters."""
+        """All non-voting members: not only learners, but also permanent nonvoters."""
         return tuple(server for server in self.servers if not server.is_voter)
 
     def is_voter(self, server_id: str) -> bool:

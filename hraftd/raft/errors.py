@@ -45,5 +45,5 @@ class ProtocolViolation(Exception):
     """
     A peer has sent something that no correct server sends.
 
-    The log is unchanged.
+    This server's log has not been changed.
     """

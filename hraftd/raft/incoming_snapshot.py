@@ -43,8 +43,9 @@ class IncomingSnapshot:
         """
         Add the chunk at :attr:`next_offset`.
 
-        :raises ProtocolViolation: if the chunk does not fit this snapshot, or if it is
-            the last chunk and the content does not match the snapshot's digest.
+        :raises ProtocolViolation: if the chunk is empty, extends past the end of the
+            snapshot or has the wrong ``done`` flag, or if it is the last chunk and the
+            content does not match the snapshot's digest.
         """
         piece = request.piece
         end = piece.offset + len(piece.data)

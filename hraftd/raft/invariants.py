@@ -100,7 +100,7 @@ def log_matching(servers: Sequence[ConsensusModule]) -> None:
 
 def leader_completeness(servers: Sequence[ConsensusModule]) -> None:
     """
-    Check that the leaders of later terms have all committed entries (Raft 5.4.3).
+    Check that a committed entry is in the log of every later leader (Raft 5.4.3).
 
     :raises InvariantViolated: if a leader lacks an entry that a server in an earlier
         term knows to be committed.

@@ -1,11 +1,11 @@
 """
 One server's in-memory view of the replicated log.
 
-A :class:`Log` knows the terms of the entries and the configurations among them. It
+A :class:`Log` knows the term of each entry, and which entries are configurations. It
 keeps only the latest entries in memory: those that this server still needs, and some
-more for followers that are slightly behind. Older entries are only on disk, and a
-snapshot has replaced the oldest. The rules for appending are in
-:mod:`hraftd.raft.consensus`; the storage writes the log to disk.
+more for followers that are slightly behind. Older entries are only on disk, and the
+oldest have been replaced by a snapshot. The rules for appending are in
+:mod:`hraftd.raft.consensus`; the storage layer writes the log to disk.
 
 Each index is in one of four ranges::
 
@@ -52,9 +52,10 @@ class Log:
     Returning a placeholder such as 0 would be unsafe, because it could match the term
     in a request by chance (see etcd commit 76f1249).
 
-    :ivar snapshot: the latest snapshot of this server; ``None`` before the first.
-    :ivar snapshot_index: the last index that the snapshot covers; 0 before the first.
-    :ivar snapshot_term: the term of that entry; 0 before the first snapshot.
+    :ivar snapshot: this server's latest snapshot, or ``None`` if it has none.
+    :ivar snapshot_index: the last index that the snapshot covers, or 0 if there is no
+        snapshot.
+    :ivar snapshot_term: the term of that entry, or 0 if there is no snapshot.
     :ivar first_index: the index of the first entry that a leader can send. That entry
         is not compacted, and the term of the entry before it is known.
     :ivar memory_index: the last index whose entry is not in memory.
@@ -67,7 +68,7 @@ class Log:
         self, entries: Sequence[Entry] = (), snapshot: Snapshot | None = None
     ) -> None:
         """
-        Start with the log that was on disk.
+        Create a log from the entries and snapshot that were loaded from disk.
 
         :param entries: the stored entries. The first few may also be covered by the
             snapshot.
@@ -115,7 +116,7 @@ class Log:
 
     def configuration_at(self, index: int) -> Configuration:
         """
-        Return the configuration that was in force at an entry.
+        Return the configuration that was in force at ``index``.
 
         :raises Compacted: if the index is before the snapshot's last index.
         """
@@ -123,7 +124,7 @@ class Log:
 
     def configurations_since(self, index: int) -> list[Configuration]:
         """
-        Return the configuration that was in force at an entry, and all later ones.
+        Return the configuration in force at ``index``, and all later configurations.
 
         :raises Compacted: if the index is before the snapshot's last index.
         """
@@ -136,7 +137,7 @@ class Log:
 
     def term_at(self, index: int) -> int | None:
         """
-        Return the term of the entry at that index, ``None`` after the last one.
+        Return the term of the entry at ``index``; ``None`` if the log is shorter.
 
         :raises Compacted: if the index is less than ``first_index - 1``.
         """
@@ -148,7 +149,7 @@ class Log:
         return self._terms[self._run_of(index)][1]
 
     def _run_of(self, index: int) -> int:
-        """Return the position in ``_terms`` of the term of the entry at ``index``."""
+        """Return the position in ``_terms`` of the pair that covers ``index``."""
         position = bisect_right(self._terms, index, key=_first)
         if position == 0:
             raise Compacted(
@@ -185,7 +186,7 @@ class Log:
         return max(first, self.snapshot_index + 1)
 
     def last_index_of_term(self, term: int) -> int | None:
-        """Return the last known index whose entry has that term, or ``None``."""
+        """Return the index of the last known entry with the given term, or ``None``."""
         after = bisect_right(self._terms, term, key=_term)
         if after == 0 or self._terms[after - 1][1] != term:
             return None
@@ -197,7 +198,7 @@ class Log:
 
     def between(self, first: int, last: int) -> tuple[Entry, ...]:
         """
-        Return the entries from ``first`` to ``last``, both included, from memory.
+        Return the in-memory entries from ``first`` to ``last`` inclusive.
 
         :raises LookupError: if the first entry is not in memory.
         """
@@ -212,11 +213,11 @@ class Log:
         self, first: int, max_bytes: int, last: int | None = None
     ) -> tuple[Entry, ...]:
         """
-        Return entries from ``first`` on, as many as fit into ``max_bytes``.
+        Return as many entries as fit in ``max_bytes``, starting at ``first``.
 
-        If there is an entry, at least one is returned, however large it is.
+        The first entry, if there is one, is returned even if it exceeds the limit.
 
-        :param last: the last entry to return; ``None`` for the log's last one.
+        :param last: the highest index to include; ``None`` means the end of the log.
         :raises LookupError: if the first entry is not in memory.
         """
         if last is None:
@@ -245,7 +246,7 @@ class Log:
         """
         Append entries. Any configuration among them takes effect immediately.
 
-        :raises ValueError: if their indexes do not follow the last one without a gap.
+        :raises ValueError: if their indexes do not continue the log without a gap.
         """
         end = self._bytes_before(self.last_index + 1)
         for entry in entries:
@@ -270,8 +271,8 @@ class Log:
         """
         Delete the entry at that index and all later ones (Raft 5.3).
 
-        Any configuration in the deleted entries ceases to be in force (a bug seen in
-        Camunda, issue 57393).
+        Any configuration in the deleted entries ceases to be in force (failing to
+        revert it was a bug in Camunda, issue 57393).
 
         :raises LookupError: if the entry is not in memory. Only committed entries are
             evicted from memory, and they must never be deleted.
@@ -291,12 +292,12 @@ class Log:
         """
         Evict entries up to ``index`` from memory, oldest first, to meet the limits.
 
-        Entries after ``index`` stay in memory regardless of the limits. Nothing is
-        evicted while the entries up to ``index`` are less than a sixteenth of those in
-        memory, because each eviction has to move all the remaining entries.
+        Entries after ``index`` stay in memory regardless of the limits. Each eviction
+        has to move all the remaining entries, so nothing is evicted until the entries
+        up to ``index`` make up at least a sixteenth of those in memory.
 
-        :param max_entries: the limit for the number of entries in memory.
-        :param max_bytes: the limit for their size.
+        :param max_entries: the maximum number of entries to keep in memory.
+        :param max_bytes: their maximum total size.
         """
         # Removing entries from the front of a list moves all the others. Without this
         # condition, that would happen a thousand times after starting with a million
@@ -322,7 +323,7 @@ class Log:
 
     def compact(self, snapshot: Snapshot, first_index: int) -> None:
         """
-        Record that a local snapshot has replaced the first entries on disk.
+        Record that a local snapshot has replaced the start of the log on disk.
 
         :param first_index: the index of the first entry that is still on disk or, if
             the snapshot replaced them all, the index that follows the snapshot.
