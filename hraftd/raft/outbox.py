@@ -40,7 +40,7 @@ MAX_COMMITTED_BYTES = 1 << 20
 
 
 class Outbox(ServerState):
-    """A server's state, and the parts of it that are not yet saved, sent or applied."""
+    """A server's state, plus what is waiting to be saved, sent or applied."""
 
     def __init__(
         self, server_id: str, hard_state: HardState, log: Log, timing: Timing
@@ -85,8 +85,9 @@ class Outbox(ServerState):
         """
         Whether a response depends only on state that is already on disk.
 
-        Such a response need not wait for a save. So a leader whose followers are busy
-        writing still gets responses to its heartbeats, and does not step down.
+        Such a response can be sent without waiting for a disk write. A leader whose
+        followers are busy writing therefore still gets responses to its heartbeats, and
+        does not step down.
         """
         return (
             isinstance(request, AppendEntries)
@@ -103,10 +104,11 @@ class Outbox(ServerState):
         """
         Whether there is something to save, send, fetch or apply.
 
-        While a save is running, unsaved entries and calls that depend on the disk do
-        not count, because they have to wait for that save to finish. An unsaved term or
-        vote does count: it cannot be saved yet either, but the driver must still run to
-        log the change and notify the server's listeners.
+        While a save is in progress, unsaved entries do not count as work, and neither
+        do RPCs that may be sent only after a save: both have to wait for the current
+        save to finish. An unsaved term or vote does count: it cannot be saved yet
+        either, but the driver must still run to log the change and notify the server's
+        listeners.
         """
         return bool(
             self.has_committed
@@ -144,8 +146,8 @@ class Outbox(ServerState):
         """
         Return the next batch of committed entries for the driver to apply.
 
-        :attr:`max_unsynced_bytes` limits how much may be applied before it is on the
-        local disk.
+        The batch may include entries that are not yet on the local disk;
+        :attr:`max_unsynced_bytes` limits the total size of such entries.
         """
         if self.to_restore is not None:
             return ()
@@ -173,7 +175,7 @@ class Outbox(ServerState):
         confirmed_reads: tuple[ConfirmedRead, ...],
         servers: tuple[Server, ...],
     ) -> Ready:
-        """Remove and return all the work that the driver can do now."""
+        """Take the work that the driver can do now, and return it as a ``Ready``."""
         hard_state: HardState | None = None
         entries: tuple[Entry, ...] = ()
         pieces: tuple[Piece, ...] = ()

@@ -1,9 +1,9 @@
 """
 The digest that identifies the content of a snapshot.
 
-The storage computes the digest while writing a snapshot, and a follower computes it
-while receiving one. Code that reads a snapshot back compares the computed digest with
-:attr:`hraftd.raft.messages.Snapshot.digest`.
+The storage layer computes the digest while writing a snapshot, and a follower computes
+it while receiving one. Code that reads a snapshot back compares the computed digest
+with :attr:`hraftd.raft.messages.Snapshot.digest`.
 """
 
 from __future__ import annotations
@@ -51,5 +51,5 @@ class SnapshotDigest:
         return self._hash.digest()
 
     def matches(self, snapshot: Snapshot) -> bool:
-        """Whether the bytes so far are the whole content of that snapshot."""
+        """Whether the data added so far has the size and digest of ``snapshot``."""
         return self.size == snapshot.size and self.digest == snapshot.digest

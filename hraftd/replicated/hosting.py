@@ -1,5 +1,5 @@
 """
-Runs nodes inside another program, without changing that program's environment.
+Runs nodes inside another program, without interfering with that program.
 
 All members in a process share one thread with a private reactor. hraftd's client
 library uses a different thread, so that a slow command cannot delay a client's renewal
@@ -97,7 +97,7 @@ def parse_settings(
     data: str | os.PathLike[str] | None, given: Mapping[str, object]
 ) -> Settings:
     """
-    Convert a member's keyword arguments into node settings.
+    Convert the keyword arguments of a member's constructor into node settings.
 
     :raises TypeError: for an unknown option.
     :raises ValueError: for an invalid value.

@@ -1,10 +1,10 @@
 """
-Checks that an annotation can be replicated, and describes it for other members.
+Checks that a type can be replicated, and describes it for other members.
 
-A *layout* lists every kind of value that an annotation allows, one per line, such as
-``put(job).priority: int``. Adding a field, an enum member or a member of a union only
-adds lines. One version of a class can therefore decode values written by a second
-version if its layout contains every line of the second version's layout.
+A *layout* lists every kind of value that a type annotation allows, one per line, such
+as ``put(job).priority: int``. Adding a field, an enum member or a member of a union
+only adds lines. A class can therefore decode values written by another version of that
+class if its own layout contains every line of the other version's layout.
 """
 
 from __future__ import annotations

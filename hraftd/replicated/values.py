@@ -30,7 +30,11 @@ ATOMS = frozenset({type(None), bool, int, float, str, bytes})
 
 @cache
 def _field_names(cls: Any) -> tuple[str, ...]:
-    """Return the field names of a dataclass, attrs class or Struct; else empty."""
+    """
+    Return the field names of a dataclass, an attrs class or a ``msgspec.Struct``.
+
+    For any other class, return an empty tuple.
+    """
     if hasattr(cls, "__attrs_attrs__"):
         return tuple(field.name for field in cls.__attrs_attrs__)
     if is_dataclass(cls):
@@ -53,8 +57,8 @@ def check_types(
     """
     Raise :exc:`TypeError` if decoding changed the type of any part of a value.
 
-    :param any_container: accept a tuple that became a list, or a subclass of ``dict``
-        that became a dict.
+    :param any_container: whether to allow a tuple to be decoded as a list, and a
+        subclass of ``dict`` as a plain dict.
     """
     before, after = type(original), type(decoded)
     if before is not after and (before, after) != (int, float):

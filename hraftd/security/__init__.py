@@ -1,10 +1,12 @@
 """
-TLS on both of a node's ports, and users with permissions, configured by one directory.
+TLS for a node's HTTP and Raft ports, and users with access rights.
+
+Both are configured by the files in the security directory.
 
 Read the modules in this order:
 
 - :mod:`hraftd.security.directory`: the files and their requirements.
-- :mod:`hraftd.security.users`: who may do what, and passwords.
+- :mod:`hraftd.security.users`: users, their passwords and their access rights.
 - :mod:`hraftd.security.certificates`: the cluster's certificate authority and the
   certificates that it issues.
 - :mod:`hraftd.security.tls`: TLS between a connection and its protocol.

@@ -76,9 +76,10 @@ class SecureEndpoint:
 
 def _reloading(files: Sequence[Path], read: Callable[[], Access]) -> Latest:
     """
-    Return a function that gets the :class:`Access`, reloading changed files.
+    Return a function that returns an up-to-date :class:`Access`.
 
-    This lets long-running programs pick up a new certificate authority.
+    The function calls ``read`` again whenever one of ``files`` has changed. This lets
+    long-running programs pick up a new certificate authority.
     """
 
     def file_stamps() -> list[tuple[int, ...] | None]:
@@ -108,12 +109,12 @@ def _file_stamp(path: Path) -> tuple[int, ...] | None:
 
 def for_user(ca: str | Path | None = None, user: str | None = None) -> Latest:
     """
-    Return the TLS settings and credentials for an ordinary client.
+    Return a function that provides a client's current TLS settings and credentials.
 
     :param ca: the cluster's ``ca.pem`` file. By default, the system's certificate
         authorities are trusted.
-    :param user: ``NAME:PASSWORD``.
-    :raises SecurityError: if the file or the user is invalid.
+    :param user: the credentials, in the form ``NAME:PASSWORD``.
+    :raises SecurityError: if ``ca`` or ``user`` is invalid.
     """
     authorization = None if user is None else basic_authorization(user)
     if ca is None:

@@ -139,7 +139,7 @@ def _usage(*, of_authority: bool) -> x509.KeyUsage:
 def _authority(
     ca_pem: bytes, key: CertificateIssuerPrivateKeyTypes
 ) -> x509.Certificate:
-    """Return the certificate in ``ca.pem`` that matches a private key."""
+    """Return the certificate in ``ca.pem`` whose private key is ``key``."""
     for certificate in _load(ca_pem, "ca.pem"):
         if certificate.public_key() == key.public_key():
             return certificate
@@ -276,7 +276,7 @@ def _extension(certificate: x509.Certificate, kind: type[Any]) -> Any:
 
 def certificate_of_node(pem: bytes, ca_pem: bytes) -> Certificate:
     """
-    Load a certificate from an external authority, and check that it suits a node.
+    Load an externally issued certificate, and check that a node can use it.
 
     A node uses this certificate as a TLS client too, when it connects to its peers.
     Without this check, a node with a server-only certificate could accept connections

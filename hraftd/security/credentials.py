@@ -57,8 +57,10 @@ class Credentials:
     @classmethod
     def of(cls, contents: Contents, names: Sequence[str]) -> Credentials:
         """
-        Build credentials; ``names`` are the hosts in the node's own addresses.
+        Build credentials from the contents of the security directory.
 
+        :param names: the host names and IP addresses to put in the node's
+            certificate.
         :raises SecurityError: if a required file is missing or invalid.
         """
         made: Any = {part: make(contents, names) for part, (_, make) in _PARTS.items()}
@@ -167,10 +169,10 @@ def _is_short(password: str) -> bool:
 
 def _reject_short_password(contents: Contents, used: Contents) -> tuple[Contents, str]:
     """
-    Keep the previous admin passwords if a new one is too short.
+    Keep the previous ``admin.password`` file if a new password in it is too short.
 
-    Return the contents to use, and an error message that is empty if nothing was
-    rejected.
+    :return: the directory contents to use, and an error message, which is empty if no
+        password was rejected.
     """
     name = "admin.password"
     try:
@@ -188,12 +190,12 @@ def _reject_short_password(contents: Contents, used: Contents) -> tuple[Contents
 
 class NodeSecurity(Service):
     """
-    The credentials of a node, always up to date.
+    A service that holds a node's credentials and reloads them when the files change.
 
     :ivar current: the most recent valid credentials.
     :ivar insecure_too: whether clients and peers without TLS get full access.
-    :ivar outdated: why some files in the directory could not be loaded; otherwise
-        empty.
+    :ivar outdated: a message that says why some files in the security directory could
+        not be loaded; empty if all were loaded.
     """
 
     _log = Logger()
@@ -209,7 +211,7 @@ class NodeSecurity(Service):
         """
         Load the credentials from the security directory, with blocking I/O.
 
-        :param hosts: the hosts in the node's own addresses.
+        :param hosts: the host part of each of the node's addresses.
         :param insecure_too: whether the node also accepts clients and peers without TLS
             and gives them full access, as a node without security does.
         :raises SecurityError: if a required file is missing or invalid.
@@ -232,7 +234,7 @@ class NodeSecurity(Service):
         self._poller = Periodic(reactor, POLL_SECONDS, self._poll)
 
     def access(self) -> Access:
-        """Return the current credentials for requests to other nodes' HTTP ports."""
+        """Return the credentials that this node uses in HTTP requests to peers."""
         return self.current.access
 
     @property
@@ -282,7 +284,12 @@ class NodeSecurity(Service):
         return loaded.addCallback(self._apply).addErrback(self._failed)
 
     def _read(self) -> tuple[Credentials, str]:
-        """Return the credentials to use, and why any files could not be loaded."""
+        """
+        Reload the credentials from the security directory.
+
+        :return: the credentials to use, and a message that says why some files could
+            not be loaded; the message is empty if all were loaded.
+        """
         try:
             contents = read_directory(self._directory)
         except SecurityError as error:

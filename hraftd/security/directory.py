@@ -59,7 +59,7 @@ class Contents:
     errors: dict[str, str] = field(factory=dict)
 
     def only(self, names: Iterable[str]) -> Contents:
-        """Return the contents restricted to the named files."""
+        """Return a copy that contains only the named files."""
         return Contents(
             {name: self.files[name] for name in names if name in self.files},
             {name: self.errors[name] for name in names if name in self.errors},
@@ -146,7 +146,7 @@ def _check_mode(path: Path) -> None:
 
 def make_directory(directory: Path) -> tuple[str, ...]:
     """
-    Create the directory for a new secure cluster, and return its file names.
+    Create the security directory for a new cluster; return the names of its files.
 
     :raises SecurityError: if the directory is not empty or cannot be written.
     """
@@ -205,9 +205,11 @@ def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
 
 def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
     """
-    Remove a user and their passwords; raises the same errors as :func:`add_user`.
+    Remove a user and all their passwords, or only their older passwords.
 
-    :param but_newest: whether to keep the most recently added password.
+    This raises the same errors as :func:`add_user`.
+
+    :param but_newest: if true, keep the user and their most recently added password.
     :return: how many passwords were removed.
     """
     lines, numbers = _lines_of(directory, name)
@@ -232,7 +234,7 @@ def _lines(directory: Path) -> list[str]:
 
 
 def _lines_of(directory: Path, name: str) -> tuple[list[str], list[int]]:
-    """Return the lines of the ``users`` file, and the indexes of a user's lines."""
+    """Return all lines of the ``users`` file, and the indexes of those for ``name``."""
     check_name(name)
     lines = _lines(directory)
     numbers = [number for number, line in enumerate(lines) if name_in(line) == name]

@@ -1,11 +1,11 @@
 """
 Protects a node from a flood of clients.
 
-*Slow work is interleaved with all other work*, however much slow work there is
-(:class:`TimeSlicer`). A TLS handshake, or a request parsed by twisted.web, costs far
-more than reading a key. Any client can trigger this work, and a thousand clients may do
-so at once when they reconnect after a failure. A leader that served them back to back
-would send its heartbeats too late and lose its leadership.
+*Slow work is interleaved with other work*, no matter how much of it is waiting
+(:class:`TimeSlicer`). Performing a TLS handshake, or parsing a request with
+twisted.web, costs far more than reading a key. Any client can trigger this work, and a
+thousand clients may do so at once when they reconnect after a failure. A leader that
+served them back to back would send its heartbeats too late and lose its leadership.
 
 *A closed connection frees its file descriptor immediately* (:func:`abort_connection`).
 Twisted does not close an aborted connection until the next reactor iteration, but one

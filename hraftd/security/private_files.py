@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 @contextmanager
 def replacing(path: Path) -> Iterator[BinaryIO]:
     """
-    Write a file that gets its final name only once it is complete and synced.
+    Open a temporary file that atomically replaces ``path`` when the block ends.
 
-    If the block raises, the previous file is left in place. Only the current user can
-    read the new file.
+    The file is synced to disk before it is renamed. If the block raises, the previous
+    file is left in place. Only the current user can read the new file.
     """
     part = path.with_name(path.name + ".part")
     try:

@@ -88,7 +88,7 @@ class ClosedByServer(NotEncrypted):
 
 
 def reason_of(error: ssl.SSLError) -> str:
-    """Return why TLS failed, as a phrase to append to an error message."""
+    """Describe a TLS error in a phrase that can be appended to an error message."""
     if verify_message := getattr(error, "verify_message", ""):
         is_time = getattr(error, "verify_code", 0) in _WRONG_TIME
         by_clock = ", according to the local clock" if is_time else ""
@@ -103,8 +103,9 @@ class TlsLayer(protocol.Protocol):
     """
     The TLS layer of one connection.
 
-    Each call that is delegated to the transport below has an explicit method. Using
-    ``__getattr__`` would slow down every attribute lookup, and so every read.
+    Methods that delegate to the underlying transport are written out one by one.
+    Delegating through ``__getattr__`` would slow down every attribute lookup, and
+    therefore every read.
     """
 
     transport: Any
@@ -127,12 +128,12 @@ class TlsLayer(protocol.Protocol):
         :param server_name: on a client, the name that the server's certificate must
             have; ``None`` on a server.
         :param owner: the DNS name that a client's certificate must have.
-        :param accepts_plain: whether clients may also connect without TLS. For such a
-            client, this layer removes itself from the connection.
+        :param accepts_plain: whether clients may also connect without TLS. If a client
+            does, this layer removes itself from that connection.
         :param answer_to_plain: the response to send to a client that connects without
             TLS, if such clients are not accepted.
-        :param failed: called with the client's host and a reason if its handshake
-            fails.
+        :param failed: a callback for failed handshakes, called with the client's host
+            and the reason.
         :param time_slicer: schedules the steps of the handshake; ``None`` to run them
             immediately.
         """
@@ -256,7 +257,12 @@ class TlsLayer(protocol.Protocol):
     # The handshake.
 
     def _begin(self, data: bytes) -> bool:
-        """Return whether the peer uses TLS, and handle a peer that does not."""
+        """
+        Return whether the first byte from the peer shows that it uses TLS.
+
+        If it does not, close the connection, or continue without TLS if that is
+        allowed.
+        """
         self._has_begun = True
         if self._server_name is None:
             if data[0] != _HANDSHAKE:
@@ -341,7 +347,7 @@ class TlsLayer(protocol.Protocol):
         ]
 
     def _end(self, error: ssl.SSLError) -> None:
-        """Close the connection after a TLS error, and send the alert to the peer."""
+        """Send any pending TLS alert after an error, and close the connection."""
         self._error = error
         if not self._is_ready:
             self._report(reason_of(error))
@@ -383,7 +389,12 @@ class TlsLayer(protocol.Protocol):
         self.write(b"".join(parts))
 
     def write_directly(self, data: bytes) -> None:
-        """Encrypt data, and send it after other pending I/O has been handled."""
+        """
+        Encrypt data, and write it straight to the socket if possible.
+
+        Data that fits in one TLS record is not sent until the reactor has handled all
+        sockets that are ready.
+        """
         if not self._is_ready:
             self._early_writes.append(data)
             return
@@ -394,7 +405,7 @@ class TlsLayer(protocol.Protocol):
             defer_until_polled(self._send)
 
     def _send(self) -> None:
-        """Send the encrypted data, unless it has been flushed in the meantime."""
+        """Send any encrypted data that is still in the send buffer."""
         if records := self._to_send.read():
             write_directly(self.transport, records)
 

@@ -4,10 +4,10 @@ Users, their passwords and their access rights.
 ``docs/security.rst`` describes what each access right allows.
 
 Passwords are randomly generated and have 192 bits of entropy. They cannot be guessed,
-so it is enough to store a single SHA-256 hash of each. Only the administrator may
+so it is enough to store each as a plain SHA-256 digest. Only the administrator may
 choose a password by hand; see :attr:`User.is_guessable`. Looking up a password's digest
-does not leak timing information, because a dictionary only compares keys that have the
-same hash.
+does not leak timing information, because a dictionary compares two keys only if their
+Python hashes are equal.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _MAX_HEADER = 512
 
 @frozen
 class User:
-    """A user, and the rights that one of their passwords grants."""
+    """A user, with the access rights granted by one of their passwords."""
 
     name: str
     #: The key prefixes that the user may read, including all writable ones.
@@ -62,11 +62,19 @@ class User:
         return self.name != ANYONE
 
     def may_read(self, key: str) -> bool:
-        """Return whether this user may read a key, or all keys with that prefix."""
+        """
+        Return whether this user may read ``key``.
+
+        If so, the user may also read every key that starts with ``key``.
+        """
         return key.startswith(self.read)
 
     def may_write(self, key: str) -> bool:
-        """Return whether this user may write a key, or all keys with that prefix."""
+        """
+        Return whether this user may write ``key``.
+
+        If so, the user may also write every key that starts with ``key``.
+        """
         return key.startswith(self.write)
 
 
@@ -257,7 +265,11 @@ class Users:
 
 
 def _read(authorization: bytes) -> tuple[str, str]:
-    """Return a header's user name and password digest; either may be empty."""
+    """
+    Return the user name and the password's digest from an ``Authorization`` header.
+
+    Each is an empty string if the header does not provide it.
+    """
     if len(authorization) > _MAX_HEADER:
         return "", ""
     scheme, _, value = authorization.strip().partition(b" ")
