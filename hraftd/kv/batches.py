@@ -54,9 +54,9 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
     """
     Apply a batch, and return the result of each write.
 
-    A result is wrapped in a ``RecordedResult``, which carries the index of the first
-    attempt, only if the write is a retry. All other writes take effect at the index of
-    the batch's entry.
+    A retried write returns a ``RecordedResult``, which carries the index of the first
+    attempt. All other writes take effect at the index of the batch's entry, and return
+    their results unwrapped.
     """
     tokens, look_up = contents.tokens, contents.records.get
     record_prefix = encode_index(index)

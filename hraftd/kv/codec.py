@@ -49,9 +49,9 @@ In a timestamped command, the time is at a fixed offset so that the leader can f
 in (:mod:`hraftd.gateway.expiry`). The wrapped command has the same bytes in every
 retry.
 
-An operation of a transaction is written as the command of that name. Operations that
-are not commands, and the :mod:`~hraftd.kv.conditions`, have letters of their own; an
-index has 64 bits::
+Within a transaction, a ``Set`` or ``Delete`` operation is encoded like the command of
+the same name. The other operations, and the :mod:`~hraftd.kv.conditions`, have letters
+of their own; an index has 64 bits::
 
     G  key length  key                          get the key
     K  key length  key  value length  value     set it, and keep its TTL
@@ -62,8 +62,9 @@ index has 64 bits::
     I  key length  key  count  (index) * count  it was last changed at one of these
     N  key length  key  count  (index) * count  it was not, or does not exist
 
-The meaning of a letter never changes: the logs of all released versions can be read,
-and a version that is too old for a command refuses it instead of doing something else.
+The meaning of a letter never changes, so logs written by any released version remain
+readable. A version that is too old for a command rejects it instead of misinterpreting
+it.
 """
 
 from __future__ import annotations
@@ -203,9 +204,9 @@ def run_to_completion(steps: Generator[None, None, _T]) -> _T:
 
 def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
     """
-    Parse a command's timestamp and idempotency key, either of which may be absent.
+    Return a command's timestamp, its idempotency key, and the offset of its write.
 
-    The result also includes the offset at which the wrapped write begins.
+    The timestamp and the idempotency key are each ``None`` if the command has none.
     """
     now: int | None = None
     token: str | None = None
@@ -243,8 +244,8 @@ def is_delete_only(command: bytes) -> bool:
     """
     Whether an encoded command only deletes keys, reads them, or advances the clock.
 
-    A batch never qualifies. A node with a full disk rejects the batch as a whole, and
-    then checks each of its writes separately.
+    This is always false for a batch. A node with a full disk therefore rejects the
+    batch as a whole; its writes are then checked one by one.
     """
     _, _, position = read_envelope(command)
     kind = command[position : position + 1]
@@ -326,9 +327,9 @@ def encode_command(command: Command) -> bytes:
     """
     Return the encoding of a command.
 
-    :raises CodecError: if a key or value is not Unicode text (a lone surrogate) or has
-        4 GiB or more, or if an idempotency key or a time is not valid. The writes in
-        a batch are not checked; :func:`hraftd.kv.batches.batched` has done that.
+    :raises CodecError: if a key or value contains a lone surrogate or is 4 GiB or
+        larger, or if an idempotency key or a time is invalid. The writes in a batch are
+        not checked, because :func:`hraftd.kv.batches.batched` has already checked them.
     """
     try:
         if _can_encode_as_lines(command):
@@ -344,8 +345,8 @@ def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
     """
     Encode like :func:`encode_command`, yielding between short steps.
 
-    Other clients' writes can then proceed while a large command is encoded. The command
-    is released in a step of its own, because freeing it can be slow.
+    Other clients' writes can then proceed while a large command is encoded. Freeing the
+    command can be slow, so that gets a separate step.
     """
     parts: list[bytes] = []
     try:
@@ -672,7 +673,7 @@ def _iterate_lines(data: bytes, before_value: bytes) -> Iterator[_Columns]:
 
 
 def _lines(data: bytes, start: int, end: int) -> Iterator[bytes]:
-    """Yield a range of bytes in chunks, each ending at a line boundary."""
+    """Yield ``data[start:end]`` in blocks of whole lines."""
     while (cut := data.find(b"\n", start + _READ_AHEAD_BYTES, end)) >= 0:
         yield data[start:cut]
         start = cut + 1

@@ -2,27 +2,29 @@
 The idempotency keys of applied writes, with the results of those writes.
 
 A client that gets no response to a write retries it, perhaps on another node, although
-the write may have been applied. If the write has a token, every node can recognise the
-retry, because this table is part of the replicated state. Only log entries change it,
-and every snapshot includes it, so it is the same on all nodes at the same index, even
-after a change of leader, a restart or a restore.
+the write may have been applied. If the write has an idempotency key (``token`` in the
+code), every node can recognise the retry, because the table of these keys is part of
+the replicated state. Only log entries change the table, and every snapshot includes it,
+so it is the same on all nodes at the same index, even after a change of leader, a
+restart or a restore.
 
-*The table is bounded.* Tokens are grouped in *chunks*, in log order. When there are too
-many tokens or too many bytes, the oldest chunk is dropped. A command's effect depends
-on whether its token is known, so the limits must be the same on all nodes; they are
-constants, not options. A retry that arrives after 130,000 other writes with tokens is
-treated as a new write.
+*The table is bounded.* Idempotency keys are grouped in *chunks*, in log order. When the
+table has too many keys or too many bytes, the oldest chunk is dropped. A command's
+effect depends on whether its idempotency key is known, so the limits must be the same
+on all nodes; they are constants, not options. A retry that arrives after 130,000 other
+writes with idempotency keys is treated as a new write.
 
-*No call takes long*, and the garbage collector has little to visit, because the table
-holds only small dictionaries of text and bytes. Tokens are looked up in the same kind
-of map as the store's keys; the chunks only record their order. A full chunk never
-changes, so a snapshot does not need to copy it. The tokens of a dropped chunk are
-removed from the map a few at a time. Until then, lookups recognise and ignore them,
-because their indexes are below the index of the oldest live token. That comparison is
-reliable because the tokens of one entry are never split between chunks.
+*Every operation is fast*, and the garbage collector has little to visit, because the
+table holds only small dictionaries of strings and bytes. Idempotency keys are looked up
+in the same kind of map as the store's keys; the chunks only record their order. A full
+chunk never changes, so a snapshot does not need to copy it. The keys of a dropped chunk
+are removed from the map a few at a time. Until then, lookups recognise and ignore them,
+because their log indexes are lower than that of the oldest key still in the table. That
+comparison is reliable because the keys of one log entry are never split between chunks.
 
-A token's *record* is the index of its entry, in 8 bytes and big-endian; a digest of the
-command, in 16 bytes; and the result, in the form of :mod:`hraftd.encoding.values`.
+The *record* of an idempotency key consists of the index of its log entry (8 bytes,
+big-endian), a digest of the command (16 bytes), and the result, encoded by
+:mod:`hraftd.encoding.values`.
 """
 
 from __future__ import annotations
@@ -163,9 +165,9 @@ class IdempotencyTable:
         """
         Remove a few evicted idempotency keys from the lookup map.
 
-        Each call removes more tokens than are added, so evicted tokens cannot pile up.
-        The most recently evicted chunk of tokens is cleared first, so that a large
-        chunk does not have to wait for many small ones.
+        Each call removes more keys than are added between calls, so evicted keys cannot
+        pile up. The most recently evicted chunk is cleared first, so that a large chunk
+        does not have to wait for many small ones.
         """
         cleared = 0
         while self._dropped and cleared < 2 * CHUNK_TOKENS:
@@ -187,9 +189,9 @@ class IdempotencyTable:
         """
         Add the next idempotency key from a snapshot.
 
-        :param may_share_index: whether the token may have the same log index as the
-            previous token.
-        :raises CodecError: if the token is malformed, or is not in log order.
+        :param may_share_index: whether the idempotency key may have the same log index
+            as the previous one.
+        :raises CodecError: if the idempotency key is malformed, or is not in log order.
         """
         name = token.decode("ascii", "replace")
         if not is_token(name):

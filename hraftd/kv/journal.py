@@ -11,8 +11,8 @@ application's class, and take no longer than copying bytes. Members may hold dif
 checkpoints, but their journals all describe the same sequence of entries.
 
 In a snapshot the journal is a list of named items: ``head``, then any number of
-``checkpoint`` and ``entry`` items. The head is the epoch and the start, as big-endian
-64-bit numbers, followed by the application's name in UTF-8.
+``checkpoint`` and ``entry`` items. The head holds the journal's ``epoch`` and ``start``
+attributes, as big-endian 64-bit numbers, followed by the application's name in UTF-8.
 """
 
 from __future__ import annotations
@@ -32,7 +32,11 @@ _HEAD = Struct(">QQ")
 
 @define(eq=False)
 class Journal:
-    """An application's checkpoint and the entries after it, numbered by *position*."""
+    """
+    An application's latest checkpoint, and the entries committed after it.
+
+    Entries are numbered from 0, and an entry's number is called its *position*.
+    """
 
     #: Set by the first entry; ``None`` in a cluster that stores only keys.
     application: str | None = None
@@ -53,21 +57,25 @@ class Journal:
         """
         Append an entry to the journal.
 
-        The entry is ignored if it predates the latest restore or belongs to another
-        application.
+        The entry is ignored if it was created before the latest restore from a backup,
+        or belongs to another application.
         """
         if entry.epoch == self.epoch and self.application in (None, entry.application):
             self.application = entry.application
             self.entries.append(entry.payload)
 
     def compact(self, epoch: int, position: int, checkpoint: list[bytes]) -> None:
-        """Replace the entries before a position with a newer checkpoint."""
+        """Store a newer checkpoint, and drop the entries before ``position``."""
         if epoch == self.epoch and self.start < position <= self.end:
             del self.entries[: position - self.start]
             self.start, self.checkpoint = position, checkpoint
 
     def items(self) -> list[tuple[str, bytes]]:
-        """Return the journal as snapshot items; empty if no application uses it."""
+        """
+        Return the journal as a list of snapshot items.
+
+        The list is empty if no application uses the journal.
+        """
         if self.application is None:
             return []
         return [
@@ -78,7 +86,7 @@ class Journal:
 
     @property
     def item_count(self) -> int:
-        """The length of :meth:`items`."""
+        """The number of items that :meth:`items` returns."""
         if self.application is None:
             return 0
         return 1 + len(self.checkpoint) + len(self.entries)
@@ -87,7 +95,7 @@ class Journal:
         """
         Load the next journal item from a snapshot; see :meth:`items`.
 
-        :raises CodecError: if it is malformed or out of order.
+        :raises CodecError: if the item is malformed or out of order.
         """
         has_head = self.application is not None
         if name == b"head" and not has_head and len(data) > _HEAD.size:

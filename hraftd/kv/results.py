@@ -61,7 +61,7 @@ class Removed(msgspec.Struct, frozen=True, rename={"keys": "removed"}):
 
 
 class TooLarge(msgspec.Struct, frozen=True, rename={"limit": "too_large"}):
-    """A transaction would have read too many bytes, and changed nothing."""
+    """The transaction changed nothing, because it would have read too many bytes."""
 
     #: The bytes that it may read (:data:`MAX_RESULT_BYTES`).
     limit: int
@@ -78,7 +78,7 @@ class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
 
 
 class TokenReused(msgspec.Struct, frozen=True, rename={"index": "reused"}):
-    """The write was rejected because a different write has used its idempotency key."""
+    """The write was rejected: its idempotency key was used for a different write."""
 
     #: The index of the other command's entry.
     index: int
@@ -181,7 +181,7 @@ def result_of(value: object) -> Result:
 
 
 def write_result_of(value: object) -> WriteResult:
-    """Decode the result of a :data:`.Write`, like :func:`result_of`."""
+    """Like :func:`result_of`, but accept only the result of a :data:`.Write`."""
     result = result_of(value)
     if not (
         result is None

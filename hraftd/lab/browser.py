@@ -39,7 +39,7 @@ def open_browser(address: str) -> None:
 
 
 def play(number: int, screen: Screen, in_browser: bool) -> int:
-    """Write and open a page that replays a simulated violation of a Raft rule."""
+    """Generate and open a puzzle page, which replays a simulated Raft violation."""
     descriptor, name = tempfile.mkstemp(".html", f"hraftd-puzzle-{number}-")
     os.close(descriptor)
     program = [sys.executable, "-P", "-m", "hraftd.simulator.puzzles", str(number)]

@@ -47,7 +47,7 @@ _LINE_BYTES = 8_192
 
 
 def shell_command() -> str:
-    """Return a command that runs hraftd from another terminal, in any directory."""
+    """Return the shell command that runs hraftd from any terminal and directory."""
     found = shutil.which("hraftd")
     program = shutil.which("hraftd", path=str(Path(sys.executable).parent))
     if program is not None and (found is None or not Path(program).samefile(found)):
@@ -57,7 +57,7 @@ def shell_command() -> str:
 
 
 def environment() -> dict[str, str]:
-    """Return an environment in which a child Python has the same import path."""
+    """Return environment variables that give a child process our import path."""
     return {
         **os.environ,
         "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),
@@ -82,7 +82,7 @@ class Events:
         self._dropped: Counter[str] = Counter()
 
     def said(self, name: str, text: str) -> None:
-        """Add a line, or drop it if the queue is full."""
+        """Queue a node's log line, or drop it if the queue is full."""
         if self._queue.qsize() >= _MAX_LINES:
             self._dropped[name] += 1
             return
@@ -91,7 +91,7 @@ class Events:
         self._queue.put(Line(name, text))
 
     def ended(self, name: str, status: int) -> None:
-        """Add a line that reports a child's exit; it is never dropped."""
+        """Queue a line that reports a child's exit, even if the queue is full."""
         how = f"by signal {-status}" if status < 0 else f"with status {status}"
         self._queue.put(Line(name, f"exited {how}", is_last=True))
 
@@ -185,11 +185,11 @@ class Child:
 
     def order(self, **wanted: object) -> None:
         """
-        Change the node's simulated disk, a connection or its slow-motion factor.
+        Tell the node to simulate a disk or network condition, or to change speed.
 
-        :param wanted: the change to make. Pass ``other`` (a peer's id) and ``state``
-            for a connection, ``disk`` for the disk's state, or ``times`` for the
-            slow-motion factor.
+        :param wanted: the change to make. Pass ``other`` (a peer's id) and ``state`` to
+            set the state of the connection to that peer, ``disk`` to set the disk's
+            state, or ``times`` to set the slow-motion factor.
         :raises BlockingIOError: if the pipe is full because the node is paused.
         """
         line = json.dumps(wanted) + "\n"
@@ -267,7 +267,7 @@ class Nodes:
 
     def start(self, place: NodePlan) -> None:
         """
-        Start a node, keeping any data from its previous run.
+        Start or restart a node; a restarted node keeps its data.
 
         :raises OSError: if the system cannot start a process.
         """

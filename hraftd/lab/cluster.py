@@ -106,7 +106,7 @@ def _directory(wanted: DevOptions) -> AbstractContextManager[str]:
 
 @contextmanager
 def _caught_signals() -> Iterator[list[int]]:
-    """Collect the signals that ask this process to stop."""
+    """Catch termination signals, and yield the list in which they are recorded."""
     signals: list[int] = []
     numbers = [getattr(signal, name) for name in _SIGNALS if hasattr(signal, name)]
     before = {
@@ -122,9 +122,10 @@ def _caught_signals() -> Iterator[list[int]]:
 
 def _security(directory: Path, wanted: DevOptions) -> Path | None:
     """
-    Return the cluster's security directory, creating it if needed, or ``None``.
+    Return the cluster's security directory, or ``None`` if it is not secure.
 
-    A cluster that was secure in an earlier run stays secure.
+    The directory is created if needed. A cluster that was secure in an earlier run
+    stays secure.
     """
     security = directory / SECURITY
     if exists(security):
@@ -154,7 +155,11 @@ class DevCluster:
     _is_stopping: bool = False
 
     def open_page(self, in_browser: bool) -> None:
-        """Print the web page's URL, ahead of any other output."""
+        """
+        Print the web page's URL, and open it in a browser if requested.
+
+        The URL comes before any other output.
+        """
         self._page = PageServer(self.nodes, self.wanted.slow)
         self._line("Open this page to watch the cluster and try to break it:")
         self._line("")
@@ -165,7 +170,7 @@ class DevCluster:
 
     def run(self) -> int:
         """
-        Start the nodes, and return after Ctrl-C.
+        Start the nodes, and supervise them until Ctrl-C.
 
         :raises CommandError: if the nodes do not form a cluster, or all of them have
             exited.

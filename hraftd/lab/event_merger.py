@@ -34,7 +34,7 @@ Moment: TypeAlias = dict[str, Any]
 
 @define
 class EventMerger:
-    """Orders a cluster's reports, and keeps the most recent events."""
+    """Sorts the nodes' reports by time, and keeps the most recent events."""
 
     _held: list[Moment] = field(factory=list)
     _lasting: deque[Moment] = field(factory=lambda: deque(maxlen=_REMEMBERED))
@@ -69,7 +69,11 @@ class EventMerger:
         return sorted([*self._lasting, *self._details], key=_at)
 
     def _to_event(self, report: Moment) -> Moment | None:
-        """Return the event for a report, or ``None`` if it is incomplete."""
+        """
+        Convert a report to an event; return ``None`` if the event is incomplete.
+
+        A message's event is normally complete only once the receiver has reported it.
+        """
         match report["kind"]:
             case "sent":
                 self._sent[report["from"], report["to"]].append(report)
@@ -91,7 +95,11 @@ class EventMerger:
                 return report
 
     def _as_sent(self, arrived: Moment) -> Moment:
-        """Return the sender's report of a received message, including its send time."""
+        """
+        Find the sender's report for a message that has arrived.
+
+        The result includes the time at which the message was sent.
+        """
         sent = self._sent[arrived["from"], arrived["to"]]
         same = ("what", "term", "words")
         for position, one in enumerate(sent):
