@@ -323,7 +323,7 @@ class _Picture:
         """
         Draw an arrow for each message.
 
-        The arrow of a message that has no effect is pale and unlabelled.
+        Routine messages, such as heartbeats, get a pale arrow with no label.
         """
         for message in self._recording.messages:
             is_here = self._is_seen(message.sent, _end_of(message))
@@ -419,7 +419,12 @@ def _response_label(request: Operation) -> str:
 
 
 def _end_of(message: Message) -> float:
-    """Return a message's arrival time, or 1 ms after sending if it was lost."""
+    """
+    Return the time at which a message's arrow ends.
+
+    This is the arrival time, or 1 ms after sending if the message was lost, or infinity
+    if it is still in flight.
+    """
     if message.arrived is None:
         return inf if message.is_under_way else message.sent + 0.001
     return message.arrived

@@ -27,10 +27,11 @@ _Event: TypeAlias = dict[str, Any]
 
 def write_page(recording: Recording, text: str, **question: object) -> str:
     """
-    Return a finished recording as an HTML file.
+    Return the text of an HTML page that replays a finished recording.
 
     :param text: the introductory text of the page.
-    :param question: additional fields for the argument of ``pose`` in ``stage.js``.
+    :param question: for a puzzle, the fields of its question, such as ``choices``. They
+        are passed to the ``pose`` function in ``stage.js``.
     """
     first, _ = part_of(recording, None, None)
     if recording.violation is not None:

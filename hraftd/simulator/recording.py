@@ -174,7 +174,7 @@ class Recording:
     def _sent(
         self, stream: Stream, run: Callable[..., object], arguments: tuple[Any, ...]
     ) -> Callable[..., object]:
-        """Record a message; return a handler that also records its arrival."""
+        """Record a sent message; return ``run``, wrapped to record the arrival too."""
         connection = getattr(run, "__self__", None)
         if not isinstance(connection, Connection) or len(arguments) != 2:
             # A Hello, or the end of a connection.

@@ -46,7 +46,7 @@ class Result:
 
 
 def silence() -> None:
-    """Discard this process's log output; simulations still see log events."""
+    """Turn off log output in this process; simulations still receive log events."""
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
 
 

@@ -91,7 +91,7 @@ class ScheduleFailed(Exception):
 @implementer(ILogObserver)
 @define(eq=False)
 class Schedule:
-    """One simulation run, which also observes its servers' log messages."""
+    """One simulation run. It is also the log observer for the simulated servers."""
 
     seed: int
     #: Seconds of virtual time before all faults end.
@@ -266,7 +266,7 @@ class Schedule:
             )
 
     def _vote_policy(self) -> VotePolicy:
-        """In some runs, demote unresponsive voters after a short time."""
+        """Return the vote policy, which in some runs demotes silent voters quickly."""
         rng = Random(f"{self.seed} votes")
         is_chosen = rng.random() < 0.3
         if is_chosen if self.only is None else TAKE_DOWN in self.only:
@@ -314,7 +314,11 @@ class Schedule:
         return " ".join(words)
 
     def __call__(self, event: LogEvent) -> None:
-        """Add a log event to the transcript; an unexpected failure ends the run."""
+        """
+        Add a log event to the transcript, or fail the run if it logs an exception.
+
+        Only exceptions logged at the error level or above fail the run.
+        """
         failure = event.get("log_failure")
         if failure is not None and event["log_level"] >= LogLevel.error:
             self.monitor.record_error(failure.value)
@@ -327,7 +331,7 @@ class Schedule:
             raise self.monitor.violation
 
     def _start_without_data(self) -> None:
-        """Start machines with empty disks at random times, while faults occur."""
+        """Start the machines with empty disks, at random times during the faults."""
         rng = Random(f"{self.seed} founders")
         expected = rng.randint(len(self._names) // 2 + 1, len(self._names))
         founders = Founders(self.cluster, self._names, expected)

@@ -81,7 +81,8 @@ def part_of(
     """
     Return the start and end of the period to show, in seconds.
 
-    If neither is given, choose the busiest period, or the second before a violation.
+    If neither ``first`` nor ``last`` is given, choose the busiest period or, if there
+    was a violation, up to one second leading up to it.
     """
     now = recording.schedule.world.now
     if first is None and last is None:
@@ -143,7 +144,11 @@ def _roles(recording: Recording) -> Iterator[Sentence]:
 
 
 def _change(before: State, state: State) -> tuple[str, float, str] | None:
-    """Return the kind, importance and description of a notable role change."""
+    """
+    Describe a role change, or return ``None`` if it is not worth mentioning.
+
+    :return: the kind of change, its importance and its description.
+    """
     match before.role, state.role:
         case _, "pre-candidate":
             words = "has not heard from a leader, and starts a pre-vote"
@@ -228,9 +233,9 @@ def message_label(message: Message) -> tuple[str, str]:
     """
     Return the style and the label of a message's arrow.
 
-    The labels are the same as in ``hraftd dev``. A message that has no effect gets an
-    empty label. A client request forwarded to the leader and its response have the
-    style ``forwarded``.
+    The labels are the same as in ``hraftd dev``. Routine messages, such as heartbeats,
+    get an empty label. The style is ``forwarded`` for a client request that is
+    forwarded to the leader, and for its response.
     """
     question, content = message.question, message.content
     if question is None and isinstance(content, Request):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def shortened(text: str) -> str:
-    """Abbreviate the runs of dots that pad large values in ``text``."""
+    """Shorten the long runs of dots in ``text``, which are padding in large values."""
     return re.sub(r"\.{4,}", "...", text)
 
 

@@ -1,4 +1,8 @@
-"""The running version and commit. A seed is reproducible only with the same code."""
+"""
+Identifies the version and commit of the code that is running.
+
+A seed reproduces a simulation only when it is run with the same code.
+"""
 
 from __future__ import annotations
 

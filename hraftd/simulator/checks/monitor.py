@@ -60,7 +60,7 @@ def state_of(store: KeyValueStore) -> tuple[object, ...]:
 
 
 class MonitoredStore(KeyValueStore):
-    """The real store, compared with the other servers' stores after each command."""
+    """The real store, extended to compare itself with its peers after each command."""
 
     def __init__(
         self, server_id: str, monitor: Monitor, piece_bytes: int, many_keys: int
@@ -78,7 +78,7 @@ class MonitoredStore(KeyValueStore):
         self, index: int, command: bytes
     ) -> Generator[None, None, object] | None:
         """
-        Apply a large command in steps, adding up to six extra yields.
+        Apply a large command in steps, with up to six extra steps that do nothing.
 
         The store is then checked, as in :meth:`apply`.
         """
@@ -198,7 +198,7 @@ class Monitor:
         self._watched.pop(server_id, None)
 
     def poll(self, server_id: str) -> None:
-        """Check a server if its state has changed."""
+        """Run the invariant checks on a server whose state has changed."""
         watched = self._watched.get(server_id)
         if watched is None:
             return
@@ -250,7 +250,7 @@ class Monitor:
         pieces: Sequence[Piece],
         first_index: int,
     ) -> None:
-        """Check a server's own snapshot after it has compacted its log."""
+        """Check the snapshot that a server has just taken to compact its log."""
         self._transcript.count(
             "compacted",
             server_id,

@@ -132,7 +132,11 @@ class ObservedDisks:
         pieces: Iterable[Piece],
         first_index: int,
     ) -> None:
-        """Check a local snapshot, which moves the log's start to ``first_index``."""
+        """
+        Check a snapshot that a server took, and the log entries that it deleted.
+
+        :param first_index: the index at which the log now begins.
+        """
         disk = self._disks[server_id]
         require(
             snapshot.last_index <= disk.applied,
@@ -206,7 +210,7 @@ class ObservedDisks:
         return index == 0 or (entry is not None and entry.term == term)
 
     def called(self, server_id: str, request: Request) -> None:
-        """Check that the sender has saved the request's term and its own vote."""
+        """Check that an RPC's sender has saved its term and its vote for itself."""
         if isinstance(request, RequestVote) and request.pre_vote:
             return
         saved = self._disks[server_id].hard_state
@@ -278,7 +282,11 @@ class ObservedDisks:
 def check_succession(
     server_id: str, before: HardState, after: HardState | ConsensusModule
 ) -> None:
-    """Check that terms never decrease and a vote never changes in a term (Raft 5.2)."""
+    """
+    Check that the term never decreases and a vote never changes within a term.
+
+    See Raft 5.2.
+    """
     require(
         after.current_term > before.current_term
         or (

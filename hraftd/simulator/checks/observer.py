@@ -172,7 +172,11 @@ class Observer(ObservedDisks):
         return life
 
     def _check_own_snapshot(self, life: _ServerRun) -> None:
-        """Check that the log begins after a snapshot of committed entries (Raft 7)."""
+        """
+        Check that a server's new snapshot covers only committed entries (Raft 7).
+
+        The snapshot must also be newer than the one it replaces.
+        """
         snapshot = life.server.log.snapshot
         if snapshot is not None and snapshot is not life.snapshot:
             self._check_snapshot(life.server.server_id, snapshot)
@@ -221,7 +225,7 @@ class Observer(ObservedDisks):
     @staticmethod
     def _check_configuration(life: _ServerRun) -> None:
         """
-        Check that the configuration matches the log, and changes one step at a time.
+        Check that the configuration matches the log, and that changes never overlap.
 
         A leader may begin a membership change only after the previous change and an
         entry from its own term are committed. See dissertation 4.1, and Ongaro's 2015
@@ -315,7 +319,11 @@ class Observer(ObservedDisks):
         life.commit_index = commit_index
 
     def _check_commitment(self, life: _ServerRun, entry: Entry) -> None:
-        """Check that a leader committed an entry, and that a majority has saved it."""
+        """
+        Check that a newly committed entry was committed by a leader.
+
+        A majority must also have saved the entry.
+        """
         server = life.server
         require(
             server.led_term is not None,
@@ -365,7 +373,7 @@ class Observer(ObservedDisks):
 
     def _check_followers(self, life: _ServerRun) -> None:
         """
-        Check that entries up to each match index are on that member's disk.
+        Check that each member has the entries up to its match index on disk.
 
         A match index must also never decrease. There are two exceptions to the disk
         check: a member in a later term may have replaced entries that it accepted in
@@ -424,7 +432,7 @@ class Observer(ObservedDisks):
         )
 
     def handed_out(self, server: ConsensusModule, ready: Ready) -> None:
-        """Check the entries a server is about to apply and the reads it may serve."""
+        """Check a Ready: the entries to be applied and the reads to be served."""
         life = self._lives[server.server_id]
         disk = self._disks[server.server_id]
         for entry in ready.committed:
@@ -461,7 +469,7 @@ class Observer(ObservedDisks):
             )
 
     def restored(self, server: ConsensusModule, snapshot: Snapshot) -> None:
-        """Check a received snapshot that has replaced a server's state."""
+        """Check a snapshot that a server has received and restored its state from."""
         disk = self._disks[server.server_id]
         require(
             snapshot == disk.snapshot and snapshot.last_index > disk.applied,
@@ -472,7 +480,12 @@ class Observer(ObservedDisks):
         disk.applied = snapshot.last_index
 
     def asked(self, server: ConsensusModule, round_: int) -> None:
-        """Record the commit index when a read starts waiting for a heartbeat round."""
+        """
+        Note that a read has started waiting for heartbeat round ``round_``.
+
+        The highest index committed so far is recorded, because the read must see at
+        least that entry.
+        """
         life = self._lives[server.server_id]
         life.reads[round_] = max(self.committed, default=0)
 

@@ -2,11 +2,11 @@
 The rules that a leader must follow when it promotes and demotes members.
 
 :class:`VoteRules` observes the responses that one server receives and the membership
-changes that it starts as leader. It measures how long a member has been silent in
-virtual time, excluding any time for which the process was paused, and ignores the
-server's own tick count. The rules are:
+changes that it starts as leader. It uses virtual time, not the server's own tick count,
+to measure how long a member has been silent. Time during which the leader's process was
+paused does not count. The rules are:
 
-- A member that responded recently never loses its vote.
+- A member that responded recently is never demoted.
 - An unresponsive voter is useful again as soon as it comes back, so demoting it has a
   cost. If the number of voters is odd, an unresponsive voter is demoted only if a
   responsive learner can replace it.

@@ -32,8 +32,9 @@ class Faults:
     """
     Injects the selected kinds of faults until :meth:`heal` is called.
 
-    Each fault method either takes the machine of a running server as its argument, or
-    returns whether the fault could be injected.
+    There are two kinds of fault method. Those that affect one server take its machine
+    as an argument, and the server must be running. The others choose their own targets,
+    and return whether the fault could be injected.
     """
 
     cluster: SimulatedCluster
@@ -70,7 +71,11 @@ class Faults:
         self._schedule_next(kind)
 
     def _later(self, longest: float, run: Callable[..., object], *what: object) -> None:
-        """Schedule a call after a random delay, with a bias towards short delays."""
+        """
+        Call ``run`` after a random delay of up to ``longest`` seconds.
+
+        Short delays are more likely than long ones.
+        """
         seconds = self.rng.uniform(0, self.rng.choice((longest / 10, longest)))
         self.cluster.world.after(seconds, None, run, *what)
 
@@ -182,7 +187,7 @@ class Faults:
     # Disks.
 
     def slow_disk(self, machine: Machine) -> None:
-        """Make some of a disk's operations stall for a while."""
+        """For a while, make a disk stall on some of its operations."""
         disk = machine.disk
         disk.stalls = self.rng.choice((20, 200, 1000))
         disk.longest_stall = self.rng.choice((0.05, 0.5, 1.5))
@@ -200,7 +205,7 @@ class Faults:
         self.cluster.world.after(self.rng.uniform(1, 3), None, self._start, machine)
 
     def fill_disk(self, machine: Machine) -> None:
-        """Make a disk full for a while, during which its server restarts twice."""
+        """Simulate a full disk for a while, and try to restart its server meanwhile."""
         world, disk = self.cluster.world, machine.disk
         disk.is_full = True
         world.after(2.0, None, setattr, disk, "is_full", False)
@@ -253,7 +258,7 @@ class Faults:
         return self._block_for_a_while(pairs)
 
     def partition_with_bridges(self) -> bool:
-        """Restrict the network to a ring, or to a star around one server."""
+        """Block paths so that the servers form a ring, or a star around one server."""
         names = self._names()
         if self.rng.random() < 0.5:
             reached = {(names[0], name) for name in names[1:]}
@@ -272,7 +277,7 @@ class Faults:
         return leader is not None and self._block_for_a_while(self._around(leader))
 
     def _around(self, *machines: Machine) -> list[tuple[str, str]]:
-        """Return all network paths between these machines and the rest, both ways."""
+        """Return the paths in both directions between ``machines`` and all others."""
         names = [machine.server_id for machine in machines]
         others = [other for other in self.cluster.machines if other not in names]
         return _both_ways(names, others)
@@ -319,7 +324,7 @@ class Faults:
         return bool(others)
 
     def move_apart(self) -> bool:
-        """Add latency between all servers, until all faults end."""
+        """Add latency between all servers for the rest of the fault injection phase."""
         seconds = self.rng.choice((0.002, 0.01, 0.04))
         pairs = list(permutations(self.cluster.machines, 2))
         for pair in pairs:

@@ -46,7 +46,7 @@ class Founders:
     begun: set[str] = field(factory=set)
 
     def started(self, machine: Machine) -> None:
-        """Begin bootstrapping a newly started server, unless it is already a member."""
+        """Run the bootstrap protocol on a newly started server that has no cluster."""
         running = machine.running
         assert running is not None
         if machine.server_id in self.names and running.server.cluster_id is None:
@@ -81,7 +81,7 @@ class _Participant:
         self._seen: dict[str, str] = {}
 
     async def agree(self) -> None:
-        """Poll all other machines until this server is a member of a cluster."""
+        """Keep polling the other machines until this server belongs to a cluster."""
         while not self._running.server.is_member:
             self._ask()
             await deferLater(self._running.clock, self._rng.uniform(0.1, _PAUSE))

@@ -162,7 +162,7 @@ class Operators:
         self._ask_to_remove("replace", machine.server_id, removed)
 
     def move(self) -> None:
-        """Restart a server at a new address, and announce it to the cluster."""
+        """Restart a server at a new address, and tell the cluster that it has moved."""
         members = self._members()
         moving = [one for one in self.cluster.running if one.server_id in members]
         elsewhere = [one for one in moving if not self._has_known_address(one)]
@@ -185,7 +185,11 @@ class Operators:
                 self.cluster.world.after(1, None, self._ask_to_be_moved, machine)
 
     def _ask_to_be_moved(self, machine: Machine) -> None:
-        """Announce a new address until the cluster accepts it, as a real node does."""
+        """
+        Announce a machine's new address, retrying until the cluster accepts it.
+
+        A real node does the same.
+        """
         known = {one.id: one for one in self._latest_members()}.get(machine.server_id)
         if self.is_over or known is None or known.raft == machine.address:
             return
@@ -246,7 +250,7 @@ class Operators:
             self.join(machine, "vote")
 
     def transfer(self) -> None:
-        """Request a leadership transfer, to a random member or with no target."""
+        """Request a leadership transfer, naming either a random member or no target."""
         members = self._members()
         to = self.rng.choice([None, *members])
         self._ask(

@@ -49,8 +49,8 @@ def literal(value: Value, name: Callable[[Named], str] | None = None) -> str:
     """
     Format a value as a TLA+ expression.
 
-    :param name: returns what to write in place of a named value; ``None`` to write it
-        in full.
+    :param name: a function that returns the name to write for a ``Named`` value. If
+        omitted, such values are written out in full.
     """
 
     def each(values: Iterable[Value]) -> str:
@@ -80,7 +80,7 @@ def module(traces: Sequence[tuple[frozenset[str], Sequence[Event]]]) -> str:
     """
     Format traces as a TLA+ module.
 
-    Each trace is a pair of the initial members and the events.
+    Each trace is a pair: the cluster's initial members, and the events.
     """
     lines = ["---- MODULE Traces ----", "EXTENDS Raft"]
     names: dict[str, str] = {}

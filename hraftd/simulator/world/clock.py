@@ -32,7 +32,7 @@ _MAX_EVENTS_PER_MS = 50_000
 
 @define(eq=False)
 class ScheduledEvent:
-    """A call scheduled at a virtual time, either in a process or globally."""
+    """A function call scheduled for a virtual time, optionally tied to a process."""
 
     run: Callable[..., object]
     arguments: tuple[Any, ...]
@@ -65,7 +65,7 @@ class World:
 
     :ivar now: seconds since the simulation began.
     :ivar events: how many events have happened.
-    :ivar happened: called after each event of a process.
+    :ivar happened: called after each event that belongs to a process.
     """
 
     happened: Callable[[Process], object] | None = None
@@ -84,9 +84,10 @@ class World:
         *arguments: Any,
     ) -> ScheduledEvent:
         """
-        Schedule a call, in a process or globally.
+        Schedule a call to ``run`` at ``time``, as an event of ``process``.
 
-        If ``time`` is in the past, the call is scheduled for the current time.
+        If ``process`` is ``None``, the event belongs to the simulation itself. If
+        ``time`` is in the past, the call is scheduled for the current time.
         """
         event = ScheduledEvent(run, arguments, process)
         self.put(time, event)

@@ -105,7 +105,11 @@ class SimulatedCluster:
         return Machine(self, server_id, Disk(server_id, chance, self.monitor), rate)
 
     def found(self, server_ids: list[str]) -> None:
-        """Add machines whose disks already list them as the voters of a cluster."""
+        """
+        Create a cluster of new machines, with its configuration already on disk.
+
+        All of the new servers are voters.
+        """
         members = Configuration(tuple(self.add(one).member for one in server_ids))
         self.cluster_id = "simulated"
         for server_id in server_ids:
@@ -143,7 +147,7 @@ class SimulatedCluster:
 
 @define(eq=False)
 class Machine:
-    """A machine with a disk and an address, on which a server runs most of the time."""
+    """A simulated machine, which has a disk and an address, and hosts one server."""
 
     cluster: SimulatedCluster
     server_id: str

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class SimulatedPeers(PeerLinks):
-    """Peer links that connect over the simulated network."""
+    """A server's links to its peers, which connect over the simulated network."""
 
     def __init__(
         self,

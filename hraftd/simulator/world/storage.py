@@ -163,7 +163,12 @@ class SimulatedStorage:
         *,
         is_urgent: bool = False,
     ) -> Deferred[Any]:
-        """Queue an operation. For a write, ``witness`` is called with the result."""
+        """
+        Queue a disk operation.
+
+        :param witness: given only for writes; called with the result once the write has
+            reached the disk.
+        """
         if self._refusal is not None:
             return fail(self._refusal)
         operation = _Operation(work, size, witness)
@@ -198,7 +203,11 @@ class SimulatedStorage:
         operation.done.callback(result)
 
     def _fail_permanently(self, operation: _Operation) -> None:
-        """Fail this write and all later ones; this write may still reach the disk."""
+        """
+        Fail ``operation``, a write, and every operation after it.
+
+        Despite the error, the failed write may still reach the disk.
+        """
         disk = self._disk
         what = "is full" if disk.is_full else "failed to write"
         self._refusal = InjectedDiskError(f"the disk of {disk.server_id} {what}")
