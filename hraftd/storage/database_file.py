@@ -155,9 +155,10 @@ class DatabaseFile:
 
     def read_meta(self, connection: sqlite3.Connection) -> Meta:
         """
-        Verify the file's integrity and its owning node, and return its metadata.
+        Check that the file is intact and belongs to this node; return its metadata.
 
-        :raises StorageError: if it belongs to another node, or has another format.
+        :raises StorageError: if the file belongs to another node, or has an unsupported
+            format version.
         :raises CorruptionError: if SQLite or :func:`~hraftd.storage.tables.read_meta`
             finds damage.
         """
@@ -217,7 +218,7 @@ class DatabaseFile:
         """
         Execute the statements in one transaction, and sync it.
 
-        :return: how many rows the last statement has changed.
+        :return: the number of rows changed by the last statement.
         :raises StorageError: if anything fails, including the iterable that produces
             the statements. All further calls are then refused.
         """
@@ -269,7 +270,7 @@ class DatabaseFile:
         return True
 
     def _create(self) -> None:
-        """Create the database under another name, then rename it."""
+        """Create the database under a temporary name, then rename it."""
         make_directory(self._directory)
         new_file = self.path.with_name(self.path.name + ".new")
         # SQLite would make the file readable foreverybody. The -wal file gets the same
@@ -426,7 +427,7 @@ def run_transaction(
     """
     Execute all statements in one transaction, or none if one of them fails.
 
-    :return: how many rows the last statement has changed.
+    :return: the number of rows changed by the last statement.
     """
     if len(statements) == 1:
         # A single statement is a transaction of its own, and takes one call, not three.

@@ -1,11 +1,11 @@
 """
-Tracks a storage's snapshots: the current one, and those still incomplete.
+Tracks the stored snapshots: the current one, and any that are still incomplete.
 
-All chunks of a snapshot have the same *generation*, a number that no other snapshot
-gets. So the chunks of the next snapshot can be written while the previous one is still
-current. Up to three generations are in use: the current snapshot, a snapshot that the
-server is receiving from a leader, and a snapshot that it is taking itself. All others
-are garbage.
+Each snapshot has a unique number, its *generation*, which is stored with each of its
+chunks. This allows the chunks of the next snapshot to be written while the previous one
+is still current. Up to three generations are in use: the current snapshot, a snapshot
+that the server is receiving from a leader, and a snapshot that it is taking itself. All
+others are garbage.
 
 The SQLite storage and the in-memory storage both keep their chunks by generation, and
 use this module to reject chunks that are out of sequence. This module does no I/O
@@ -70,10 +70,12 @@ class Generations:
         self, pieces: Sequence[Piece], snapshot: Snapshot | None
     ) -> list[tuple[int, Piece]]:
         """
-        Record snapshot chunks from a leader; make ``snapshot`` current if given.
+        Record snapshot chunks received from a leader.
 
-        :return: the chunks to write, each with its generation. Chunks superseded by a
-            later chunk at offset 0 are omitted.
+        If ``snapshot`` is given, it becomes the current snapshot.
+
+        :return: the chunks to write, each with its generation. A chunk at offset 0
+            starts a new snapshot, so any chunks before it are omitted.
         :raises ValueError: if a chunk is out of sequence, or if the snapshot does not
             match the chunks or is older than the current one.
         """
@@ -114,9 +116,9 @@ class Generations:
 
         :param term: the term of the log entry at the snapshot's last index; ``None`` if
             the log does not have it.
-        :raises ValueError: if the chunks do not match the snapshot, or if it does not
-            belong to this log or is older than the current one. Its chunks then become
-            garbage.
+        :raises ValueError: if the snapshot does not match the recorded chunks or the
+            log, or is older than the current snapshot. The chunks are then marked for
+            deletion.
         """
         taken, self._taken = self._taken, None
         try:
@@ -138,8 +140,8 @@ class Generations:
         """
         Return the incomplete snapshot extended by one chunk.
 
-        :param before: the snapshot so far. A chunk at offset 0 starts a new snapshot
-            instead, with a new generation.
+        :param before: the snapshot so far. It is ignored if the chunk is at offset 0,
+            because such a chunk starts a new snapshot with a new generation.
         """
         size = 0 if before is None else before.content.size
         if not piece.data or piece.offset not in (0, size):

@@ -1,11 +1,11 @@
 """
-The ``log`` table: all entries after the snapshot, plus a few that it covers.
+The ``log`` table: all entries after the snapshot, plus a few already included in it.
 
-A row holds entries that were saved together, provided that they have the same term and
-are not too large. It has the index of the first entry, their term, their concatenated
-payloads (:mod:`hraftd.encoding.entries`), and a checksum. If there are several entries,
-``sizes`` is a JSON list of the payloads' lengths. When the log is cut in the middle of
-a row, the part that remains is written as a new row.
+Entries that are saved together share a row, provided that they have the same term and
+are not too large. Each row stores the index of its first entry, the entries' term,
+their concatenated payloads (:mod:`hraftd.encoding.entries`), and a checksum. If the row
+has several entries, its ``sizes`` column is a JSON list of the payloads' lengths. When
+only some of a row's entries are deleted, the rest are written as a new row.
 
 Without a snapshot, the log begins with entry 1. With a snapshot, it begins no later
 than the first entry after the snapshot; earlier entries are kept for slow followers.
@@ -113,14 +113,16 @@ def check_entries(
     snapshot: Snapshot | None,
 ) -> None:
     """
-    Check that entries are consecutive, and extend the log or overwrite its tail.
+    Check that the entries are consecutive and can be written to the log.
+
+    They must either directly follow the log's last entry or overwrite its tail.
 
     :param last_index: the index of the log's last entry, or ``snapshot_index`` if the
         log is empty.
     :param snapshot_index: the last index of the current snapshot; 0 if there is none.
-        Entries up to there cannot be replaced.
-    :param snapshot: a snapshot that replaces the current one, and the whole log, in the
-        same save.
+        Entries up to and including this index cannot be overwritten.
+    :param snapshot: a new snapshot that is being saved with the entries, if any. It
+        replaces the current snapshot and the whole log.
     :raises ValueError: if the check fails.
     """
     if not entries:
@@ -146,7 +148,7 @@ def read_log(
 
     :param snapshot: the current snapshot, if there is one.
     :raises CorruptionError: if an entry is missing or corrupt, or if the entries are
-        inconsistent with the snapshot. The database then refuses to open.
+        inconsistent with the snapshot. The database cannot be opened in that case.
     """
     entries: list[Entry] = []
     last_index = 0 if snapshot is None else snapshot.last_index
@@ -179,8 +181,8 @@ def read_entries(
     """
     Return the entries from ``first_index`` to ``last_index``, which must exist.
 
-    :param max_bytes: the limit for their payloads. The first entry is returned
-        regardless.
+    :param max_bytes: the maximum total size of their payloads. The first entry is
+        always returned, even if it exceeds this limit.
     :raises CorruptionError: if an entry is missing or corrupt.
     """
     entries: list[Entry] = []
@@ -249,9 +251,9 @@ def _missing(index: int) -> CorruptionError:
 
 def read_term(connection: sqlite3.Connection, index: int) -> int | None:
     """
-    Return the term of an entry; ``None`` if the log begins after it.
+    Return the term of the entry at ``index``, or ``None`` if the log starts later.
 
-    :param index: no greater than the index of the log's last entry.
+    :param index: must not be greater than the index of the log's last entry.
     """
     rows = connection.execute(
         'SELECT term FROM log WHERE "index" <= ? ORDER BY "index" DESC LIMIT 1',
@@ -270,8 +272,9 @@ def first_to_keep(
     Return the first log index to keep after compaction.
 
     :param last_index: the snapshot's last index.
-    :param trailing_entries: how many entries up to that index may be kept.
-    :param trailing_bytes: how many bytes of payload those entries may have.
+    :param trailing_entries: the maximum number of entries to keep from those that the
+        snapshot covers.
+    :param trailing_bytes: the maximum total size of those entries' payloads.
     :return: ``last_index + 1`` if no entry that the snapshot covers is kept.
     """
     lowest = max(1, last_index - trailing_entries + 1)
@@ -305,11 +308,11 @@ def truncate_log(
 
 def end_of_batch(connection: sqlite3.Connection, first_index: int) -> int:
     """
-    Return the index at which the next batch of log entry deletions should stop.
+    Return the end index (exclusive) of the next batch of entries to delete.
 
-    :param first_index: the index of the first entry to keep. It is also the result if
-        all remaining entries to delete fit in one batch.
-    :return: the index after the last one to delete.
+    :param first_index: the index of the first entry to keep.
+    :return: ``first_index`` if all the entries before it fit in one batch, and a lower
+        index otherwise.
     """
     [(row,)] = connection.execute(
         _ROW_AFTER_BATCH, (first_index, _DISCARDED_ROWS, _DISCARDED_BYTES)
@@ -320,7 +323,7 @@ def end_of_batch(connection: sqlite3.Connection, first_index: int) -> int:
 def discard_log(
     connection: sqlite3.Connection, first_index: int
 ) -> Iterator[Statement]:
-    """Yield statements that delete all entries before an index."""
+    """Yield statements that delete all entries before ``first_index``."""
     _, kept = _split_row(connection, first_index)
     yield 'DELETE FROM log WHERE "index" < ?', (first_index,)
     yield from insert_entries(kept)
@@ -334,7 +337,8 @@ def _split_row(
 
     The first has the entries before ``index``, and the second has the rest.
 
-    :return: two empty tuples if the index is at a row boundary.
+    :return: two empty tuples if ``index`` is at a row boundary, so that no row needs to
+        be split.
     """
     for row in connection.execute(_ROW_BEFORE, (index,)).fetchall():
         entries = [*_entries(*row)]

@@ -8,9 +8,9 @@ empty file shows that the disk had filled up. The file is refilled once there is
 space.
 
 The database file never shrinks, so a node that has filled the disk with its own data
-may never get its reserve back. Such a node still accepts writes again once deleting
-keys and taking a snapshot have freed enough pages inside the database to hold the next
-snapshot as well.
+may never get its reserve back. Such a node can still resume accepting writes. It does
+so once the database has enough free pages to hold the next snapshot. Pages are freed by
+deleting keys and then taking a snapshot.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ class Reserve:
     """
     A file that reserves disk space for use when the disk fills up.
 
-    :ivar problem: why the latest poll failed to reserve space; otherwise ``None``.
+    :ivar problem: the reason why the last :meth:`poll` could not reserve space, or
+        ``None`` if there was no problem.
     """
 
     def __init__(self, file: Path) -> None:
@@ -68,14 +69,14 @@ class Reserve:
 
     @property
     def size(self) -> int | None:
-        """The reserved bytes; 0 if they were released, ``None`` if there is no file."""
+        """The reserve's size in bytes; 0 once released, ``None`` if it has no file."""
         try:
             return self._file.stat().st_size
         except FileNotFoundError:
             return None
 
     def open(self) -> None:
-        """Release the reserved space if the node may need it to start."""
+        """Release the reserved space at startup if the disk is nearly full."""
         with suppress(OSError):
             if self.size and not self._is_allocated():
                 # Version 0.3.0 did not check that the space was really allocated.
@@ -86,10 +87,10 @@ class Reserve:
 
     def poll(self, database_space: Callable[[], DatabaseSpace]) -> int | None:
         """
-        Release the reserved space if the disk is full, or reserve it again if not.
+        Release the reserve if the disk is full, or restore it once there is room.
 
-        :return: ``None`` if the node can accept writes. Otherwise the disk is full, and
-            this is the number of bytes available for deletes and a snapshot.
+        :return: ``None`` if the node can accept writes. If the disk is full, the number
+            of bytes still available for deleting keys and taking a snapshot.
         :raises OSError: if the file system cannot be queried.
         """
         free, target_size = self._measure()
@@ -144,7 +145,7 @@ class Reserve:
 def _available_if_full(
     free: int, target_size: int, database: DatabaseSpace
 ) -> int | None:
-    """Return the usable bytes if the disk still counts as full, else ``None``."""
+    """Return the number of usable bytes, or ``None`` if the disk is no longer full."""
     # The space that the write-ahead log and a growing database have to share.
     headroom = free + min(database.wal, _WAL_BYTES) - database.pending
     # A snapshot must leave more space than writes need, or it could keep the disk full

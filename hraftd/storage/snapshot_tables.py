@@ -81,7 +81,7 @@ def insert_piece(generation: int, piece: Piece) -> Statement:
 
 
 def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None:
-    """Check offsets and lengths to verify that no chunk is missing or extra."""
+    """Check that the snapshot's chunks are contiguous and add up to its size."""
     expected = 0
     rows = connection.execute(
         'SELECT "offset", length(data) FROM snapshot_piece WHERE generation = ? '

@@ -1,8 +1,8 @@
 """
-The durable storage of a server: one SQLite file, used on a thread of its own.
+A server's durable storage: one SQLite file, accessed from a dedicated thread.
 
-:class:`SqliteStorage` uses its :class:`hraftd.storage.database.Database` on a
-:class:`DiskThread`, so that a slow disk delays neither heartbeats nor reads.
+:class:`SqliteStorage` runs the methods of its :class:`hraftd.storage.database.Database`
+on a :class:`DiskThread`, so that a slow disk delays neither heartbeats nor reads.
 
 The thread runs three kinds of work: urgent jobs, which are saves; other jobs, such as
 writing a snapshot or reading entries back; and *idle work*, which deletes garbage and
@@ -74,9 +74,9 @@ class SqliteStorage:
     """
     An :class:`~hraftd.interfaces.IStorage` in one file in the node's data directory.
 
-    Deferreds fail with :exc:`ValueError` if the new data does not follow on from what
-    is stored. In that case nothing is written, and the storage can still be used.
-    Before :meth:`load`, all other methods except :meth:`close` raise
+    Deferreds fail with :exc:`ValueError` if the new data is not a valid continuation of
+    the stored data. In that case nothing is written, and the storage can still be used.
+    Until :meth:`load` has been called, all other methods except :meth:`close` raise
     :exc:`RuntimeError`.
     """
 
@@ -119,7 +119,7 @@ class SqliteStorage:
         return evolve(stored, pieces=self._read_stored_pieces(stored.pieces))
 
     def _read_stored_pieces(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the stored snapshot's chunks, before any other operation has begun."""
+        """Yield the stored snapshot's chunks; fail if another operation has started."""
         remaining = iter(pieces)
         while True:
             if self._has_jobs:
@@ -144,12 +144,12 @@ class SqliteStorage:
 
     @property
     def reserve(self) -> int | None:
-        """The bytes of disk space reserved; ``None`` if space was never reserved."""
+        """The reserved disk space in bytes; ``None`` if none was ever reserved."""
         return self._database.reserve.size
 
     @property
     def reserve_problem(self) -> str | None:
-        """Why the latest ``check_free_space`` failed to reserve space, if it did."""
+        """The reason the last ``check_free_space`` could not reserve space, if any."""
         return self._database.reserve.problem
 
     def close(self) -> Deferred[None]:
@@ -255,9 +255,9 @@ class DiskThread:
 
     def _next(self) -> bool:
         """
-        Wait for the next job, and do idle work until there is one.
+        Wait for the next job, doing idle work in the meantime.
 
-        :return: whether there is a job; if not, the thread should exit.
+        :return: ``True`` if there is a job to run, ``False`` if the thread should exit.
         """
         while (is_free := self._calls.empty()) or self._owed_to_idle > 0:
             began = self._seconds()

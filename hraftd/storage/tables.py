@@ -82,7 +82,7 @@ class CorruptionError(Exception):
 
 
 class UnknownFormat(Exception):
-    """The database has an unsupported format version, given as the argument."""
+    """The database has an unsupported format version, which is in ``args[0]``."""
 
 
 class Meta(msgspec.Struct, frozen=True):
@@ -127,9 +127,9 @@ def is_intact(crc: object, *columns: Any) -> bool:
 
 def create_tables(meta: Meta) -> Iterator[Statement]:
     """
-    Yield statements that create all tables and their first rows.
+    Yield statements that create all tables and their initial rows.
 
-    Tables that an interrupted start left behind are replaced.
+    Any tables left over from an interrupted startup are replaced.
     """
     for name, table in _TABLES:
         yield f"DROP TABLE IF EXISTS {name}", ()

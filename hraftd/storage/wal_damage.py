@@ -81,7 +81,7 @@ class _Frame(msgspec.Struct, frozen=True):
 
 
 class Synced(msgspec.Struct, frozen=True):
-    """How many frames have been synced since the write-ahead log was last reset."""
+    """A record of the frames synced since the write-ahead log was last reset."""
 
     salts: _Salts
     frames: int
@@ -92,10 +92,10 @@ class Synced(msgspec.Struct, frozen=True):
 
     def is_before(self, salts: _Salts) -> bool:
         """
-        Whether the WAL with these salts was started after the one described here.
+        Whether this record predates the write-ahead log that has the given salts.
 
-        If so, all the synced frames described here have been copied into the database.
-        The order can be read from the first salt, which SQLite increments each time it
+        If so, all the frames that it covers have been copied into the database. The
+        order is determined from the first salt, which SQLite increments each time it
         resets an open log.
         """
         return 0 < (salts[0] - self.salts[0]) & 0xFFFFFFFF < 1 << 31
@@ -117,12 +117,15 @@ def read_salts(wal_file: Path) -> _Salts | None:
 
 def describe_damage(wal_file: Path, synced: Synced | None = None) -> str | None:
     """
-    Look for a damaged frame that was synced, or is followed by a later transaction.
+    Check the write-ahead log for damage that a crash cannot explain.
+
+    An invalid frame counts as damage if it is known to have been synced, or if a later
+    transaction follows it.
 
     :param synced: the frames that are known to be synced; ``None`` if nothing is known.
     :return: a description of the damage, for use in an error message; ``None`` if the
         file is safe for SQLite to open or does not exist.
-    :raises OSError: if it cannot be read.
+    :raises OSError: if the file cannot be read.
     """
     with suppress(FileNotFoundError), wal_file.open("rb") as file:
         return _describe(file, synced)
@@ -182,7 +185,10 @@ def _describe_frames(
     synced: int,
 ) -> str | None:
     """
-    Follow the checksums to the first bad frame, then examine the frames after it.
+    Describe any damage in the frames, or return ``None`` if there is none.
+
+    This verifies the checksums up to the first invalid frame, then checks whether a
+    later transaction follows that frame.
 
     :param synced: the number of frames that are known to be synced.
     """
@@ -241,13 +247,14 @@ def _forward(checksum: _Checksum, data: bytes, word_pairs: str) -> _Checksum:
 
 def _was_last(frame: _Frame, before: _Checksum, word_pairs: str) -> bool:
     """
-    Whether a frame is intact except that its database size field was zeroed.
+    Whether a frame ended a transaction, but damage zeroed its database size field.
 
-    That field is nonzero only in a transaction's last frame, so this rarest kind of
-    damage hides where a transaction ended. To detect it, the checksum stored in the
-    frame is computed backwards over the page, which gives the checksum just after the
-    frame's header. Combining that with the checksum before the frame recovers the first
-    8 bytes of the header as they were originally written.
+    That field is nonzero only in a transaction's last frame, so this very rare kind of
+    damage hides where a transaction ended. It can be detected if the rest of the frame
+    is intact. Running the checksum algorithm backwards over the page, starting from the
+    stored checksum, gives the checksum just after the frame's header. Combining that
+    with the checksum before the frame recovers the first 8 bytes of the header as they
+    were originally written.
     """
     first, second = frame.checksum
     for left, right in reversed(list(iter_unpack(word_pairs, frame.page))):

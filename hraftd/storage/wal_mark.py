@@ -65,10 +65,10 @@ class SyncMark:
     """
     A marker file that records how much of a database's WAL has been synced.
 
-    :ivar end: the byte after the last frame with the log's current salts, as of the
-        latest :meth:`advance`.
-    :ivar size: bytes of the write-ahead log when it was last mapped. It may be longer
-        now.
+    :ivar end: the offset in the WAL just past its last current frame (one whose salts
+        match the header's), as of the last call to :meth:`advance`.
+    :ivar size: the size of the WAL in bytes when it was last mapped into memory. It may
+        have grown since.
     """
 
     def __init__(self, database: Path) -> None:
@@ -131,8 +131,9 @@ class SyncMark:
         """
         Record in the marker file that the whole write-ahead log is synced.
 
-        :raises OSError: if that fails, or if the log has been deleted, in which case
-            everything written to it would be lost when the process ends.
+        :raises OSError: if the marker cannot be written, or if the log has been
+            deleted. Anything written to a deleted log would be lost when the process
+            ends.
         """
         if self._descriptors is None:
             self._open()
@@ -155,7 +156,7 @@ class SyncMark:
             _write_at_start(mark, fields + _CRC.pack(crc32(fields)))
 
     def unmap(self) -> None:
-        """Unmap the write-ahead log, as its length has changed."""
+        """Unmap the write-ahead log from memory; call this when its size changes."""
         if self._log is not None:
             self._log.close()
             self._log = None
@@ -173,7 +174,8 @@ class SyncMark:
         """
         Return the new marker's fields, or ``None`` if the WAL has no new frames.
 
-        This runs for each save, so it copies bytes instead of decoding numbers.
+        This runs on every save, so for speed it copies fields from the WAL as raw bytes
+        instead of decoding them.
         """
         salts = log[_SALTS]
         if salts != self._salts:

@@ -129,8 +129,8 @@ class Controller:
         """
         Start an empty node, and return its HTTP address.
 
-        :raises HostError: if several consecutive attempts fail. From then on, every
-            call raises this error immediately.
+        :raises HostError: if several attempts in a row fail. After that, every call
+            raises the same error without trying again.
         """
         while self._failures < _ATTEMPTS:
             try:

@@ -82,7 +82,11 @@ def _read_requests(reactor: Any, requests: DeferredQueue[str]) -> None:
 
 
 async def _until_ready(reactor: Any, node: Node) -> None:
-    """Wait until the node is a ready leader, so that the first write needs no retry."""
+    """
+    Wait until the node is the leader and has caught up.
+
+    This ensures that the first write does not have to be retried.
+    """
     [server] = (service for service in node if isinstance(service, RaftServer))
     while not (server.leads and server.has_caught_up):
         await deferLater(reactor, _POLL_INTERVAL)

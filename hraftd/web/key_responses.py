@@ -80,8 +80,8 @@ def listed(
     """
     Respond with a page of keys and the index at which it was read.
 
-    :param ttl_of: returns a key's remaining TTL in seconds; ``None`` if no key has a
-        TTL.
+    :param ttl_of: a function that returns a key's remaining TTL in seconds. Pass
+        ``None`` instead if no key has a TTL.
     """
     keys: list[dict[str, object]] = [
         {"key": key, "value": found.value, "index": found.index}

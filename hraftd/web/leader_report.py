@@ -1,5 +1,5 @@
 """
-Fetches member details that only the leader knows, for pages open on a follower.
+Fetches member details that only the leader knows, for a follower's status page.
 
 The follower queries the leader's HTTP API like any other client, so this works with
 leaders of every version. If the leader does not respond, the status page instead tells
@@ -35,7 +35,7 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class SlowPart(msgspec.Struct, frozen=True):
-    """A disk or link that the leader considers slow."""
+    """A disk or network link that the leader considers slow."""
 
     part: str
     id: str
@@ -55,9 +55,10 @@ class LeaderReport:
     """
     The leader's most recent report on the members of the cluster.
 
-    :ivar members: the members by id; empty if the leader has not responded recently.
+    :ivar members: the members, keyed by id; empty if the leader has not responded
+        recently.
     :ivar tolerates: how many more failures the cluster can tolerate.
-    :ivar slow: the disks and links that the leader reports as slow.
+    :ivar slow: the disks and network links that the leader reports as slow.
     """
 
     def __init__(self, connect: Callable[[], Connections]) -> None:
@@ -73,7 +74,8 @@ class LeaderReport:
         """
         Query the leader, unless an earlier request is still in flight.
 
-        :return: a Deferred that fires once no request is in flight. It never fails.
+        :return: a Deferred that fires when the query ends, or immediately if no query
+            was sent. It never fails.
         """
         if self._in_flight is not None:
             return succeed(None)

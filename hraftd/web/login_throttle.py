@@ -47,7 +47,7 @@ class LoginThrottle:
         return max(0, ceil(left - (FIRST - 1) * PAUSE_SECONDS))
 
     def add(self, address: str) -> None:
-        """Count a wrong password."""
+        """Record a failed login from an address."""
         now = self._clock.seconds()
         key = self._key(address)
         until = max(now, self._forgotten_at.get(key, now)) + PAUSE_SECONDS

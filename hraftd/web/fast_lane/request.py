@@ -147,7 +147,11 @@ class LightRequest(msgspec.Struct, eq=False):
     # Deferred responses. The connection serves no other request in the meantime.
 
     def wait(self, later: PendingResponse) -> bytes | None:
-        """Return the response body if it is ready, or arrange to send it later."""
+        """
+        Return the response body if it is ready.
+
+        Otherwise return ``None``, and send the response once its result is available.
+        """
         self._later = later
         pending = later.pending
         if pending.is_done:
