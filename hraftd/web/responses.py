@@ -81,9 +81,10 @@ Dependency: TypeAlias = "tuple[str, bytes | None, Callable[[], bool]]"
 
 class Reply(Protocol):
     """
-    Receives the status and headers of a response.
+    The interface through which a response's status and headers are set.
 
-    This is either a twisted.web request or the fast lane's substitute for it.
+    It is implemented by twisted.web requests, and by the lighter requests of the fast
+    lane, which bypasses twisted.web.
     """
 
     @property
@@ -96,13 +97,13 @@ class Reply(Protocol):
 
     @property
     def as_user(self) -> User | None:
-        """The user whose permissions apply; ``None`` if unrestricted."""
+        """The user whose access rights apply; ``None`` if access is unrestricted."""
 
     def isSecure(self) -> bool:
         """Return whether the request arrived over TLS."""
 
     def setHeader(self, name: bytes, value: bytes) -> None:
-        """Set a response header that has not been set yet."""
+        """Set a response header; call this at most once for each header name."""
 
     def describe(self, code: int, kind: bytes | None, length: int) -> None:
         """
@@ -133,7 +134,12 @@ class PendingResponse(msgspec.Struct, frozen=True):
 
 
 def rendered(_: Reply, body: bytes) -> bytes:
-    """Return a :class:`PendingResponse`'s outcome unchanged, as the body."""
+    """
+    Return ``body`` unchanged.
+
+    Use this as the ``render`` function of a :class:`PendingResponse` whose outcome is
+    already the response body.
+    """
     return body
 
 
@@ -188,7 +194,11 @@ def as_stream(request: Reply) -> None:
 
 
 def tag(request: Reply, index: int) -> None:
-    """Set the ETag to the index of the last change, in quotes."""
+    """
+    Set the ``ETag`` header to ``index``, the index of a key's last change.
+
+    The number is enclosed in quotes.
+    """
     request.setHeader(b"ETag", b'"%d"' % index)
 
 
@@ -245,5 +255,5 @@ def failed(request: Reply, failure: Failure) -> bytes:
 
 
 def named(server: Server) -> dict[str, str]:
-    """Return a server's id and addresses, for use in a response."""
+    """Return a server's id and addresses as a JSON object for a response."""
     return {"id": server.id, "http": server.http, "raft": server.raft}

@@ -96,7 +96,7 @@ def _json_body(schema: str, *, required: bool = True) -> Json:
 
 
 def _raw(description: str, *kinds: str) -> Json:
-    """Describe a non-JSON response or request body by its content types."""
+    """Describe a non-JSON request or response body with the given content types."""
     content = {kind: {"schema": _STRING} for kind in kinds}
     return {"description": description, "content": content}
 
@@ -245,7 +245,7 @@ def _operation(
     not_modified: Json | None = None,
 ) -> Json:
     """
-    Describe one method of a path.
+    Return an OpenAPI operation, which describes one HTTP method on one path.
 
     :param response: the response with status 200.
     :param errors: the error statuses, in addition to :data:`_COMMON_ERRORS`.

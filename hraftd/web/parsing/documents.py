@@ -49,13 +49,14 @@ def document(
     body: bytes, shape: Shape, most_strings: int, too_many: str
 ) -> Generator[None, None, Members]:
     """
-    Return the fields of a JSON object, yielding between steps if it is large.
+    Parse a JSON object and return its fields; if it is large, yield between steps.
 
     An integer that is too large for an index becomes a float, because Python is slow to
     convert thousands of digits. ``NaN`` and ``Infinity`` become ``None``.
 
-    :param shape: the type that is required of a large body.
-    :param most_strings: how many names and string values a large body may contain.
+    :param shape: the structure that a large body must have.
+    :param most_strings: the maximum number of strings in a large body, counting both
+        field names and values.
     :param too_many: the error message for a body that exceeds ``most_strings``.
     :raises Refusal: if the body is not a valid JSON object, or is too large.
     """

@@ -5,9 +5,9 @@ Parsing each body in a single step would let one client that keeps sending very 
 bodies slow down everyone else's writes.
 
 The parsing functions are generators that yield only if the body is large. Large bodies
-are parsed one at a time, in order of arrival. A waiting body is kept as raw bytes,
-which take less memory than the parsed strings, and the total size of waiting bodies is
-limited.
+are parsed one at a time, in order of arrival. While a body waits its turn, it is kept
+as raw bytes, which take less memory than the parsed strings. The total size of the
+waiting bodies is limited.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """
 ``GET /backup`` and ``POST /restore``, which stream all of the cluster's data.
 
-A backup is never held in memory in full. The node reads it from disk as fast as the
-client reads the response. During a restore, the node reads the request as fast as the
-cluster accepts the data. This is the only route whose request body is consumed while it
-arrives, by an :class:`Upload`. :mod:`hraftd.gateway.backups` creates and restores
-backups.
+A backup is never held in memory in full. The node reads it from disk only as fast as
+the client reads the response. During a restore, the node reads the request only as fast
+as the cluster accepts the data. No other route consumes its request body while it is
+still arriving; :class:`Upload` does this for a restore. :mod:`hraftd.gateway.backups`
+creates and restores backups.
 """
 
 from __future__ import annotations
@@ -57,13 +57,13 @@ class BackupAPI:
     app = new_app()
 
     def __init__(self, backups: Backups, read_level: ReadLevel) -> None:
-        """Serve one node's backups; ``read_level`` is the default consistency."""
+        """Set up the routes; ``read_level`` is a backup's default consistency."""
         self._backups = backups
         self._read_level = read_level
 
     @app.route("/backup", methods=["GET"])
     async def backup(self, request: Request) -> bytes:
-        """Stream all of this node's data, once its state is fresh enough."""
+        """Stream a backup of this node's data, at the requested read consistency."""
         requested = consistency(query(request, FRESH), self._read_level)
         begun = await self._backups.begin_backup(requested)
         try:
@@ -226,7 +226,11 @@ class Upload:
         return answer(self._request, 200, content)
 
     def _damaged(self, error: BackupDamaged) -> Refusal:
-        """Return the refusal for an invalid backup, with a hint if curl mangled it."""
+        """
+        Return a 4xx refusal for an invalid backup.
+
+        If the wrong curl option seems to have corrupted it, the message says so.
+        """
         try:
             check_no_form(self._request, self._beginning)
         except Refusal as refusal:

@@ -47,7 +47,7 @@ class OperationsAPI:
 
     @app.route("/metrics", methods=["GET"])
     def metrics(self, request: Request) -> bytes:
-        """Respond with all metrics, in the format that Prometheus asks for."""
+        """Respond with all metrics, in the format that ``Accept`` selects."""
         query(request)
         accept = request.getHeader(b"accept") or b""
         kind, body = self._metrics.exposition(accept.decode("ascii", "replace"))

@@ -1,5 +1,5 @@
 """
-The page that shows the cluster in a browser, as this node sees it.
+The status page, which shows this node's view of the cluster in a browser.
 
 Its files are in ``hraftd/web/page``. They load nothing from other sites and use no
 inline scripts, so :data:`POLICY` can forbid both.
@@ -69,7 +69,7 @@ class PageAPI:
 
     @app.route("/", methods=["GET"])
     def page(self, request: Request) -> bytes:
-        """Serve the status page to a browser; other clients get a 404."""
+        """Serve the status page, or a 404 if the client does not ask for HTML."""
         if b"text/html" not in (request.getHeader(b"accept") or b""):
             raise NotFound
         query(request)

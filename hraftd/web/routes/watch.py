@@ -48,7 +48,7 @@ class WatchAPI:
         self, client_requests: Gateway, server: RaftServer, watchers: Watchers
     ) -> None:
         """
-        Serve watch requests from this server's history of changes.
+        Set up the route, which serves watches from this node's change history.
 
         :param watchers: all watchers on this node.
         """
@@ -107,7 +107,11 @@ class WatchAPI:
 
 
 def _last_event_id(request: Request) -> int | None:
-    """Return the index after which a reconnecting client resumes, if any."""
+    """
+    Return the index in the ``Last-Event-ID`` header; ``None`` if it is absent.
+
+    A client that reconnects sends this header to resume after that index.
+    """
     found = request.requestHeaders.getRawHeaders(b"Last-Event-ID", [])
     if not found:
         return None
