@@ -66,7 +66,7 @@ class PeerAddressBook:
         self._peers.configure(cluster_id, servers)
 
     def with_dialled_address(self, server: Server) -> Server:
-        """Return the member with its temporary address, if it has one."""
+        """Return ``server``, substituting its temporary Raft address if it has one."""
         found = self.elsewhere.get(server.id)
         # A new address in the configuration overrides the temporary one.
         if found is None or found.known != server.raft:

@@ -1,37 +1,38 @@
 """
-How nodes without data agree on which of them starts the cluster.
+How new nodes agree on a *founder*, the node that creates the cluster.
 
-All nodes are started with the same command, which gives the expected number of nodes.
-Each node repeatedly asks the others which node they have *promised* to follow, and
-applies these rules:
+All nodes are started without data and with the same command, which specifies the
+expected number of nodes. Each node repeatedly asks the others which node they have
+*promised* to follow, and applies these rules:
 
 1. A node that sees the expected number of nodes, itself included, and has the lowest id
-   among them *stands* as founder: it promises to follow itself.
-2. A node that sees a standing node promises to follow it. If several are standing, it
+   among them *nominates* itself as founder: it promises to follow itself.
+2. A node that sees a nominee promises to follow it. If there are several nominees, it
    chooses the one with the lowest id.
-3. A standing node that has promises from the expected number of nodes, its own
-   included, *starts the cluster*. The others join it as they would join any cluster.
-4. A standing node that sees a standing node with a lower id promises to follow that
-   node instead. It never stands again, so its followers move to that node too.
+3. A nominee that has promises from the expected number of nodes, itself included,
+   *starts the cluster*. The others join it as they would join any cluster.
+4. A nominee that sees another nominee with a lower id withdraws, and promises to follow
+   that node instead. It never nominates itself again, so the nodes that followed it
+   also switch to that node.
 
 A node reveals its promise only after writing it to disk. Two clusters cannot form as
 long as fewer than twice the expected number of nodes are started, because both founders
-would need a promise from the same node. That node moves its promise to the second
-founder only after the first has withdrawn (rule 4), and a founder that has withdrawn
-never starts a cluster.
+would need a promise from the same node. That node switches to the second founder only
+after the first has withdrawn (rule 4), and a founder that has withdrawn never starts a
+cluster.
 
-The process always terminates, since a node only ever moves its promise to a lower id.
-But if a founder is lost after other nodes have promised to follow it and before they
-have joined its cluster, those nodes wait for it. They must not choose another founder
-on their own, because the lost founder may have started the cluster and may come back.
-Only an operator can know that it is permanently lost. The operator can then start a
-node with the same id and no data. Because the others have promised to follow that id,
-the new node stands even if its id is not the lowest, and they follow it
-(:func:`advice`).
+The process always terminates, since a node only ever switches to a founder with a lower
+id. But if a founder is lost after other nodes have promised to follow it and before
+they have joined its cluster, those nodes wait for it. They must not choose another
+founder on their own, because the lost founder may have started the cluster and may come
+back. Only an operator can know that it is permanently lost. The operator can then start
+a node with the same id and no data. Because the others have promised to follow that id,
+the new node nominates itself even if its id is not the lowest, and they follow it (see
+:func:`advice`).
 
 A promise identifies a founder by its id and by a random number that the founder chose
-when it stood. So if two nodes have the same id, because one replaced the other or by
-mistake, the promises made to them are never counted together.
+when it nominated itself. So if two nodes have the same id, whether by mistake or
+because one replaced the other, the promises made to them are never counted together.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -
 
     The result may be the same as its current choice.
 
-    :param name: the value that identifies this node if it stands as founder: its id, a
+    :param name: the value that identifies this node if it nominates itself: its id, a
         slash and its random number.
     :param mine: this node's current promise, or :data:`UNDECIDED`.
     :param seen: the promises of the other participating nodes, by node id.
@@ -84,7 +85,7 @@ def next_promise(name: str, mine: str, seen: Mapping[str, str], expected: int) -
 
 def advice(founder: str) -> str:
     """
-    Return advice for an operator whose nodes wait for an unreachable founder.
+    Return advice for the operator on what to do if the founder is unreachable.
 
     :param founder: the founder's id.
     """
@@ -116,7 +117,7 @@ class Bootstrap:
 
     async def consider(self, seen: Mapping[str, str]) -> bool:
         """
-        Apply the bootstrap rules to the other nodes' latest responses.
+        Apply the rules in the module docstring to the other nodes' latest promises.
 
         :param seen: the promises of the other participating nodes, by node id.
         :return: whether this node has started the cluster.

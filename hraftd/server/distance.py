@@ -1,14 +1,14 @@
 """
 Measures round-trip times to the other servers, to pace requests to them.
 
-On a local network, a response arrives faster than the next request can be prepared. It
-then pays to wait for the response and send everything that arrived in the meantime as
-one batch. Between zones or regions, waiting would add as much as a round trip to every
-request, so requests are pipelined instead (dissertation 10.2.2).
+On a local network, a response arrives before the next request can be prepared. It then
+pays to wait for the response, and to send everything that has queued up in the meantime
+as one batch. Between zones or regions, waiting would add as much as a round trip to
+every request, so requests are pipelined instead (dissertation 10.2.2).
 
-Round trips are measured with requests that do not touch the disk: heartbeats on a
+Round trips are measured with requests that do not touch the disk: heartbeats on the
 leader, and read index requests on a follower. Only the shortest recent round trip
-counts, because a busy processor makes round trips longer but never shorter.
+counts, because CPU load can make a round trip longer but never shorter.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Distances:
     _polls: int = field(default=0, init=False)
 
     def measure(self, server_id: str, response: Deferred[_T]) -> Deferred[_T]:
-        """Time a request that has just been sent, and return its Deferred."""
+        """Measure the round-trip time of a request just sent; return ``response``."""
         return response.addCallback(self._record, server_id, self._clock.seconds())
 
     def _record(self, result: _T, server_id: str, sent_at: float) -> _T:
@@ -102,8 +102,8 @@ class Distances:
         """
         Return the round-trip time that determines how often batches are sent.
 
-        On a leader, this is the time to reach a majority; on a follower, it is the time
-        to reach the leader.
+        On the leader, this is the time it takes to hear back from a majority. On a
+        follower, it is the round-trip time to the leader.
         """
         core, configuration = self._core, self._core.configuration
         if core.led_term is None:

@@ -4,12 +4,12 @@ Makes a leader give up leadership when its own disk or links are blocking writes
 Raft replaces a leader only when its heartbeats stop. A leader with a bad disk or bad
 links keeps sending heartbeats, so it has to detect the problem itself:
 
-- With *a slow disk*, it keeps leading. Entries that the followers have stored on a
-  majority of disks are committed and applied without waiting for the leader's disk, up
+- With *a slow disk*, it remains the leader. Entries that enough followers have stored
+  to form a majority are committed and applied without waiting for the leader's disk, up
   to a limit (``max_unsynced_bytes``).
 - With *a hung disk*, it cannot take a snapshot or read old entries for a follower, and
-  unsaved entries pile up in memory. It transfers leadership after a stall timeout, or
-  sooner if clients are already waiting for the disk.
+  unsaved entries pile up in memory. It transfers leadership once the disk has been hung
+  for the stall timeout, or sooner if clients are already waiting for the disk.
 - With *links that carry heartbeats but no entries*, it steps down.
 
 The leader gives up leadership only if the other voters form a majority without it, so
@@ -51,7 +51,7 @@ class Failover:
         """
         Transfer leadership or step down if necessary. Call this at every tick.
 
-        :return: whether the driver has new work to process as a result.
+        :return: whether it did either, in which case the driver has work to do.
         """
         core = self._core
         if core.led_term is None or self._transfers.current is not None:
@@ -107,7 +107,7 @@ class Failover:
         return True
 
     def _is_blocked_by_disk(self, leader: Leader, healthy: set[str]) -> bool:
-        """Whether clients' writes are waiting specifically for this server's disk."""
+        """Whether this server's own disk is what is holding up client writes."""
         core = self._core
         if core.handed_out < core.commit_index:
             return not core.has_committed

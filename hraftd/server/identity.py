@@ -27,8 +27,9 @@ class ClusterIdentity:
     Tracks which cluster a server belongs to.
 
     :ivar cluster_id: the cluster it belongs to; ``None`` before it has joined one.
-    :ivar unsaved: a change of identity that has not been written to disk yet. The next
-        save stores it and resets this attribute to ``None``.
+    :ivar unsaved: the value to store as the cluster id, if it has changed and has not
+        been written to disk yet. The next write to disk stores it and resets this
+        attribute to ``None``.
     :ivar is_joining: whether the server was told to join a cluster and has not done so
         yet.
     :ivar expected: the id of the cluster that the server is allowed to join.
@@ -63,7 +64,7 @@ class ClusterIdentity:
         self.unsaved = _FOUNDED_BY + founder
 
     def belong_to(self, cluster_id: str) -> None:
-        """Join a cluster. The next save stores its id."""
+        """Join a cluster. Its id is stored with the next write to disk."""
         self.is_joining = False
         self.cluster_id = self.unsaved = cluster_id
 
@@ -72,7 +73,12 @@ class ClusterIdentity:
         return cluster_id == self.cluster_id and self.unsaved is None
 
     def join(self, cluster_id: str, *, has_log: bool) -> None:
-        """Join the connecting peer's cluster, or raise :exc:`WrongCluster`."""
+        """
+        Join the cluster of a peer that is connecting.
+
+        :raises WrongCluster: if this server already has a log, or if the cluster is
+            neither its own nor the expected one.
+        """
         if has_log or cluster_id not in (self.expected, self.cluster_id):
             raise WrongCluster(
                 f"{self._server_id} belongs to cluster {self.cluster_id}, not to "

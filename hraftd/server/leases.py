@@ -16,11 +16,12 @@ This is the only part of hraftd whose safety depends on clocks:
 
 Servers may have different election timeouts, and may restart with a new timeout. So a
 lease never assumes a timeout longer than :data:`LEASE_TICKS`, which is the election
-timeout of every released version and the shortest that a node accepts. A program that
-embeds servers with a shorter timeout must give all of them the same timeout.
+timeout in every released version and the shortest that a node can be configured with. A
+program that embeds servers with a shorter timeout must give all of them the same
+timeout.
 
-The lease also ends when the leader tells another server to campaign, because the
-followers vote for that server at once. Servers running earlier versions of hraftd
+The lease also ends when the leader tells another server to start an election, because
+the followers vote for that server at once. Servers running earlier versions of hraftd
 forget on restart that they have heard from a leader, so their responses do not count
 towards a lease.
 """
@@ -77,7 +78,8 @@ class Lease:
         """
         Start without a lease.
 
-        :param honours: returns whether a given peer respects leases.
+        :param honours: returns whether a peer can be relied on to withhold its vote
+            during a lease, given its id.
         """
         self._core = core
         self._seconds = seconds
@@ -105,7 +107,7 @@ class Lease:
 
     def holds(self) -> bool:
         """
-        Whether the lease is valid, so that no newer leader can exist yet.
+        Whether the lease is still valid, which means that no newer leader exists.
 
         If so, this server's ``commit_index`` covers everything that is committed.
         """
@@ -116,7 +118,7 @@ class Lease:
         return now < self._until or now < self._renew()
 
     def _renew(self) -> float:
-        """Extend the lease from the latest responses, and return when it ends."""
+        """Extend the lease based on the latest responses; return its expiry time."""
         core = self._core
         assert core.term_start is not None
         # Until its no-op is committed, the leader may not know everything that earlier

@@ -66,8 +66,8 @@ class Change:
         Whether another change has removed or altered the server in the meantime.
 
         Call this only for a change that is not yet complete. Such a change is waiting
-        for a learner to catch up and be promoted, so it has been overtaken if the
-        configuration no longer lists that learner as requested.
+        for a learner to catch up and be promoted, so it is superseded if that learner
+        is missing from the configuration or no longer matches the request.
         """
         member, wanted = configuration.get(self.server_id), self.wanted
         return wanted is not None and (
@@ -125,11 +125,11 @@ class MembershipChanges:
 
     async def _probe_moved(self, known: Server, server: Server) -> None:
         """
-        Connect to a member that reports a new address while there is no leader.
+        Try the new address of a member that has moved while there is no leader.
 
-        Only a leader can record the new address in the configuration, but electing a
-        leader may need this member's vote. So if the member responds, it is temporarily
-        dialled at the new address.
+        Only a leader can record the new address in the configuration, but this member's
+        vote may be needed to elect one. So if the member responds at the new address,
+        this server uses that address temporarily.
         """
         if self._peers.is_linked(server.id) or (
             self._peers.with_dialled_address(known).raft == server.raft
@@ -166,11 +166,11 @@ class MembershipChanges:
 
     def _check_majority(self, server_id: str, after: Configuration) -> None:
         """
-        Check that the cluster still has a majority without a member's vote.
+        Check that a majority of voters would still be responding after a change.
 
-        Without a majority, the cluster could commit nothing more, not even this change.
+        Otherwise the cluster could not commit anything, not even the change itself.
 
-        :param after: the configuration without that vote.
+        :param after: the configuration after the change.
         """
         silent = silent_voters(self._core)
         if not after.is_majority(after.voter_ids.difference(silent)):
@@ -198,7 +198,7 @@ class MembershipChanges:
         return await self._until_committed(server_id, None)
 
     def _until_committed(self, server_id: str, wanted: Server | None) -> Deferred[int]:
-        """Return a Deferred that fires when the requested change is applied."""
+        """Return a Deferred that fires once the change is committed and applied."""
         log = self._core.log
         change = Change(server_id, wanted, log.configuration_index)
         if change.since <= self._applied() and change.is_done(log.configuration):
@@ -206,7 +206,7 @@ class MembershipChanges:
         return self._changes.add(change)
 
     def committed(self, index: int, configuration: Configuration) -> None:
-        """Resolve the pending changes that a committed configuration has decided."""
+        """Resolve pending changes that this configuration completes or supersedes."""
         self._changes.answer(
             index,
             lambda change: change.since <= index and change.is_done(configuration),

@@ -2,11 +2,11 @@
 How a server's errors are reported to other servers and to clients.
 
 A server refuses requests with the errors in :mod:`hraftd.errors` and
-:mod:`hraftd.raft.errors`. An error travels in two steps. First the leader sends it, as
-a code on the wire, to the follower that forwarded the request
-(:mod:`hraftd.peers.client_commands`). Then that follower, or the leader itself, raises
-a :exc:`Refusal` for its client. :data:`ERROR_MAPPINGS` defines both steps, so a new
-error needs only a class and an entry in that table.
+:mod:`hraftd.raft.errors`. An error reaches the client in up to two steps. If a follower
+forwarded the request, the leader first sends that follower an error code
+(:mod:`hraftd.peers.client_commands`). Then the server that the client contacted raises
+a :exc:`Refusal`. :data:`ERROR_MAPPINGS` defines both steps, so a new error needs only a
+class and an entry in that table.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 class Refusal(Exception):
     """
-    A client's request was not carried out, or may not have been.
+    Raised when a client's request has failed, or its outcome is unknown.
 
     A refusal created by :func:`unknown` means that the request may have taken effect,
     may do so later, or may never do so. Any other refusal means that nothing has
@@ -49,8 +49,8 @@ class Refusal(Exception):
 
     :ivar code: the HTTP status.
     :ivar message: the error message.
-    :ivar leader: the leader to send the request to instead, or ``None`` if it was
-        refused for another reason.
+    :ivar leader: the leader to send the request to instead, or ``None`` if the client
+        is not being sent to the leader.
     :ivar retry_after: how many seconds the client should wait before retrying, or
         ``None``.
     :ivar more: additional fields for the response.
@@ -89,7 +89,7 @@ def unknown(message: str) -> Refusal:
 
 
 class ErrorMapping(msgspec.Struct, frozen=True):
-    """How an error is represented on the wire and to clients."""
+    """How an error is reported to other servers and to clients."""
 
     #: The code sent between servers, or ``None`` if a leader never sends this error.
     code: bytes | None

@@ -89,7 +89,7 @@ class SlowPart:
 
 @frozen
 class _Backlog:
-    """Records when a responsive member was first seen to be missing entries."""
+    """A responsive member's progress at the time it was first seen to be lagging."""
 
     tick: int
     #: What the member had confirmed by then.
@@ -125,7 +125,7 @@ class SlowParts:
     )
 
     def record_sync(self, seconds: float, ready: Ready) -> None:
-        """Record how long this server's disk took for a save."""
+        """Record how long a write to this server's disk took."""
         if seconds < SLOW_SYNC_SECONDS:
             self._slow_syncs.clear()
             return
@@ -143,7 +143,7 @@ class SlowParts:
 
     @property
     def sync_seconds(self) -> float | None:
-        """Seconds per sync on this server's disk, or ``None`` if it is not slow."""
+        """The time in seconds that a disk sync takes, or ``None`` if syncs are fast."""
         running = self._core.ticks_saving * TICK
         if (
             len(self._slow_syncs) == SLOW_SYNCS
@@ -154,7 +154,7 @@ class SlowParts:
 
     @property
     def hung(self) -> set[str]:
-        """The ids of the servers that recently declined requests due to a hung disk."""
+        """The ids of the peers that recently declined an RPC because of a hung disk."""
         return set(self._declined)
 
     def _since(self, tick: int) -> float:
@@ -198,7 +198,11 @@ class SlowParts:
         return SlowPart(Problem.HUNG_DISK, server_id, seconds, message + self._effect())
 
     def _effect(self) -> str:
-        """Describe how slow disks affect writes; empty except on the leader."""
+        """
+        Describe whether slow disks are delaying writes.
+
+        Return an empty string unless this server is the leader.
+        """
         core = self._core
         if core.led_term is None:
             return ""
@@ -338,7 +342,7 @@ class SlowParts:
             )
 
     def _can_see(self, server_id: str, problems: set[Problem]) -> bool:
-        """Whether this server can still tell if the given server has these problems."""
+        """Whether this server would notice if ``server_id`` still had the problems."""
         core = self._core
         if server_id == core.server_id:
             return True

@@ -3,8 +3,8 @@ A server's status and statistics, for operators and for the log.
 
 :class:`Status` is what one server currently knows about itself and its cluster, and
 :class:`Backlog` is its pending work. :class:`StatusLog` logs and counts changes of
-role, term, leader and membership, and logs how many more members may fail before the
-cluster stops.
+role, term, leader and membership, and logs how many more member failures the cluster
+can tolerate.
 
 :class:`ServerStats` holds counters and timings: plain numbers that only grow and are
 cheap to update. Only the reactor thread changes them, so there are no locks.
@@ -46,7 +46,7 @@ class Leaderless:
 
 def removed(server_id: str, members: Iterable[Server]) -> Leaderless:
     """
-    Return the explanation for a server that was removed from its cluster.
+    Explain that a server has no leader because it was removed from the cluster.
 
     :param members: the known members of the cluster.
     """
@@ -196,7 +196,8 @@ class StatusLog:
         """
         Log and count what has changed since the last call.
 
-        :return: whether the server has lost its leadership or won another term.
+        :return: whether the server has lost its leadership or become the leader of a
+            new term.
         """
         core, counts = self._core, self._counts
         now = core.current_term, core.role.__class__, core.leader_id
@@ -374,7 +375,11 @@ class Durations:
         self.counts[0] += count
 
     def cumulated(self) -> list[tuple[float, int]]:
-        """Return each bound with its cumulative count. The last bound is infinite."""
+        """
+        Return each histogram bucket's upper bound and cumulative count.
+
+        The last bound is infinity.
+        """
         count = 0
         cumulated = []
         for bound, more in zip((*BOUNDS, float("inf")), self.counts, strict=True):

@@ -1,18 +1,19 @@
 """
 Demotes unresponsive voters, and promotes responsive members in their place.
 
-A voter that is permanently gone still counts towards the size of a majority. So adding
-voters alongside it would make the cluster depend on more servers than before.
-:class:`VoterManager` makes the leader follow three rules:
+A voter that is permanently gone still counts when the size of a majority is calculated.
+Adding voters without demoting it would therefore raise the number of servers that the
+cluster needs. :class:`VoterManager` makes the leader follow three rules:
 
-1. *A newcomer becomes an additional voter* if the voters that are already responding
-   would form a majority without it, so that the cluster keeps working even if the
-   newcomer fails immediately. (If all voters respond, the newcomer is always promoted.
-   Without that exception, a single voter could never be joined by a second.)
-2. *Otherwise the newcomer waits to replace an unresponsive voter.* Once that voter has
-   been silent for :attr:`VotePolicy.dead_after` seconds, it is demoted to a learner,
-   and then the newcomer is promoted.
-3. *With an even number of voters, a dead voter loses its vote even if no newcomer is
+1. *A new member becomes an additional voter* if the voters that are already responding
+   would still form a majority on their own, so that the cluster keeps working even if
+   the new member fails immediately. (If all voters are responding, the new member is
+   always promoted. Without that exception, a cluster could never grow from one voter to
+   two.)
+2. *Otherwise the new member waits to replace an unresponsive voter.* Once that voter
+   has been silent for :attr:`VotePolicy.dead_after` seconds, it is demoted to a
+   learner, and then the new member is promoted.
+3. *With an even number of voters, a dead voter is demoted even if no new member is
    waiting.* This is safe, because any set of live servers that formed a majority before
    the change still forms one afterwards.
 
@@ -105,7 +106,7 @@ class VoterManager:
         """
         Start a membership change if one is due.
 
-        :return: whether the driver has new work to process as a result.
+        :return: whether a change was started, in which case the driver has work to do.
         """
         if self._core.led_term is None:
             return False
@@ -119,7 +120,12 @@ class VoterManager:
     def _silent(
         self, leader: Leader, members: tuple[Server, ...], seconds: float
     ) -> Server | None:
-        """Return the longest-silent member, if silent for at least ``seconds``."""
+        """
+        Return the member that has gone longest without responding.
+
+        Return ``None`` if no member has been silent for at least ``seconds``, or if
+        ``seconds`` is 0.
+        """
         last_contact = {
             member.id: leader.progress[member.id].last_contact
             for member in members

@@ -27,7 +27,7 @@ class Waiters(dict["Deferred[_Answer]", _Key]):
 
     def add(self, key: _Key) -> Deferred[_Answer]:
         """
-        Return a Deferred that fires when :meth:`answer` matches this key.
+        Return a Deferred that fires when a call to :meth:`answer` selects ``key``.
 
         It fails immediately with :exc:`~hraftd.errors.Overloaded` if too many callers
         are waiting.

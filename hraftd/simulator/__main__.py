@@ -159,7 +159,7 @@ def read_options(arguments: Sequence[str]) -> Namespace:
 
 
 def schedules_of(options: Namespace) -> Callable[[int], Schedule]:
-    """Return a function that builds a simulation run from a seed and options."""
+    """Return a function that takes a seed and builds a schedule with these options."""
     return partial(
         Schedule,
         seconds=options.seconds,
@@ -229,7 +229,7 @@ def _print_summary(
 
 
 def _draw(options: Namespace, schedule: Schedule, result: Result) -> None:
-    """Rerun a simulation with recording enabled, and write the requested output."""
+    """Rerun a schedule to record it, and write the requested diagram or HTML page."""
     recording = Recording(schedule)
     try:
         schedule.run()

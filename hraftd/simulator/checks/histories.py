@@ -1,12 +1,13 @@
 """
-Compares the responses that clients received with the committed log.
+Checks the clients' responses against the committed log.
 
 The log orders all writes, and a simulation knows the whole log. Unlike a general
 linearizability checker, this module therefore does not have to search for an order that
-explains the history. Each response carries the index of its entry, or of the last
-change that a read saw. It is enough to check that a request which began after a
-response arrived does not get a lower index than that response. The effect of each
-command is recomputed by a small model here, rather than by the store under test.
+explains the history. Each response carries a log index: for a write, the index of its
+entry; for a read, the index of the last change that it saw. So it is enough to check
+that if a request began after an earlier response had arrived, its index is not lower
+than that response's. The effect of each command is recomputed by a small model here,
+rather than by the store under test.
 
 :func:`check_history` also checks the other guarantees to clients: an acknowledged write
 is in the log, a rejected write is not, and no write is applied twice.
@@ -105,7 +106,7 @@ class Operation:
 
     @property
     def command(self) -> Command | None:
-        """The command of a write; ``None`` if this is a read."""
+        """The command that this write sends, or ``None`` if the operation is a read."""
         if isinstance(self.request, ReadLevel):
             return None
         return (
@@ -264,7 +265,9 @@ class _Order:
 
     def seen_by(self, operation: Operation, since: int) -> int:
         """
-        Return the first index at or after ``since`` whose state matches a read.
+        Return the first log index from ``since`` on that explains a read's result.
+
+        That is an index at which the key had the value that the read returned.
 
         :param since: the latest index that any client had observed when the read began.
             A linearizable read must not return an older state.
@@ -316,7 +319,7 @@ def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
 
 
 def _check_independent(index: int, writes: Sequence[Write]) -> None:
-    """Check that no write in an entry changes a key that another write uses."""
+    """Check that no write changes a key used by another write in the same entry."""
     for one, other in permutations(writes, 2):
         shared = _keys_of(one, changed_only=True) & _keys_of(other, changed_only=False)
         if shared:
@@ -356,9 +359,9 @@ class Stamps:
     Records the virtual time at which each command received its timestamp.
 
     Key expiry depends only on the timestamps in the log. The difference between any two
-    timestamps must not exceed the virtual time that passed between them. This
-    guarantees that no key expires before its TTL has elapsed, no matter when a client
-    set it.
+    timestamps must not exceed the virtual time that passed between the moments they
+    were assigned. This guarantees that no key expires before its TTL has elapsed, no
+    matter when a client set the key.
     """
 
     world: World
@@ -371,7 +374,7 @@ class Stamps:
     def recorded(
         self, process: Process, stamp: Callable[[bytes], bytes | None]
     ) -> Callable[[bytes], bytes | None]:
-        """Wrap ``stamp`` to record the virtual time of each timestamp it assigns."""
+        """Wrap the ``stamp`` function to record when it timestamps each command."""
         self._rates.add(process.rate)
 
         def watched(command: bytes) -> bytes | None:
@@ -385,11 +388,10 @@ class Stamps:
 
     def check(self, told: Sequence[tuple[int, bytes]]) -> None:
         """
-        Check that log timestamps never decrease or advance too fast.
+        Check that the log's timestamps neither decrease nor advance too fast.
 
-        The timestamps must not advance faster than the servers' clocks. This is checked
-        only if all clocks run at the same rate, since there is no exact bound
-        otherwise.
+        They must not advance faster than the servers' clocks. That rule is checked only
+        if all clocks run at the same rate, since there is no exact bound otherwise.
 
         :param told: each timestamp in the log with its command, in log order.
         :raises InvariantViolated: if either rule is broken.
@@ -421,7 +423,9 @@ def check_history(
     stamps: Stamps | None = None,
 ) -> Counter[str]:
     """
-    Check the clients' responses against the committed entries, keyed by index.
+    Check the clients' responses against the committed log.
+
+    ``committed`` maps each log index to its entry.
 
     :return: how many keys have expired, and how many writes of each kind were batched.
     :raises InvariantViolated: if a response is inconsistent with the log.

@@ -121,7 +121,7 @@ class DegradedMinority:
                 return f"the links to {name} have low bandwidth"
 
     def _write(self, machine: Machine, what: str) -> None:
-        """Commit an empty entry through this server, and wait for it to be applied."""
+        """Commit a no-op entry through ``machine``, and wait until it is applied."""
         world = self._cluster.world
         timeout = max(
             one.server.consensus.timing.election_timeout
