@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import pytest
 
 
-def test_timers_keep_their_delay_when_the_reactor_switches_to_monotonic_time(
+def test_switching_the_reactor_to_monotonic_time_preserves_pending_timers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Timers that were already scheduled keep their delay."""
@@ -66,7 +66,7 @@ class WithTimeoutTests(SynchronousTestCase):
         self.pending.errback(ZeroDivisionError())
         self.failureResultOf(self.outcome, ZeroDivisionError)
 
-    def test_timeout_wrapper_cancels_a_late_operation_and_returns_the_fallback(
+    def test_timeout_wrapper_cancels_a_slow_operation_and_returns_the_fallback(
         self,
     ) -> None:
         self.clock.advance(10)
@@ -131,7 +131,9 @@ class TimeoutQueueTests(SynchronousTestCase):
         self.failureResultOf(outcome, ZeroDivisionError)
         self.assert_quiet()
 
-    def test_expired_deadline_cancels_the_operation_and_fails_the_waiter(self) -> None:
+    def test_timeout_cancels_the_operation_and_raises_an_error_to_the_caller(
+        self,
+    ) -> None:
         outcome = self.wait(self.pending)
         self.clock.advance(10)
         self.failureResultOf(outcome, TooLate)
@@ -188,7 +190,7 @@ class TimeoutQueueTests(SynchronousTestCase):
         self.failureResultOf(second, TooLate)
         self.assert_quiet()
 
-    def test_waiter_added_from_a_timeout_callback_gets_the_full_timeout(self) -> None:
+    def test_wait_started_in_a_timeout_callback_gets_the_full_timeout(self) -> None:
         again: list[Deferred] = []
         first, second = self.start(2)
         first.addErrback(lambda _: again.append(self.wait(self.pending)))

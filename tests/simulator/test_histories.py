@@ -110,7 +110,7 @@ def test_write_applied_twice_is_detected() -> None:
         check_history([done(write(1), Applied(2, None), 1, 2)], twice, ["k"])
 
 
-def test_linearizability_checker_also_detects_stale_reads() -> None:
+def test_linearizability_checker_detects_stale_reads_without_the_log() -> None:
     """It reaches the same verdict without knowing the log."""
     old = done(ReadLevel.STRONG, Read(Versioned("2", 3)), 20, 21)
     with pytest.raises(AssertionError, match="no order"):

@@ -61,7 +61,7 @@ def test_messages_on_different_connections_can_be_reordered() -> None:
     assert orders == {("old", "new"), ("new", "old")}
 
 
-def test_closed_connection_delivers_no_messages_after_the_first_lost_one() -> None:
+def test_closing_a_connection_may_lose_its_last_messages_but_leaves_no_gaps() -> None:
     """Nothing arrives after a lost message, and nothing sent later arrives."""
     counts = set()
     for seed in range(40):

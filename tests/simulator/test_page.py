@@ -44,7 +44,9 @@ def test_text_cannot_inject_a_script_into_the_page(recording: Recording) -> None
     assert "import " not in re.sub(r"/\*.*?\*/|//.*", "", scripts[0], flags=re.DOTALL)
 
 
-def test_page_has_events_for_partitions_and_pauses(recording: Recording) -> None:
+def test_page_has_start_and_end_events_for_partitions_and_pauses(
+    recording: Recording,
+) -> None:
     """Each has a start and an end. A wire is cut in both directions."""
     events = content_of(write_page(recording, ""))["events"]
     assert "wires" not in {event["kind"] for event in events}
@@ -59,7 +61,7 @@ def test_page_has_events_for_partitions_and_pauses(recording: Recording) -> None
     assert [one["state"] for one in third] == ["up", "still", "up"]
 
 
-def test_page_of_a_failed_schedule_starts_just_before_the_violation(
+def test_playback_of_a_failed_schedule_starts_shortly_before_the_violation(
     recording: Recording,
 ) -> None:
     """It also says what the violation was."""

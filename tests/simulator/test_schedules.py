@@ -44,7 +44,9 @@ def test_bootstrap_is_retried_if_the_first_entry_was_never_saved() -> None:
     assert schedule.transcript.seen["founded"] == 2
 
 
-def test_lease_stays_safe_if_a_paused_candidate_wins_an_obsolete_term() -> None:
+def test_lease_reads_stay_safe_if_a_paused_candidate_wins_an_outdated_election() -> (
+    None
+):
     """The lease belongs to the leader of a later term."""
     schedule = Schedule(
         169, is_traced=True, servers=5, only=("pause", "stale leader", "kill")
@@ -81,7 +83,9 @@ SUCCESS = {
         (TAKE_DOWN, "lost its vote"),
     ],
 )
-def test_each_fault_and_action_occurs_and_has_an_effect(only: str, what: str) -> None:
+def test_each_requested_fault_or_action_is_observed_in_the_transcript(
+    only: str, what: str
+) -> None:
     """No faults occur other than the requested ones."""
     for seed in range(4 * TRIES):
         schedule = Schedule(seed, seconds=5.0, servers=3, only=only.split(","))
@@ -157,7 +161,7 @@ def _run_until_one_fails(sentence: str, seeds: Iterable[int], **settings: Any) -
         run()
 
 
-def test_no_exception_is_lost_in_a_deferred() -> None:
+def test_schedule_fails_with_the_first_violation_even_if_it_was_caught() -> None:
     """The first violation counts, even if other code has handled its exception."""
     schedule = Schedule(1, seconds=1.0, servers=3)
     for time, word in ((0.7, "first"), (0.8, "second")):
@@ -183,7 +187,7 @@ def test_schedule_fails_if_a_stopped_server_leaves_a_request_pending(
     _run_until_one_fails("stopped without responding to", range(TRIES), only=["stop"])
 
 
-def test_schedule_fails_if_an_uncommitted_membership_change_is_confirmed(
+def test_schedule_fails_if_a_membership_change_is_acknowledged_before_commit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
 

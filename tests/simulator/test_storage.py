@@ -59,7 +59,7 @@ def test_simulated_storage_provides_the_storage_interface() -> None:
     verifyObject(IStorage, Bench().storage)
 
 
-def test_acknowledged_writes_survive_a_crash_without_gaps() -> None:
+def test_crash_keeps_acknowledged_writes_and_a_prefix_of_pending_ones() -> None:
     """Any prefix of the pending writes may survive too."""
     found = set()
     for seed in range(30):
@@ -79,7 +79,7 @@ def test_acknowledged_writes_survive_a_crash_without_gaps() -> None:
     assert found == {1, 2, 3, 4}
 
 
-def test_save_takes_time_and_overtakes_a_queued_read() -> None:
+def test_save_is_asynchronous_and_runs_before_queued_reads() -> None:
     bench = Bench()
     ended: list[str] = []
     bench.save(1).addCallback(lambda _: ended.append("first"))

@@ -336,7 +336,7 @@ class TestFailure:
             ("entries read", "DELETE FROM log", "log entry 4 is missing"),
         ],
     )
-    def test_damage_is_detected_when_reading(
+    def test_reading_a_damaged_row_raises_a_storage_error(
         self, busy: Database, name: str, sql: str, what: str
     ) -> None:
         """No row is misread or skipped; damage stops the node."""

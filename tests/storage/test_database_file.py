@@ -134,7 +134,9 @@ class TestRefusal:
         assert "belongs to node node0, not to node1" in sentence
         assert reload(data_dir).cluster_id == CLUSTER
 
-    def test_file_in_place_of_the_directory_is_reported(self, tmp_path: Path) -> None:
+    def test_data_directory_that_is_a_regular_file_is_refused(
+        self, tmp_path: Path
+    ) -> None:
         """The same goes for a file in place of a parent directory."""
         (tmp_path / "file").touch()
         assert "is not a directory" in refusal(tmp_path / "file")
@@ -230,7 +232,7 @@ class TestReading:
         assert reload(copy) == reload(data_dir)
 
 
-def test_implicit_transactions_are_explicitly_disabled(
+def test_connections_are_opened_in_autocommit_mode(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The argument is passed explicitly because its default is going to change."""

@@ -82,7 +82,7 @@ def test_only_abandoned_or_superseded_snapshots_are_marked_for_deletion(
     assert generations.garbage == garbage
 
 
-def test_chunks_superseded_by_a_new_transfer_in_the_same_save_are_not_written(
+def test_chunks_of_a_superseded_snapshot_transfer_are_dropped_from_a_save(
     generations: Generations,
 ) -> None:
     """A chunk at offset 0 drops the chunks received in another transfer (smg 837)."""

@@ -60,7 +60,7 @@ def noting(order: list[str], **asked: Deferred[Any]) -> None:
 class TestTurn:
     """All work runs in one thread, and results return to the reactor thread."""
 
-    def test_save_overtakes_queued_snapshot_chunks(
+    def test_save_runs_before_queued_jobs_but_after_the_current_one(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
         """
@@ -101,7 +101,7 @@ class TestTurn:
             hard_state=HardState(1), entries=commands(1, 4)
         )
 
-    def test_next_operation_may_start_right_after_a_cancellation(
+    def test_storage_is_usable_immediately_after_an_operation_is_cancelled(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
         for cancelled in (
@@ -115,7 +115,7 @@ class TestTurn:
             turns.wait_for(storage.write_piece(piece))
         assert turns.wait_for(storage.compact(snapshot_of(LEADERS, 2), 0, 0)) == 3
 
-    def test_reading_the_loaded_snapshot_during_another_operation_is_an_error(
+    def test_snapshot_returned_by_load_must_be_read_before_any_other_operation(
         self, storage: SqliteStorage, turns: Turns
     ) -> None:
         """

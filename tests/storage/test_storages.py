@@ -121,7 +121,7 @@ class TestLocalSnapshots:
             *[(100, 1000, 1), (2, 300, 7), (3, 200, 7)],
         ],
     )
-    def test_trailing_entries_are_kept_within_the_count_and_byte_limits(
+    def test_compaction_keeps_trailing_entries_up_to_the_count_and_byte_limits(
         self, disk: Disk, trailing_entries: int, trailing_bytes: int, first: int
     ) -> None:
         """
@@ -178,7 +178,7 @@ class TestLocalSnapshots:
         ],
         ids=["size", "digest", "part", "term", "ahead", "none", "older", "same"],
     )
-    def test_mismatched_snapshot_is_rejected_and_changes_nothing(
+    def test_snapshot_that_does_not_match_the_chunks_or_the_log_is_rejected(
         self, disk: Disk, wrong: Snapshot
     ) -> None:
         """
@@ -227,7 +227,7 @@ class TestReceiving:
         expected = evolve(expected, entries=commands(1001, 3, term=3))
         assert disk.restart() == expected
 
-    def test_new_server_can_start_by_receiving_a_snapshot(self, disk: Disk) -> None:
+    def test_empty_storage_can_install_a_received_snapshot(self, disk: Disk) -> None:
         snapshot = snapshot_of(LEADERS, 50)
         disk.save(pieces=LEADERS, cluster_id=CLUSTER)
         disk.save(snapshot=snapshot)
@@ -365,7 +365,7 @@ class TestReadingBack:
         disk.save(entries)
         assert disk.read(1, 4) == entries
 
-    def test_compacted_truncated_or_unknown_entries_are_not_found(
+    def test_reading_compacted_truncated_or_unknown_entries_raises_lookup_error(
         self, disk: Disk
     ) -> None:
 

@@ -112,7 +112,7 @@ INTACT = PersistentState(
         ),
     ],
 )
-def test_change_to_any_column_or_a_missing_row_is_detected(
+def test_corrupt_column_or_missing_row_is_detected(
     data_dir: Path, sql: str, what: str
 ) -> None:
     """
@@ -188,7 +188,7 @@ THIRD = f'"offset" = {OWN[2].offset}'
         ('UPDATE log SET "index" = -1 WHERE "index" = 6', "log entry 9 is missing"),
     ],
 )
-def test_damaged_snapshot_or_gap_after_it_is_detected(
+def test_damaged_snapshot_or_gap_between_snapshot_and_log_is_detected(
     compacted: Path, sql: str, what: str | None
 ) -> None:
     """
@@ -213,7 +213,7 @@ def intact_row(first: int, second: int, data: bytes) -> tuple[bytes, int]:
     return data, crc32(first.to_bytes(8, "big") + second.to_bytes(8, "big") + data)
 
 
-def test_wrong_rows_with_valid_checksums_are_detected(
+def test_inconsistent_rows_are_detected_even_if_their_checksums_are_valid(
     compacted: Path, data_dir: Path
 ) -> None:
     """
@@ -239,7 +239,7 @@ def test_wrong_rows_with_valid_checksums_are_detected(
 
 
 @pytest.mark.parametrize("configuration", [b"N", b"Ccommand", b"?future", b"M{}"])
-def test_unreadable_configuration_is_not_mistaken_for_a_missing_snapshot(
+def test_snapshot_with_an_unreadable_configuration_is_reported_as_damage(
     compacted: Path, configuration: bytes
 ) -> None:
     snapshot = snapshot_of(OWN, 8)
@@ -249,7 +249,7 @@ def test_unreadable_configuration_is_not_mistaken_for_a_missing_snapshot(
     assert SNAPSHOT in damage(compacted)
 
 
-def test_lost_snapshot_is_detected_because_the_log_does_not_start_at_index_1(
+def test_compacted_log_without_a_snapshot_is_reported_as_damage(
     compacted: Path,
 ) -> None:
     """If the row said that there is no snapshot, the log would lack its beginning."""
@@ -281,7 +281,7 @@ def test_damage_to_an_incomplete_snapshot_is_ignored(compacted: Path) -> None:
         (5, "ALTER TABLE meta ADD COLUMN x", "run the version of hraftd that wrote it"),
     ],
 )
-def test_other_format_version_is_refused_and_left_unchanged(
+def test_database_in_an_unsupported_format_is_refused_and_left_unchanged(
     data_dir: Path, version: int, sql: str, remedy: str
 ) -> None:
     """The error names the format's number, and does not call the file damaged."""

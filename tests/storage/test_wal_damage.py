@@ -168,7 +168,7 @@ class TestTornTail:
             assert reload(image) == states[-1]
         database.close()
 
-    def test_remains_of_one_torn_write_do_not_affect_recovery_from_a_second(
+    def test_recovery_succeeds_after_two_torn_writes_at_the_same_position(
         self, crash: Crash
     ) -> None:
         """
@@ -293,7 +293,7 @@ class TestDamage:
                 assert place >= crash.sizes[last - 1], place
                 assert reload(copy) == crash.states[last - 1], place
 
-    def test_missing_frame_is_detected_from_the_frames_after_it(
+    def test_zeroed_or_duplicated_frame_in_the_middle_of_the_wal_is_detected(
         self, crash: Crash
     ) -> None:
         """
@@ -317,7 +317,9 @@ class TestDamage:
                     assert boundaries[-2] - start == FRAME
                     assert reload(copy) == crash.states[-3]
 
-    def test_damaged_header_without_frames_is_harmless(self, crash: Crash) -> None:
+    def test_damaged_wal_header_is_ignored_if_there_are_no_frames(
+        self, crash: Crash
+    ) -> None:
         for data in (bytes(HEADER), b"x" * HEADER + bytes(5000), crash.wal[:31]):
             assert reload(crash.with_wal(data)) == crash.states[0]
 

@@ -106,7 +106,7 @@ def test_unused_plugin_causes_no_extra_imports_or_warnings(tmp_path: Path) -> No
     suite = """
 import sys
 
-def test_only_the_plugin_modules_are_imported():
+def test_only_the_plugin_is_imported_from_hraftd_and_nothing_from_twisted():
     loaded = {name for name in sys.modules if name.startswith(("hraftd", "twisted"))}
     assert loaded == {"hraftd", "hraftd.testing", "hraftd.testing.plugin"}
 """
@@ -147,7 +147,7 @@ def test_fixture_node_exits_when_pytest_is_killed(tmp_path: Path) -> None:
     suite = """
 import os, pathlib, signal
 
-def test_pytest_is_killed_while_the_node_is_running(hraftd_client, hraftd_endpoint):
+def test_kill_pytest_while_the_node_is_running(hraftd_client, hraftd_endpoint):
     hraftd_client.set("a", "1")
     pathlib.Path("address").write_text(hraftd_endpoint)
     os.kill(os.getpid(), getattr(signal, "SIGKILL", signal.SIGTERM))
@@ -162,8 +162,8 @@ def test_pytest_is_killed_while_the_node_is_running(hraftd_client, hraftd_endpoi
 def test_fixture_reports_why_its_node_could_not_start(tmp_path: Path) -> None:
     (tmp_path / "sqlite3.py").write_text("raise ImportError('no SQLite here')")
     suite = """
-def test_first_use_of_the_fixture_fails(hraftd_client): pass
-def test_second_use_of_the_fixture_fails(hraftd_client): pass
+def test_first_test_errors_during_fixture_setup(hraftd_client): pass
+def test_second_test_also_errors_during_fixture_setup(hraftd_client): pass
 """
     output = run(tmp_path, suite, PYTEST + ALONE, **NO_AUTOLOAD)
     assert "cannot start a hraftd node for this test: the host process exited" in output
@@ -172,7 +172,7 @@ def test_second_use_of_the_fixture_fails(hraftd_client): pass
 
 
 @pytest.mark.slow
-def test_controller_restarts_the_node_hosting_process_if_it_was_killed() -> None:
+def test_controller_restarts_its_subprocess_if_it_was_killed() -> None:
     nodes = Controller([str(ROOT)])
     try:
         nodes.start_node()
@@ -189,7 +189,7 @@ def test_controller_restarts_the_node_hosting_process_if_it_was_killed() -> None
 
 @pytest.mark.slow
 @needs_pythonpath
-def test_controller_raises_if_the_node_hosting_process_does_not_respond(
+def test_controller_raises_if_its_subprocess_does_not_respond(
     tmp_path: Path, monkeypatch: Any
 ) -> None:
     (tmp_path / "hraftd.py").write_text("input(); input()")

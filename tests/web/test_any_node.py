@@ -185,7 +185,9 @@ class AnyNodeTests(SynchronousTestCase):
         leader.catch_up()
         follower.catch_up()
 
-    def test_client_reads_its_own_write_on_the_forwarding_follower(self) -> None:
+    def test_follower_waits_briefly_to_apply_a_forwarded_write_before_responding(
+        self,
+    ) -> None:
         cluster = Cluster()
         seen: list[str | None] = []
 

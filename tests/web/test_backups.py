@@ -68,7 +68,7 @@ class BackupTests(SynchronousTestCase):
         assert cluster.ask("c", "GET", "/backup?level=best").code == 400
         assert cluster.ask("c", "GET", "/backup?of=all").code == 400
 
-    def test_backup_is_current_even_if_an_older_snapshot_is_in_progress(self) -> None:
+    def test_backup_includes_writes_made_while_a_snapshot_is_being_taken(self) -> None:
         cluster = filled()
         disk = cluster.group.disk("a")
         disk.hold("snapshot")
@@ -105,7 +105,7 @@ class SlowClientTests(SynchronousTestCase):
     def received(self) -> int:
         return len(self.transport.value())
 
-    def test_unread_backup_data_is_not_buffered_in_memory(self) -> None:
+    def test_backup_download_pauses_while_the_client_is_not_reading(self) -> None:
         whole = 6 * len(VALUE)
         before = self.received()
         assert before < whole / 2

@@ -119,7 +119,7 @@ def test_whitespace_escapes_and_unicode_are_accepted() -> None:
     assert pairs(body, LIMITS) == (("b", "\U0001f5ddx"), ("a", ""), ("\0", "é\n"))
 
 
-def test_generic_json_object_parser_accepts_an_empty_key() -> None:
+def test_json_object_parser_accepts_an_empty_field_name() -> None:
     assert json_object(b'{"": "x"}') == {"": "x"}
 
 
@@ -215,7 +215,7 @@ def test_byte_order_mark_is_ignored(
         assert newcomer(mark + b'{"id": "a", "addr": "x:1"}').id == "a"
 
 
-def test_error_explains_quotes_stripped_by_the_shell() -> None:
+def test_error_message_points_out_that_the_shell_removed_the_quotes() -> None:
     """The error shows what arrived from cmd.exe, and names the usual cause."""
     with pytest.raises(Refusal, match=r"with \"'{foo:\"; the shell removed"):
         pairs(b"'{foo:", LIMITS)
@@ -245,9 +245,7 @@ def test_body_with_too_many_pairs_is_refused() -> None:
         (b', "voter": false', Suffrage.NONVOTER),
     ],
 )
-def test_join_request_asks_for_voter_status_by_default(
-    voter: bytes, suffrage: Suffrage
-) -> None:
+def test_node_joins_as_a_voter_by_default(voter: bytes, suffrage: Suffrage) -> None:
     body = b'{"id": "a", "addr": "x:1"%b}' % voter
     assert newcomer(body) == Server("a", "x:1", "", suffrage)
 

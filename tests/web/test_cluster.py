@@ -216,7 +216,7 @@ class RemovalTests(ScriptedServerTestCase):
             assert (answer.code, answer.json) == (200, {"index": 15, "id": server_id})
             assert self.server.asked.pop()[:2] == ("remove_server", (server_id,))
 
-    def test_force_parameter_is_passed_to_the_removal(self) -> None:
+    def test_node_removal_honours_the_force_parameter(self) -> None:
         self.server.outcome = 15
         for query, forced in (
             ("force", True),

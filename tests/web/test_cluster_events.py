@@ -51,7 +51,7 @@ def story(page: Stream) -> list[str]:
     ]
 
 
-def test_web_page_on_a_follower_gets_log_positions_from_the_leader(
+def test_web_page_on_a_follower_gets_each_members_last_index_from_the_leader(
     cluster: Cluster,
 ) -> None:
     """Its page shows every member's log, or unknown if the leader is unreachable."""
@@ -68,7 +68,7 @@ def test_web_page_on_a_follower_gets_log_positions_from_the_leader(
     assert last_of(page)["b"]["last"] == index
 
 
-def test_leader_poller_reconnects_after_an_authentication_failure() -> None:
+def test_leader_report_uses_a_new_connection_after_an_auth_failure() -> None:
     """An open page keeps working after the nodes get new passwords."""
     member = {"id": "b", "match_index": 1, "last_contact_ms": 2}
     answers = [{"error": "authentication required"}, {"nodes": [member], "leader": "a"}]
@@ -128,7 +128,7 @@ def test_member_outage_is_recorded_even_without_subscribers(cluster: Cluster) ->
     )
 
 
-def test_event_subscriber_adds_no_prefix_matching_cost_to_writes(
+def test_subscribing_to_cluster_events_does_not_register_a_watch_prefix(
     cluster: Cluster,
 ) -> None:
     """A write's keys are matched against prefixes only if a client watches keys."""

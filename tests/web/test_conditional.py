@@ -61,7 +61,7 @@ class PutTests(OneNodeTestCase):
             assert "ETag" not in answer.headers
         assert len(self.node.store) == 0
 
-    def test_if_none_match_star_creates_but_never_overwrites(self) -> None:
+    def test_put_with_if_none_match_wildcard_creates_but_never_overwrites(self) -> None:
         first = self.put("/key/a", b"1", If_None_Match="*")
         assert first.code == 200
         answer = self.put("/key/a", b"2", If_None_Match="*")
@@ -102,7 +102,7 @@ class PutTests(OneNodeTestCase):
         assert (answer.code, answer.json["value"]) == (412, "2")
         assert self.ask("GET", "/key/b", None, {"If-Match": "*"}).code == 412
 
-    def test_preconditions_are_refused_except_on_single_key_routes(self) -> None:
+    def test_preconditions_are_supported_only_on_single_key_routes(self) -> None:
         self.set(a="1")
         before = self.node.server.status().last_log_index
         for method, path in (
@@ -175,7 +175,7 @@ class ListingTests(OneNodeTestCase):
         assert self.listed("?prefix=&after=")[0][0] == "a"
         assert self.listed("?after=a/2")[0] == ["a/\U0010ffff", "b"]
 
-    def test_page_of_large_values_has_fewer_keys_than_the_limit(self) -> None:
+    def test_listing_returns_fewer_keys_per_page_if_the_values_are_large(self) -> None:
         for key in "abc":
             self.set(**{key: "x" * 600_000})
         assert self.listed() == (["a", "b"], True)

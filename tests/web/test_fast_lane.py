@@ -111,7 +111,7 @@ OTHERS = [
 
 
 @pytest.mark.parametrize("request_", FAST)
-def test_simple_key_requests_bypass_twisted_web(request_: bytes) -> None:
+def test_common_key_requests_bypass_twisted_web(request_: bytes) -> None:
     clock = Clock()
     visitor = Visitor(OneNode(clock).site)
     for _ in range(3):
@@ -251,7 +251,9 @@ class WaitingTests(Wire):
         self.server.proposed[1][1].callback(Applied(2, None))
         assert self.codes == [200, 404, 200, 404, 200]
 
-    def test_partial_request_after_a_pending_write_is_served_later(self) -> None:
+    def test_request_that_starts_arriving_during_a_write_is_served_once_complete(
+        self,
+    ) -> None:
         self.send(GET[:20])
         self.write.callback(Applied(1, None))
         assert self.codes == [200]
@@ -333,7 +335,7 @@ class TimeoutTests(Wire):
         self.clock.advance(1)
         assert self.transport.disconnecting
 
-    def test_incomplete_request_times_out_despite_earlier_responses(
+    def test_incomplete_request_times_out_even_if_pipelined_after_a_complete_one(
         self,
     ) -> None:
         self.send(GET)

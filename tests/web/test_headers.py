@@ -119,7 +119,7 @@ def test_random_if_match_header_is_either_parsed_or_refused(value: bytes) -> Non
         (NotChangedAt("k", (7,)), False, True),
     ],
 )
-def test_preconditions_mean_the_same_for_reads_as_for_writes(
+def test_preconditions_are_evaluated_for_existing_and_missing_keys(
     condition: Condition, of_7: bool, of_nothing: bool
 ) -> None:
     assert are_satisfied((condition,), Versioned("v", 7)) == of_7

@@ -131,7 +131,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert all(method == "read_barrier" for method, _, _ in self.server.asked)
         return [assurance for _, (assurance,), _ in self.server.asked]
 
-    def test_each_read_level_uses_the_matching_leadership_check(self) -> None:
+    def test_read_level_determines_how_leadership_is_confirmed(self) -> None:
         for level, assurance in (
             ("weak", ReadConfirmation.NONE),
             ("linearizable", ReadConfirmation.MAJORITY),
@@ -142,7 +142,7 @@ class ReadLevelTests(SynchronousTestCase):
             assert self.assurances[-1] is assurance
         assert len(self.assurances) == 3
 
-    def test_value_is_read_only_after_the_read_barrier_completes(self) -> None:
+    def test_linearizable_read_waits_for_the_read_barrier(self) -> None:
         requests = Gateway(self.server, self.store, self.clock)
         browser = Browser(HttpSite(requests, self.server, self.clock), self.clock)
         pending = browser.start("GET", "/key/foo?level=linearizable")
@@ -162,7 +162,7 @@ class ReadLevelTests(SynchronousTestCase):
         assert self.assurances == [ReadConfirmation.MAJORITY, ReadConfirmation.NONE]
         assert self.get("?freshness=1s", **strict).code == 400
 
-    def test_auto_read_level_contacts_the_leader_only_on_voters(self) -> None:
+    def test_auto_read_level_reads_locally_unless_the_node_is_a_voter(self) -> None:
         """Other nodes read their local state."""
         assert self.get("?level=auto").code == 200
         assert self.assurances == [ReadConfirmation.NONE]

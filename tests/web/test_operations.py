@@ -61,7 +61,7 @@ class OperationsTests(SynchronousTestCase):
     def figure(self, name: str, **labels: str) -> float:
         return self.figures()[name, tuple(sorted(labels.items()))]
 
-    def test_health_and_readiness_return_an_uncached_200(self) -> None:
+    def test_healthz_and_readyz_return_200_with_a_no_cache_header(self) -> None:
         """HEAD works too, because some load balancers use it."""
         for path, content in (
             ("/healthz", {"alive": True}),
@@ -278,7 +278,9 @@ class MembersTests(SynchronousTestCase):
             assert figures["hraftd_peer_last_contact_seconds", label] == 0.5
         assert ("hraftd_peer_lag_entries", (("peer", ME.id),)) not in figures
 
-    def test_follower_reports_links_and_leader_contact_but_no_peer_lag(self) -> None:
+    def test_follower_metrics_have_peer_connections_and_last_contact_but_no_lag(
+        self,
+    ) -> None:
         server = ScriptedServer(leader=LEADER)
         figures = samples(ask(server, ("GET", "/metrics")).body.decode())
         names = {name for name, _ in figures}

@@ -99,7 +99,9 @@ class EventTests(SynchronousTestCase):
         assert past[-1]["role"] == "leader"
         assert (status["kind"], status["leader"]) == ("status", "node0")
 
-    def test_write_count_is_reported_every_second_while_a_page_is_open(self) -> None:
+    def test_write_rate_is_reported_every_second_while_the_web_page_is_open(
+        self,
+    ) -> None:
         """No timer runs while no page is open."""
 
         def timers() -> int:

@@ -228,7 +228,7 @@ def test_removed_user_is_refused_on_an_open_connection(nodes: SecureNodes) -> No
 @pytest.mark.parametrize(
     ("rights", "code"), [("", 403), ("write:other/", 403), (None, 401)]
 )
-def test_rights_revoked_while_a_long_body_is_parsed_block_the_write(
+def test_write_is_refused_if_access_rights_are_revoked_while_its_body_is_parsed(
     line: str, rights: str | None, code: int
 ) -> None:
     """Rights are checked once all keys are parsed, so none of them is written."""
@@ -298,7 +298,7 @@ def test_page_event_stream_is_closed_when_its_user_is_removed() -> None:
     assert page.transport.disconnecting
 
 
-def test_rechecking_many_watches_does_not_block_the_node() -> None:
+def test_rechecking_access_rights_of_many_watches_does_not_block_the_node() -> None:
     nodes = SecureNodes(app="read:app/")
     watches = [nodes.connect()[0] for _ in range(600)]
     for watch in watches:
@@ -310,7 +310,7 @@ def test_rechecking_many_watches_does_not_block_the_node() -> None:
     assert all(watch.transport.disconnecting for watch in watches)
 
 
-def test_allowed_origin_can_send_a_password_and_read_a_401() -> None:
+def test_cors_allows_the_authorization_header_and_exposes_401_responses() -> None:
     own = "https://own.example"
     nodes = SecureNodes(allowed_origins=[own], app="write:app/")
     asked = "Access-Control-Request-Method: PUT"
@@ -383,7 +383,7 @@ def test_insecure_too_option_allows_plaintext_and_anonymous_clients() -> None:
         assert node.site._permissions.insecure_requests == 16
 
 
-def test_insecure_client_is_logged_once_a_day_per_address() -> None:
+def test_plaintext_or_anonymous_client_is_logged_once_a_day_per_address() -> None:
     """It does not matter which lane serves the client."""
     nodes = SecureNodes(insecure_too=True, app="read")
     said = "the client at 192.168.1.1 still connects without {}, which works only with "
@@ -445,7 +445,7 @@ def test_denial_is_logged_with_user_and_address_but_no_password(
     ]
 
 
-def test_flood_of_wrong_passwords_does_not_fill_the_log_or_the_cache() -> None:
+def test_flood_of_wrong_passwords_does_not_fill_the_log_or_the_header_cache() -> None:
     """They cause only a few log lines, and the fast lane does not cache them."""
     nodes = SecureNodes(app="write:app/")
     connection = nodes.connect()[0]

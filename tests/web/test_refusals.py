@@ -143,7 +143,7 @@ def test_these_tests_cover_every_error_that_maps_to_an_http_status() -> None:
 
 @pytest.mark.parametrize(("error", "code", "sentence"), REFUSED)
 @pytest.mark.parametrize(("sent", "wanted", "_"), REQUESTS)
-def test_local_and_forwarded_refusals_get_the_same_response(
+def test_error_response_is_the_same_whether_or_not_the_request_was_forwarded(
     sent: tuple[str, str, bytes | None],
     wanted: object,
     _: str,
@@ -220,7 +220,7 @@ def test_removed_node_serves_only_local_reads() -> None:
         (OnFollower.FORWARD, "?redirect", 307),
     ],
 )
-def test_query_parameter_overrides_how_a_follower_handles_writes_by_default(
+def test_redirect_and_forward_parameters_override_the_followers_default(
     default: OnFollower, query: str, code: int
 ) -> None:
     for method, path, body in (
@@ -276,7 +276,7 @@ def test_follower_does_not_redirect_to_a_leader_without_an_http_address(
         ),
     ],
 )
-def test_rejected_or_unrecognised_results_become_http_errors(
+def test_state_machine_rejection_or_unknown_result_becomes_an_http_error(
     result: object, code: int, sentence: str
 ) -> None:
     """Either the state machine refused, or the result is from another version."""
@@ -302,7 +302,7 @@ def test_rejected_or_unrecognised_results_become_http_errors(
         ),
     ],
 )
-def test_failed_read_returns_503_never_an_unknown_outcome(
+def test_failed_read_gets_503_instead_of_an_unknown_outcome_error(
     level: str, error: Exception | None, sentence: str
 ) -> None:
     """A read changes nothing, so its outcome is always known."""

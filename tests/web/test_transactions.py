@@ -187,7 +187,7 @@ def test_malformed_transaction_is_refused_with_a_reason(body: str, why: str) -> 
         ),
     ],
 )
-def test_key_value_and_operation_limits_apply_to_transactions(
+def test_transactions_enforce_key_size_value_size_and_operation_count_limits(
     body: str, code: int
 ) -> None:
     transaction(body.encode(), LIMITS)

@@ -84,7 +84,9 @@ def test_non_member_or_leaderless_node_refuses_an_upload_early() -> None:
 
 
 @pytest.mark.parametrize("target", TARGETS)
-def test_leader_and_forwarding_follower_send_100_continue(target: bytes) -> None:
+def test_100_continue_is_sent_by_a_node_that_will_handle_or_forward_the_upload(
+    target: bytes,
+) -> None:
     assert exchange(OneNode(Clock()), asking(target)) == CONTINUE
     assert exchange(Follower(), asking(target + b"?forward")) == CONTINUE
     forwarding = Follower(on_follower=OnFollower.FORWARD)

@@ -102,7 +102,7 @@ class EventTests(Watched):
             Event("expire", 102, {"key": "a", "value": None, "index": 102})
         ]
 
-    def test_prefix_filters_the_events(self) -> None:
+    def test_prefix_parameter_limits_events_to_matching_keys(self) -> None:
         some, every = self.watch("/watch?prefix=a%2F"), self.watch("/watch?prefix=")
         self.put(**{"a": "1", "a/": "2", "a/x": "3", "b/a/": "4"})
         assert some.changes == [("set", "a/", "2"), ("set", "a/x", "3")]
@@ -163,7 +163,7 @@ class ResumeTests(Watched):
                 whole.pop()
             assert whole + again.events == stream.events
 
-    def test_index_from_another_cluster_is_refused(self) -> None:
+    def test_watch_from_a_future_index_or_another_clusters_index_gets_410(self) -> None:
         """
         An index is foreign if this cluster has not reached it yet, or if the client
         names a different cluster.
@@ -348,7 +348,9 @@ class SlowTests(Watched):
         assert len(slow.transport.value()) == before
         assert len(self.watchers._queue) == 0
 
-    def test_lagging_watcher_gets_a_compacted_event_and_is_disconnected(self) -> None:
+    def test_watcher_that_falls_behind_the_history_is_notified_and_disconnected(
+        self,
+    ) -> None:
         self.history._max_changes = 16
         resumed, silent, behind = (self.watch() for _ in range(3))
         for stream in (resumed, silent):
@@ -444,7 +446,7 @@ class KeepaliveTests(Watched):
         assert stream.received[-1] == Event(None, index, None)
         assert len(stream.received) == 3
 
-    def test_keepalive_never_reports_an_index_ahead_of_the_sent_events(self) -> None:
+    def test_keepalive_never_reports_the_index_of_an_unsent_event(self) -> None:
         stream = self.watch()
         self.clock.advance(ALIVE_SECONDS - 0.001)
         self.settle()
@@ -491,7 +493,7 @@ class KeepaliveTests(Watched):
         assert [one() for one in left] == [None] * 6
         assert self.flushLoggedErrors() == []
 
-    def test_watcher_is_removed_on_disconnect_even_if_its_producer_is_not_stopped(
+    def test_disconnect_removes_the_watcher_even_if_stop_producing_is_not_called(
         self,
     ) -> None:
         stream = self.watch()
@@ -650,7 +652,7 @@ class ClusterTests(SynchronousTestCase):
         assert stream.changes == [("set", "a", "3")]
         assert self.watch("b", f"/watch?after={index - 1}").code == 410
 
-    def test_installed_snapshot_ends_watches_that_would_miss_changes(self) -> None:
+    def test_installing_a_snapshot_ends_watches_that_would_miss_changes(self) -> None:
         streams = [self.watch("c"), self.watch("c", "/watch?prefix=b")]
         streams[1].pause()
         place = self.put("a", "0")

@@ -11,7 +11,7 @@ A = b64("a")
 
 
 class CompatibilityTests(WithNode):
-    def test_lease_not_found_precedes_key_not_found_except_inside_a_transaction(
+    def test_put_checks_the_lease_before_the_key_except_in_a_transaction(
         self,
     ) -> None:
         put = {"key": A, "ignore_value": True, "lease": 5}

@@ -14,7 +14,7 @@ from tests.web.test_audit import Audited
 
 
 class CostTests(WithNode):
-    def test_api_allocates_nothing_before_its_first_request(self) -> None:
+    def test_etcd_api_is_not_initialised_until_its_first_request(self) -> None:
         """There are no objects, timers or watched prefixes."""
         self.node.site.prepare()
         root = self.node.site.root
@@ -63,7 +63,7 @@ print(imported() > 1)
 """
 
 
-def test_modules_are_not_imported_until_the_first_etcd_request() -> None:
+def test_etcd_modules_are_not_imported_until_the_first_etcd_request() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM],
         cwd=ROOT,

@@ -47,7 +47,7 @@ class KeyTests(WithNode):
         [a] = self.response_to("kv/range", key=A)["kvs"]
         assert (a["version"], a["value"]) == ("50", b64("49"))
 
-    def test_put_observes_an_earlier_delete_that_is_not_yet_applied(self) -> None:
+    def test_put_returns_no_prev_kv_if_a_pending_delete_precedes_it(self) -> None:
         self.response_to("kv/put", **kv("a", "1"))
         self.propose(Delete("etcd/key/a"))
         assert self.response_to("kv/put", **kv("a", "2", prev_kv=True)) == {}
@@ -109,7 +109,9 @@ class KeyTests(WithNode):
         assert f"more than {view.MAX_EXAMINED_BY_WRITE} keys" in answer.json["error"]
         assert self.response_to("kv/range", key=B) == {}
 
-    def test_read_at_an_old_revision_works_until_a_key_changes(self) -> None:
+    def test_read_at_an_old_revision_succeeds_only_if_no_etcd_key_has_changed(
+        self,
+    ) -> None:
         revision = int(self.ask("kv/put", **kv("a")).json["header"]["revision"])
         self.propose(Set((("other", ""),)))
         self.response_to("lease/grant", TTL=60)
@@ -157,7 +159,7 @@ class KeyTests(WithNode):
         deleted = self.response_to("kv/deleterange", key=A, range_end=Z, prev_kv=True)
         assert deleted["deleted"] == "3"
 
-    def test_deletes_are_accepted_on_a_full_disk(self) -> None:
+    def test_deletes_are_accepted_when_the_disk_is_nearly_full(self) -> None:
         self.response_to("kv/put", **kv("a"))
         self.node.server.free_disk_bytes, self.node.server.allowed_when_full = (
             10_000,
@@ -202,7 +204,7 @@ class KeyTests(WithNode):
         answer = self.ask("lock/lock", name=A)
         assert (answer.code, answer.json["code"]) == (501, 12)
 
-    def test_transaction_with_writes_from_an_old_version_follower_gets_501(
+    def test_write_transaction_forwarded_by_a_version_0_3_0_follower_gets_501(
         self,
     ) -> None:
         body = json.dumps({"success": [{"request_put": kv("a")}]}).encode()
@@ -225,7 +227,7 @@ class ClusterTests(SynchronousTestCase):
         body = json.dumps(fields).encode()
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
-    def test_writes_to_one_key_from_all_nodes_finish_promptly(self) -> None:
+    def test_no_node_is_starved_when_all_nodes_write_to_the_same_key(self) -> None:
         began = self.cluster.group.clock.seconds()
         answers = {name: [] for name in "abc"}
         while self.cluster.group.clock.seconds() < began + 0.3:
@@ -281,7 +283,7 @@ class MixedVersionTests(SynchronousTestCase):
         body = json.dumps(fields).encode()
         return self.cluster.start(name, "POST", f"/v3/{method}", body)
 
-    def test_concurrent_puts_each_see_a_different_previous_version(self) -> None:
+    def test_concurrent_puts_each_return_a_different_prev_kv(self) -> None:
         pending = [
             self.start(name, "kv/put", **kv("a", f"{name}{number}", prev_kv=True))
             for number in range(5)
@@ -314,7 +316,9 @@ class MixedVersionTests(SynchronousTestCase):
 
 
 class OutcomeTests(WithNode):
-    def test_write_that_timed_out_is_never_reported_as_refused(self) -> None:
+    def test_write_with_an_unknown_outcome_gets_504_even_if_the_leader_is_lost(
+        self,
+    ) -> None:
         """The outcome stays unknown even if the node cannot confirm its state."""
         requests = self.node.requests
         self.patch(requests, "write", lambda *_: fail(unknown("no answer")))

@@ -35,7 +35,9 @@ class LeaseTests(WithNode):
         self.clock.pump([0.1] * 102)
         assert self.keys() == ["b"]
 
-    def test_keys_orphaned_by_version_0_3_0_are_removed_automatically(self) -> None:
+    def test_keys_that_outlived_their_lease_in_version_0_3_0_are_cleaned_up(
+        self,
+    ) -> None:
         keys = [(f"etcd/key/{n:04}", "0 1 7 text\nx") for n in range(1200)]
         keys += [(f"etcd/leased/7/{n:04}", "") for n in range(1200)]
         self.node.server.propose(encode_command(Set((*keys, ("etcd/key/z", "free")))))
@@ -137,7 +139,9 @@ class LeaseTests(WithNode):
         assert self.keys() == ["c", "d"]
         assert self.response_to("lease/leases") == {}
 
-    def test_missing_lease_id_is_generated_and_excessive_ttl_is_refused(self) -> None:
+    def test_lease_grant_generates_an_id_if_omitted_and_refuses_an_excessive_ttl(
+        self,
+    ) -> None:
         lease = self.response_to("lease/grant", TTL=10)
         assert 0 < int(lease["ID"]) < 2**63
         assert self.ask("lease/grant", TTL=2**40).json["code"] == 11

@@ -45,7 +45,7 @@ class RightsTests(SynchronousTestCase):
             expected = (403, 7) if needs_all else (200, None)
             assert (code, answer.get("code")) == expected, (method, fields)
 
-    def test_missing_or_wrong_credentials_require_authentication(self) -> None:
+    def test_missing_or_wrong_credentials_get_401(self) -> None:
         for user in (None, "all:wrong"):
             code, answer = self.ask(user, "kv/range", key=A)
             assert (code, answer["code"]) == (401, 16)
