@@ -44,9 +44,7 @@ def test_bootstrap_is_retried_if_the_first_entry_was_never_saved() -> None:
     assert schedule.transcript.seen["founded"] == 2
 
 
-def test_lease_reads_stay_safe_if_a_paused_candidate_wins_an_outdated_election() -> (
-    None
-):
+def test_lease_reads_are_safe_if_a_paused_candidate_wins_an_old_election() -> None:
     """The lease belongs to the leader of a later term."""
     schedule = Schedule(
         169, is_traced=True, servers=5, only=("pause", "stale leader", "kill")
