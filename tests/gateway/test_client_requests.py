@@ -125,7 +125,7 @@ class ForwardTests(Scripted):
         assert steps > 2
         assert not store.free_garbage()
 
-    def test_forwarded_backup_chunk_has_a_blank_timestamp_for_the_leader_to_fill_in(
+    def test_backup_chunk_is_forwarded_with_a_placeholder_timestamp(
         self,
     ) -> None:
         """A 0.1.0 leader only fills in a timestamp; it does not add the field."""
@@ -136,7 +136,7 @@ class ForwardTests(Scripted):
             _, (request, _), _ = self.server.asked[-1]
             assert request == ClientRequest(encode_command(Timestamped(0, piece)))
 
-    def test_write_applied_by_the_leader_succeeds_even_if_the_follower_stops(
+    def test_forwarded_write_succeeds_if_the_follower_stops_before_applying_it(
         self,
     ) -> None:
         self.server.leaders_outcome = Applied(42, False)
@@ -269,7 +269,7 @@ class ReadTests(Scripted):
 class LateFailureTests(Scripted):
     """A server whose Deferred fails with its own error when it is cancelled."""
 
-    def test_write_failure_after_the_timeout_is_logged(self) -> None:
+    def test_write_that_fails_after_timing_out_logs_the_error(self) -> None:
         outcome = self.requests.write(SET)
         [(_, answer)] = self.server.proposed
         answer._canceller = lambda deferred: deferred.errback(RuntimeError("late"))
@@ -291,7 +291,9 @@ class RealServerTests(SynchronousTestCase):
         self.clock.pump([0.0, 0.025])
         return self.successResultOf(outcome)
 
-    def test_snapshot_covers_all_applied_entries_and_is_idempotent(self) -> None:
+    def test_snapshot_covers_all_applied_entries_and_taking_it_again_is_a_no_op(
+        self,
+    ) -> None:
         applied = self.do(self.requests.write(SET))
         taken = self.do(self.requests.take_snapshot())
         assert taken.last_index >= applied.index

@@ -217,7 +217,9 @@ class ChangeTests(SynchronousTestCase):
         cluster.group.kill("a")
         self.assert_lives(cluster, "a", began, 10, 4 * POLL_SECONDS)
 
-    def test_new_leader_delays_ttl_writes_until_it_has_applied_its_log(self) -> None:
+    def test_new_leader_delays_writes_with_a_ttl_until_it_has_applied_its_log(
+        self,
+    ) -> None:
         cluster = Expiring()
         cluster.put("long", 100)
         leader = cluster.group.servers["b"]
@@ -394,7 +396,9 @@ class RefusalTests(SynchronousTestCase):
         self.cluster.pass_time(1)
         assert len(pending) == 2
 
-    def test_proposal_result_is_ignored_after_the_service_stops(self) -> None:
+    def test_result_of_a_pending_proposal_is_ignored_after_expiry_is_stopped(
+        self,
+    ) -> None:
         pending: Deferred[object] = Deferred()
         server = self.group.servers["a"]
         server.propose = lambda _: pending

@@ -130,7 +130,7 @@ class ReadBatcherTests(SynchronousTestCase):
         self.questions[1].callback(None)
         self.successResultOf(second)
 
-    def test_request_to_the_leader_is_dropped_when_all_of_its_reads_are_cancelled(
+    def test_request_to_the_leader_is_dropped_if_all_waiting_reads_are_cancelled(
         self,
     ) -> None:
         """It is cancelled if it is in flight, and otherwise never sent."""

@@ -16,7 +16,7 @@ from tests.gateway.test_batching import Cluster, put
 from tests.kv.test_batches import batch
 
 
-def test_every_command_has_a_wire_version_and_a_release() -> None:
+def test_wire_versions_cover_every_command_and_each_maps_to_a_release() -> None:
     assert NEWEST_VERSION <= WIRE_VERSION
     assert list(RELEASES) == list(range(1, WIRE_VERSION + 1))
 
@@ -127,7 +127,7 @@ class GateTests(Cluster):
         self.successResultOf(self.begin_restore())
         assert self.required() == [4, 4, 4]
 
-    def test_new_backup_format_is_rejected_if_an_old_version_leader_proposes_it(
+    def test_backup_in_the_new_format_is_rejected_if_an_outdated_leader_proposes_it(
         self,
     ) -> None:
         """An old leader has no gate, so the chunk is logged and all nodes reject it."""

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.usefixtures("as_tls_admin")
-def test_user_commands_change_rights_on_a_running_node(
+def test_user_subcommand_changes_access_rights_on_a_running_node(
     processes: Processes, secure_directory: Path
 ) -> None:
     directory, ca = str(secure_directory), secure_directory / "ca.pem"

@@ -52,7 +52,7 @@ def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
         processes.end()
 
 
-def test_cluster_uses_reserved_space_to_restart_when_all_disks_are_full(
+def test_cluster_restarts_using_reserved_space_when_all_disks_are_full(
     processes: Processes, disks: dict[str, SmallDisk]
 ) -> None:
     """The operator does not have to free any space first."""

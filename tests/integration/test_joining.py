@@ -95,7 +95,7 @@ def test_node_removed_while_down_rejoins_on_restart(processes: Processes) -> Non
     until(back.is_voter, "it has its vote")
 
 
-def test_member_told_to_join_another_cluster_logs_that_it_needs_an_empty_directory(
+def test_member_told_to_join_another_cluster_asks_for_an_empty_data_directory(
     processes: Processes,
 ) -> None:
     first, second = nodes = [processes.start(name) for name in ("node0", "node1")]
@@ -112,7 +112,7 @@ def test_member_told_to_join_another_cluster_logs_that_it_needs_an_empty_directo
     assert len(members_of(first)) == 2
 
 
-def test_isolated_removed_node_advises_rejoining_before_it_advises_recovery(
+def test_isolated_removed_node_suggests_rejoining_first_and_recovery_last(
     processes: Processes,
 ) -> None:
     """

@@ -82,7 +82,7 @@ def test_dead_voter_is_replaced_but_dead_read_replica_is_kept(
     write([*others, newcomer], still="here")
 
 
-def test_rolling_restart_under_load_needs_no_election_timeout(
+def test_rolling_restart_under_load_does_not_make_clients_wait_for_an_election(
     processes: Processes,
 ) -> None:
     """

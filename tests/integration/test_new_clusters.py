@@ -82,7 +82,7 @@ def test_restored_cluster_uses_higher_indexes_than_the_original(
         assert seen.headers["etag"] == f'"{index}"'
 
 
-def test_node_started_from_an_old_copy_never_reuses_an_index(
+def test_node_recovered_from_stale_data_never_reuses_an_index(
     processes: Processes, tmp_path: Path
 ) -> None:
     """Clients may still know the indexes of the lost entries."""

@@ -183,7 +183,7 @@ def prepare(terminal: Terminal, part: str) -> None:
             start_cluster(terminal)
 
 
-def test_every_skip_pattern_matches_a_documented_command() -> None:
+def test_every_pattern_for_skipping_commands_matches_a_command_in_the_docs() -> None:
     lines = [one.line for page in PAGES for one in commands(text_of(page))]
     for pattern in ELSEWHERE:
         assert any(re.match(pattern, line) for line in lines), pattern

@@ -285,7 +285,7 @@ def test_failover_never_produces_two_primaries(
 
 
 @pytest.mark.parametrize("released", ["0.3.0"], indirect=True)
-def test_primary_survives_store_upgrade_and_restore_and_returns_after_recovery(
+def test_primary_survives_upgrade_and_restore_and_rows_survive_recovery(
     released: Path, nodes: list[Node], members: list[Member], tmp_path: Path
 ) -> None:
     """

@@ -34,7 +34,9 @@ def test_data_directory_in_use_is_refused(
     trio[0].learns("still", "there")
 
 
-def test_foreign_newer_or_damaged_directory_is_refused(processes: Processes) -> None:
+def test_data_directory_that_is_damaged_too_new_or_from_another_node_is_refused(
+    processes: Processes,
+) -> None:
     """
     The directory is left unchanged.
 

@@ -112,7 +112,7 @@ def test_secure_nodes_run_without_writable_executable_memory(
         assert "Traceback" not in node.log
 
 
-def test_unusable_secure_directory_prevents_the_start(
+def test_unusable_security_directory_prevents_startup(
     processes: Processes, secure_directory: Path
 ) -> None:
     """The node prints one line and exits with status 1."""
@@ -221,7 +221,7 @@ def test_clients_can_authenticate_after_a_401_challenge(
             assert (done.stdout, done.stderr) == (body, "")
 
 
-def test_user_removal_takes_effect_while_a_certificate_file_is_broken(
+def test_user_removal_takes_effect_even_if_a_certificate_file_is_broken(
     processes: Processes, secure_directory: Path
 ) -> None:
     """

@@ -30,7 +30,9 @@ posix = pytest.mark.skipif(
 STOP_SECONDS = 2.0
 
 
-def test_single_node_keeps_its_data_when_signalled_twice(processes: Processes) -> None:
+def test_single_node_keeps_its_data_after_a_second_termination_signal(
+    processes: Processes,
+) -> None:
     """
     A cluster of one has no other copy, so everything must be on its disk.
 

@@ -167,7 +167,7 @@ def test_systemd_unit_always_restarts_the_node() -> None:
     shutil.which("systemd-analyze") is None,
     reason="needs systemd-analyze; in Debian: apt install systemd",
 )
-def test_systemd_rates_the_units_security_exposure_as_ok(tmp_path: Path) -> None:
+def test_systemd_analyze_gives_the_unit_a_good_security_score(tmp_path: Path) -> None:
     """That means a score below 2.5."""
     instance = tmp_path / "hraftd@node0.service"
     shutil.copy(UNIT, instance)

@@ -179,7 +179,7 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         assert "Traceback" not in node.log
 
 
-def test_nodes_of_an_old_version_are_refused_once_the_log_contains_a_batch(
+def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     processes: Processes, released: Path
 ) -> None:
     """Both joining and returning nodes are refused, even after a restart."""
@@ -207,7 +207,7 @@ def test_nodes_of_an_old_version_are_refused_once_the_log_contains_a_batch(
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
 
 
-def test_upgraded_node_serves_requests_after_restart_under_an_old_leader(
+def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
     processes: Processes, released: Path
 ) -> None:
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])

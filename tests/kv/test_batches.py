@@ -110,7 +110,7 @@ def test_require_version_command_has_a_stable_encoding() -> None:
         decode_command(encode_command(RequireVersion(99)))
 
 
-def test_truncated_or_extended_batch_is_refused() -> None:
+def test_batch_that_is_truncated_corrupt_or_has_trailing_bytes_is_refused() -> None:
     encoded = batch((Delete("é"), "t"))
     broken = [encoded[:end] for end in range(len(encoded))]
     for data in (*broken, encoded + b"\0", encoded.replace(b"\xa9", b"\xff", 1)):
@@ -143,7 +143,9 @@ def test_batched_write_has_the_same_outcome_as_an_unbatched_write(before, candid
             assert result_of(retry) == RecordedResult(10, result_of(result))
 
 
-def test_skipped_write_changes_nothing_and_leaves_its_idempotency_key_unused() -> None:
+def test_write_skipped_in_a_batch_changes_nothing_and_stores_no_idempotency_key() -> (
+    None
+):
     store = KeyValueStore()
     store.apply(1, encode_command(Set((("large", "x" * 92),))))
     writes = [

@@ -146,7 +146,7 @@ class TestBounds:
     @pytest.mark.parametrize(
         ("applied", "first_noted", "expected"), [(7, None, 7), (9, 8, 7), (7, 9, 7)]
     )
-    def test_start_of_the_history_is_known_after_a_restore(
+    def test_index_at_which_the_history_starts_is_known_after_a_restore(
         self, applied: int, first_noted: int | None, expected: int
     ) -> None:
         """

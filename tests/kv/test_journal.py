@@ -53,7 +53,7 @@ def test_snapshot_with_missing_journal_entries_is_rejected():
         load(pieces[:-1])
 
 
-def test_journal_ignores_other_applications_and_outdated_checkpoints():
+def test_journal_ignores_entries_of_other_applications_and_outdated_checkpoints():
     store = store_with(b"1", b"2")
     store.apply(9, encode_command(JournalEntry("Other", 0, b"3")))
     store.journal.compact(0, 1, [b"new"])
@@ -73,7 +73,7 @@ def test_journal_ignores_delayed_entries_from_before_a_restore():
 @pytest.mark.parametrize(
     "source", [store_with(), store_with(b"x", application="Other")]
 )
-def test_backup_without_the_journal_of_the_clusters_application_is_refused(source):
+def test_backup_is_refused_if_its_journal_is_missing_or_for_another_application(source):
     store = store_with(b"1")
     assert "but this cluster holds App" in str(restore_backup(store, source))
     assert store.journal.entries == [b"1"]

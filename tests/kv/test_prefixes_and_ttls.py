@@ -45,7 +45,7 @@ LAYOUTS = [
 
 
 @pytest.mark.parametrize(("command", "encoded"), LAYOUTS)
-def test_prefix_and_ttl_commands_encode_stably_and_require_version_4(
+def test_prefix_and_ttl_commands_have_a_stable_encoding_and_require_version_4(
     command: Command, encoded: bytes
 ) -> None:
     assert encode_command(command) == encoded

@@ -236,7 +236,7 @@ def test_listing_stops_at_the_key_or_byte_limit_and_sets_the_more_flag() -> None
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_frozen_copy_is_unaffected_by_later_writes_and_read_views() -> None:
+def test_frozen_copy_is_unaffected_by_later_writes_or_by_opening_views() -> None:
     records, rng = OrderedRecords(), Random(2)
     frozen: list[tuple[OrderedRecords, list]] = []
     view = None

@@ -301,7 +301,7 @@ def test_snapshot_with_missing_or_extra_records_is_refused(
     assert len(store) == 1
 
 
-def test_chunks_added_after_a_restore_has_ended_do_not_reach_the_store() -> None:
+def test_chunks_added_after_a_restore_has_finished_are_refused() -> None:
     store = filled({"old": "1"})
     restoration = store.restore()
     restoration.add(header(1) + part(record(b"a", b"")))
@@ -345,7 +345,7 @@ def test_truncated_chunk_is_refused_at_every_length(
                 restoration.add(piece[:length])
 
 
-def test_flipped_bit_is_rejected_or_alters_only_a_key_value_or_index(
+def test_bit_flip_is_either_rejected_or_leaves_the_snapshot_structure_intact(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The data is a name, a value or an index."""

@@ -56,7 +56,7 @@ def test_backup_replaces_the_state_atomically_at_the_last_chunk() -> None:
     assert found == {"a": "1", "b": "2", "brief": "3"}
 
 
-def test_restore_carries_over_indexes_idempotency_keys_and_ttls() -> None:
+def test_restore_assigns_new_indexes_and_keeps_idempotency_keys_and_ttls() -> None:
     """
     Each key gets an index that no other change has had. A deadline is as far away as it
     was when the backup was made. Only writes whose idempotency keys are in the backup
@@ -75,7 +75,7 @@ def test_restore_carries_over_indexes_idempotency_keys_and_ttls() -> None:
     assert anew["first"] == restored.index
 
 
-def test_indexes_stay_above_those_in_a_restored_backup_that_had_a_longer_log() -> None:
+def test_indexes_do_not_decrease_after_restoring_a_backup_with_higher_indexes() -> None:
     """Indexes never decrease."""
     longer = Restored()
     pieces = backup()
@@ -160,7 +160,7 @@ def test_abandoned_restore_expires_and_blocks_no_other_command(
 
 
 @pytest.mark.parametrize("damaged", [0, 1, -1])
-def test_damaged_backup_ends_the_restore_with_an_error_and_no_change(
+def test_restoring_a_damaged_backup_fails_and_leaves_the_store_unchanged(
     damaged: int,
 ) -> None:
     restored, untouched = Restored(), Restored()

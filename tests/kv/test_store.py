@@ -201,7 +201,7 @@ def test_state_replaced_by_one_restore_is_freed_during_the_next_restore(
     held.assert_freed_incrementally()
 
 
-def test_state_held_by_a_closed_snapshot_is_freed_incrementally(held: _Held) -> None:
+def test_closing_a_snapshot_frees_its_state_incrementally(held: _Held) -> None:
     pieces = held.store.snapshot()
     restore(held.store, KeyValueStore().snapshot())
     held.apply_more()
@@ -223,7 +223,7 @@ def test_snapshot_frees_records_as_they_are_read(held: _Held) -> None:
     assert held.most < 0.2 * held.FULL
 
 
-def test_abandoned_restore_is_freed_incrementally(held: _Held) -> None:
+def test_data_of_an_abandoned_restore_is_freed_incrementally(held: _Held) -> None:
     """The restore is abandoned in favour of a later snapshot."""
     other = KeyValueStore()
     given_up = other.restore()

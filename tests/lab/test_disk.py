@@ -64,7 +64,7 @@ def test_changing_the_disk_state_unblocks_a_hung_save(
             disk.release()
 
 
-def test_released_disk_can_no_longer_be_made_to_hang() -> None:
+def test_disk_cannot_be_made_to_hang_once_released_for_shutdown() -> None:
     disk = Disk()
     disk.release()
     disk.change(DiskState.HUNG)

@@ -104,7 +104,7 @@ def test_data_directory_remembers_the_node_count_and_ports(tmp_path: Path) -> No
     assert "requires it" in refusal(DevOptions(data_dir=directory), 12010).line
 
 
-def test_foreign_or_unreadable_directory_is_refused_and_left_untouched(
+def test_non_empty_or_invalid_data_directory_is_refused_and_left_untouched(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "node0").mkdir()

@@ -31,7 +31,7 @@ def test_simulation_that_catches_a_mutant_passes_on_the_unmodified_code() -> Non
     check_passes_without_bug(MUTANTS[0], hunt(MUTANTS[0], 0, 60).seed or 0)
 
 
-def test_mutant_names_are_unique_and_documented_as_detected() -> None:
+def test_mutants_have_unique_names_and_are_all_recorded_as_detected() -> None:
     names = [mutant.name for mutant in MUTANTS]
     assert len(set(names)) == len(names)
     assert [one.name for one in read_found()] == names

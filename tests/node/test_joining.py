@@ -234,7 +234,7 @@ class BootstrapTests(SynchronousTestCase):
         self.seconds(10)
         assert leader.status().configuration.voter_ids == set("abcd"), "it came later"
 
-    def test_bootstrap_waits_until_a_failed_founding_node_is_replaced(self) -> None:
+    def test_bootstrap_waits_until_a_dead_founding_node_is_replaced(self) -> None:
         """
         The other nodes wait for the founder that they are pledged to, and log what to
         do. A new node with the same id can take its place.
@@ -445,7 +445,7 @@ class NotJoinedTests(Joining):
         assert "not a member of any cluster" in self.warned()
         assert self.newcomer.expected == []
 
-    def test_node_warns_and_sends_no_request_when_joining_its_own_address(self) -> None:
+    def test_node_told_to_join_its_own_address_warns_and_sends_no_request(self) -> None:
         agent = SilentAgent()
         assert "own address" in self.warned(NEWCOMER.http, agent=agent)
         assert agent.asked == []
@@ -505,7 +505,7 @@ class NotJoinedTests(Joining):
         self.member(change_timeout=1000.0)
         assert f"{JOIN_TIMEOUT:g} seconds" in self.warned()
 
-    def test_warning_is_repeated_only_when_the_reason_changes(self) -> None:
+    def test_failed_join_warning_is_repeated_only_when_the_reason_changes(self) -> None:
         self.joiner()
         self.network.settle(*[1.0] * 10)
         member = self.member()
@@ -535,7 +535,7 @@ class MovingTests(Joining):
         member.server.configuration = Configuration((ME, LEADER, NEWCOMER))
         return member
 
-    def test_address_change_completes_once_the_nodes_configuration_includes_it(
+    def test_address_change_completes_once_it_appears_in_the_local_configuration(
         self,
     ) -> None:
         member = self.member()
@@ -551,7 +551,7 @@ class MovingTests(Joining):
         assert len(member.server.newcomers) == 1
         assert self.warnings == []
 
-    def test_changing_either_the_raft_or_the_http_address_triggers_a_join(self) -> None:
+    def test_change_of_raft_or_http_address_triggers_a_join_request(self) -> None:
         """That includes an address that the cluster did not know at all."""
         for known in (
             evolve(NEWCOMER, raft="localhost:1"),
@@ -567,7 +567,7 @@ class MovingTests(Joining):
             self.network.settle(0.1)
             self.stop(joiner)
 
-    def test_address_change_keeps_the_voting_status_regardless_of_nonvoter_option(
+    def test_address_change_keeps_voting_status_despite_the_nonvoter_option(
         self,
     ) -> None:
         for known, told, asked in (
@@ -585,7 +585,7 @@ class MovingTests(Joining):
             self.successResultOf(joiner.stopService())
             self.network.settle()
 
-    def test_node_with_a_new_address_warns_if_the_join_target_is_itself(
+    def test_node_with_a_new_address_warns_if_it_is_told_to_join_itself(
         self,
     ) -> None:
         requests = Gateway(self.newcomer, KeyValueStore(), self.clock)
@@ -700,7 +700,7 @@ class MemberTests(Joining):
         self.network.settle()
         assert [newcomer for newcomer, _ in member.server.newcomers] == [NEWCOMER]
 
-    def test_member_without_leader_contact_sends_a_join_request(self) -> None:
+    def test_member_that_has_not_heard_from_a_leader_sends_a_join_request(self) -> None:
         """It may have been removed while it was down, and no node would tell it."""
         self.be_member()
         member = self.member()
@@ -834,7 +834,7 @@ class OtherMachineTests(Joining):
         [warning] = self.warnings
         return warning
 
-    def test_node_with_a_loopback_address_does_not_join_another_machine(self) -> None:
+    def test_node_with_a_loopback_address_does_not_join_a_remote_member(self) -> None:
         for option, address, me in (
             ("--haddr", "localhost:11000", evolve(self.HERE, http="localhost:11000")),
             ("--raddr", "127.0.0.1:12000", evolve(self.HERE, raft="127.0.0.1:12000")),
@@ -853,7 +853,9 @@ class OtherMachineTests(Joining):
         there = evolve(self.AWAY, raft="localhost:12000")
         assert "set --raddr on away to an address" in self.joins(self.HERE, there)
 
-    def test_join_proceeds_if_addresses_are_routable_or_on_one_machine(self) -> None:
+    def test_join_proceeds_if_addresses_are_routable_or_the_nodes_share_a_host(
+        self,
+    ) -> None:
         assert self.joins(self.HERE, self.AWAY) == ""
         me = evolve(self.HERE, http="localhost:11000")
         assert self.joins(me, self.AWAY, is_elsewhere=False) == ""
@@ -867,7 +869,7 @@ class OtherMachineTests(Joining):
         ("127.0.0.1", "127.0.1.1", False),
     ],
 )
-def test_remote_machine_is_detected_from_the_connections_addresses(
+def test_local_and_peer_addresses_determine_whether_a_host_is_remote(
     here: str, there: str, is_elsewhere: bool
 ) -> None:
     reactor = MemoryReactorClock()

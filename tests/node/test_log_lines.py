@@ -127,7 +127,9 @@ def test_rotation_starts_a_new_file_even_if_the_old_one_was_moved(
     assert file.read_text().endswith(" third\n")
 
 
-def test_failed_rotation_is_retried_with_the_next_line(tmp_path: Path) -> None:
+def test_failed_rotation_is_retried_when_the_next_line_is_written(
+    tmp_path: Path,
+) -> None:
     """Rotation can fail when there is no descriptor for the new file."""
     file = tmp_path / "log"
     output = FileOutput(file)
@@ -136,7 +138,7 @@ def test_failed_rotation_is_retried_with_the_next_line(tmp_path: Path) -> None:
     assert file.read_text().endswith(" again\n")
 
 
-def test_logging_without_standard_output_is_not_an_error() -> None:
+def test_logging_does_not_fail_if_stdout_is_closed() -> None:
     """If it was closed before startup, the lines are simply dropped."""
     StreamOutput(None).write(LogLine(0, "info", "x"))
 

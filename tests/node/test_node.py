@@ -154,7 +154,7 @@ class TestInMemory(SynchronousTestCase):
         assert status["snapshot_index"] >= 4
         assert status["first_log_index"] >= status["snapshot_index"]
 
-    def test_read_level_setting_is_the_default_for_reads(self) -> None:
+    def test_reads_default_to_the_configured_read_level(self) -> None:
         self.start(evolve(SETTINGS, read_level=ReadLevel.STRONG))
         transport = self.request(b"GET /key/x?freshness=1s HTTP/1.1\r\nHost: x\r\n\r\n")
         assert b"not strong" in transport.value()
@@ -170,7 +170,7 @@ class TestInMemory(SynchronousTestCase):
             self.reactor.pump([0.05] * 41)
             assert transport.value().startswith(b"HTTP/1.1 503 ")
 
-    def test_stopping_at_any_time_leaves_no_service_or_timer(self) -> None:
+    def test_stopping_at_any_time_leaves_no_service_or_timer_running(self) -> None:
         for seconds in (0, 2.5):
             self.start(SETTINGS, seconds)
             stopped = self.node.stopService()
@@ -279,7 +279,7 @@ def test_node_serves_key_requests_without_importing_modules_they_do_not_need() -
     assert not unused & imported
 
 
-def test_missing_dependency_stops_the_node_at_startup(
+def test_missing_dependency_is_a_fatal_error_at_startup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The error must not be delayed until some request needs the module."""

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize("content", ["{own}", "{own}\n", "", "\0\0"])
-def test_pid_file_is_removed_if_it_holds_the_current_pid_or_no_pid(
+def test_pid_file_is_removed_if_it_contains_our_own_pid_or_no_pid(
     tmp_path: Path, content: str
 ) -> None:
     """A power failure can leave the file without a pid."""

@@ -263,7 +263,7 @@ def recovered(data_dir: Path, members: Configuration, now: float) -> tuple[int, 
     return index, reload(data_dir).hard_state.current_term
 
 
-def test_a_copy_recovered_later_gets_a_higher_index_and_term(
+def test_later_recovery_of_a_copied_directory_gives_a_higher_index_and_term(
     data_dir: Path, tmp_path: Path
 ) -> None:
     recovered(data_dir, ALONE, NOW)
@@ -273,7 +273,9 @@ def test_a_copy_recovered_later_gets_a_higher_index_and_term(
     assert index < 2**53, "JavaScript and jq can still read it exactly"
 
 
-def test_index_and_term_rise_even_if_the_clock_is_wrong(data_dir: Path) -> None:
+def test_recovery_increases_the_index_and_term_even_if_the_clock_is_wrong(
+    data_dir: Path,
+) -> None:
     assert recovered(data_dir, ALONE, now=60) == (7 + 10**9, 4 + 10**6)
     index, term = recovered(data_dir, ALONE, NOW)
     assert recovered(data_dir, ALONE, NOW - 3600) == (index + 10**9, term + 10**6)
@@ -356,7 +358,7 @@ def test_unreadable_data_directory_is_refused_with_the_system_error(
     assert ": File name too long" in refusal_of(tmp_path / ("x" * 300))
 
 
-def test_node_that_never_joined_or_has_no_log_cannot_be_recovered(
+def test_recovery_refuses_a_node_that_never_joined_or_has_no_log(
     tmp_path: Path,
 ) -> None:
     for cluster_id, log in ((None, ()), (CLUSTER, ()), (None, LOG)):

@@ -77,7 +77,9 @@ def test_invalid_line_in_the_names_file_is_ignored_with_a_warning(
     assert {junk, "my_service"} & {name.value for name in names} == {"my_service"}
 
 
-def test_a_name_that_is_not_utf8_does_not_prevent_startup(directory: Path) -> None:
+def test_invalid_utf8_in_the_names_file_does_not_prevent_startup(
+    directory: Path,
+) -> None:
     (directory / "names").write_bytes(b"a.example\nm\xfcnchen.example\n")
     [warning] = opened(directory).weaknesses
     assert "nchen.example" in warning
@@ -110,7 +112,7 @@ LINES = {
         for reason, content in cases.items()
     ],
 )
-def test_node_refuses_to_start_with_an_unusable_secure_directory(
+def test_node_refuses_to_start_with_an_unusable_security_directory(
     directory: Path, name: str, reason: str, content: bytes
 ) -> None:
     (directory / "ca.pem").write_bytes(OWN.pem)
@@ -186,7 +188,7 @@ def test_security_warnings_are_logged_at_startup_and_then_daily() -> None:
     assert clock.getDelayedCalls() == []
 
 
-def test_client_without_tls_gets_advice_and_a_throttled_log_line(
+def test_plaintext_client_is_told_to_use_https_and_logging_is_rate_limited(
     directory: Path,
 ) -> None:
     clock = MemoryReactorClock()

@@ -133,7 +133,7 @@ def test_ttl_is_displayed_and_preserved_when_the_value_is_edited(
     row.filter(has_text="bob").wait_for()
 
 
-def test_long_value_does_not_hide_other_keys_with_the_prefix(
+def test_long_value_does_not_hide_other_keys_that_match_the_prefix_filter(
     new_page: Callable[..., Any], node: Node
 ) -> None:
     """They are also listed after a reload, and after navigating back."""
@@ -198,7 +198,7 @@ def test_failed_save_is_distinguished_from_an_unknown_outcome(
     page.complaints.clear()
 
 
-def test_page_updates_when_keys_become_readable_or_a_member_address_changes(
+def test_page_updates_after_a_failed_key_listing_or_a_member_address_change(
     new_page: Callable[..., Any], node: Node
 ) -> None:
     node.set(first="1")

@@ -109,7 +109,7 @@ def test_each_node_state_shows_the_right_headline_without_layout_errors(
     check_appearance(page, f"node-{state}")
 
 
-def test_page_shows_the_node_as_unresponsive_until_its_first_report(
+def test_page_shows_the_node_as_unresponsive_until_a_status_report_arrives(
     show: Callable[..., Any],
 ) -> None:
     page = show()

@@ -223,7 +223,7 @@ def test_tutorial_repeats_a_question_if_the_leader_steps_down(
     page.complaints.clear()
 
 
-def test_tutorial_leader_change_step_works_after_earlier_questions_are_skipped(
+def test_tutorial_can_change_the_leader_even_if_earlier_questions_were_skipped(
     new_page: Callable[..., Any], start: Callable[..., tuple[str, Nodes]]
 ) -> None:
     """One of the skipped questions would have repaired the links."""
@@ -253,7 +253,7 @@ def stroke(page: Any, start: float, end: float, height: float) -> None:
     page.mouse.up()
 
 
-def test_ui_controls_change_links_nodes_and_speed_and_save_a_recording(
+def test_ui_can_control_links_nodes_and_speed_and_can_save_a_recording(
     new_page: Callable[..., Any],
     start: Callable[..., tuple[str, Nodes]],
     tmp_path: Path,

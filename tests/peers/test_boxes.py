@@ -78,7 +78,7 @@ class BoxStreamTests(SynchronousTestCase):
         assert self.transport.disconnecting
         assert not self.transport.disconnected
 
-    def test_reading_stays_paused_until_backlog_and_backpressure_both_clear(
+    def test_reading_resumes_only_when_backlog_and_write_buffer_have_both_drained(
         self,
     ) -> None:
         self.stream.asked(1 << 30)
@@ -91,7 +91,7 @@ class BoxStreamTests(SynchronousTestCase):
         self.stream.answered(1 << 30)
         assert self.transport.producerState == "producing"
 
-    def test_answered_requests_no_longer_count_towards_the_limit(self) -> None:
+    def test_answered_requests_no_longer_count_towards_the_backlog_limit(self) -> None:
         for _ in range(20_000):
             self.stream.asked(300)
             assert self.transport.producerState == "producing"

@@ -77,7 +77,7 @@ def test_any_json_result_round_trips_whatever_its_length(
     assert answer.read(response_box(request_, outcome)) == outcome
 
 
-def test_oversized_outcome_is_reported_as_unknown() -> None:
+def test_oversized_result_is_reported_as_an_unknown_outcome() -> None:
     """The write is not undone."""
     with pytest.raises(errors.LeadershipLost, match="index 7 is"):
         ClientRequest.answer.write(b"1", Applied(7, "x" * MAX_PACKED))
@@ -91,7 +91,9 @@ def test_largest_transaction_result_fits_in_a_response() -> None:
 
 
 @pytest.mark.parametrize("result", [None, True, False])
-def test_simple_outcomes_keep_the_encoding_of_the_first_release(result: object) -> None:
+def test_none_and_boolean_results_are_encoded_as_in_the_first_release(
+    result: object,
+) -> None:
     """During an upgrade, old and new servers forward writes to each other."""
     box = response_box(REQUESTS[0], Applied(7, result))
     assert box[b"result"] == json.dumps(result).encode()
@@ -111,7 +113,9 @@ def test_simple_outcomes_keep_the_encoding_of_the_first_release(result: object) 
         b"{} {}",
     ],
 )
-def test_malformed_outcomes_are_refused_however_deeply_nested(result: bytes) -> None:
+def test_malformed_or_too_deeply_nested_result_raises_codec_error(
+    result: bytes,
+) -> None:
     with pytest.raises(CodecError):
         ClientRequest.outcome(index=1, result=result)
 
@@ -134,7 +138,7 @@ def test_malformed_outcomes_are_refused_however_deeply_nested(result: bytes) -> 
         ChangeInProgress(""),
     ],
 )
-def test_refusal_keeps_its_class_message_and_leader_through_encoding(
+def test_refusal_round_trips_with_its_class_message_and_leader(
     error: Exception,
 ) -> None:
     assert isinstance(error, DECLINED)
@@ -190,13 +194,13 @@ def test_error_message_is_sanitised_and_truncated() -> None:
         '{"http":"","id":"b","raft":"b:1","suffrage":"voter"}]}',
     ],
 )
-def test_malformed_leader_in_a_refusal_is_rejected(text: str) -> None:
+def test_refusal_with_a_malformed_leader_field_raises_codec_error(text: str) -> None:
     """Only the canonical encoding of one leader, or of none, is accepted."""
     with pytest.raises(CodecError):
         decode_refusal(LeaderElsewhere(text))
 
 
-def test_forwarded_requests_alone_cannot_make_a_peer_stop_reading() -> None:
+def test_forwarding_limits_are_below_the_backlog_that_pauses_reading() -> None:
     """However many requests are forwarded, the peer still reads vote requests."""
     pairs = 3 + MAX_FORWARDED_BYTES // amp.MAX_VALUE_LENGTH
     many = MAX_FORWARDED_BYTES + MAX_FORWARDED * (

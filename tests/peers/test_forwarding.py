@@ -100,7 +100,7 @@ class OutcomeTests(ForwardingTestCase):
         assert len(self.network.wires) == 1
         assert self.logged() == []
 
-    def test_bug_in_the_leader_is_logged_there_and_not_revealed_to_the_caller(
+    def test_unexpected_error_is_logged_on_the_leader_and_hidden_from_the_caller(
         self,
     ) -> None:
         for result, kinds in (
@@ -254,7 +254,7 @@ class LimitTests(ForwardingTestCase):
             self.assertNoResult(self.ask(large))
         self.overloaded(large)
 
-    def test_timed_out_requests_still_count_towards_the_limit(self) -> None:
+    def test_timed_out_requests_still_count_towards_the_forwarding_limit(self) -> None:
         """Otherwise clients that keep retrying would fill the leader's memory."""
         for _ in range(MAX_FORWARDED):
             self.peer_links.ask("n2", WRITE, 1).addErrback(lambda _: None)

@@ -136,7 +136,7 @@ class CallTests(LinksTestCase):
     def test_peer_links_implement_the_ipeers_interface(self) -> None:
         assert verifyObject(IPeers, PeerLinks("n1", self.network.reactor))
 
-    def test_calls_deliver_large_values_and_batches(self) -> None:
+    def test_rpcs_deliver_large_values_and_batches(self) -> None:
         """The values have 1 MiB, and the batches 8 MiB."""
         links = self.linked()
         large = b"x" * (1 << 20)
@@ -145,7 +145,7 @@ class CallTests(LinksTestCase):
             assert self.raft_server.requests.pop() == request
             assert self.successResultOf(answer) == response_for(request)
 
-    def test_out_of_order_responses_are_matched_to_their_calls(self) -> None:
+    def test_out_of_order_responses_are_matched_to_their_rpcs(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         answers = [self.ask(links, vote(term=term)) for term in (1, 2, 3)]
@@ -156,7 +156,7 @@ class CallTests(LinksTestCase):
             self.network.settle()
             assert self.successResultOf(answers[number]) == result
 
-    def test_call_to_an_unconfigured_server_or_to_self_fails(self) -> None:
+    def test_rpc_to_an_unconfigured_server_or_to_self_fails(self) -> None:
         links = self.links()
         for to in ("n2", "n1"):
             failure = self.failureResultOf(links.call(Call(to, vote())), NotConnected)
@@ -164,7 +164,7 @@ class CallTests(LinksTestCase):
             assert str(failure.value) == f"not connected to {to}"
             links.configure(CLUSTER, servers(n1=12001, n2=12002))
 
-    def test_call_does_not_wait_for_the_link_or_its_handshake(self) -> None:
+    def test_rpc_fails_immediately_if_the_handshake_has_not_completed(self) -> None:
         self.raft_server.admission = Deferred()
         links = self.links(*servers(n1=12001, n2=12002))
         self.failureResultOf(links.call(Call("n2", vote())), NotConnected)
@@ -205,7 +205,7 @@ class TimeLimitTests(LinksTestCase):
         self.peer_links = self.linked()
         self.raft_server.hold = True
 
-    def test_timeout_fails_all_calls_on_the_link_and_reconnects(self) -> None:
+    def test_timeout_fails_all_rpcs_on_the_link_and_reconnects(self) -> None:
         """The timeout is two seconds."""
         wire = self.wire
         answers = [self.ask(self.peer_links, vote(term=term)) for term in (1, 2)]
@@ -234,7 +234,7 @@ class TimeLimitTests(LinksTestCase):
             self.failureResultOf(large, NotConnected)
             self.network.advance(1)
 
-    def test_queued_calls_do_not_time_out_while_responses_keep_arriving(self) -> None:
+    def test_queued_rpcs_do_not_time_out_while_responses_keep_arriving(self) -> None:
         calls = [self.ask(self.peer_links, append(b"x")) for _ in range(3)]
         for call, held in zip(calls, list(self.raft_server.held), strict=True):
             self.network.advance(9)
@@ -254,7 +254,9 @@ class TimeLimitTests(LinksTestCase):
         assert first.closed
         assert second.closed
 
-    def test_completed_large_call_does_not_extend_the_next_calls_timeout(self) -> None:
+    def test_completed_large_rpc_does_not_extend_the_timeout_of_the_next_rpc(
+        self,
+    ) -> None:
         answer = self.ask(self.peer_links, append(bytes(1 << 20)))
         self.raft_server.held[0].callback(response_for(append()))
         self.network.settle()
@@ -263,7 +265,7 @@ class TimeLimitTests(LinksTestCase):
         self.network.advance(2.1)
         self.failureResultOf(answer, NotConnected)
 
-    def test_shared_timer_stops_when_no_calls_are_pending(self) -> None:
+    def test_rpc_timeout_timer_stops_when_no_rpcs_are_pending(self) -> None:
         self.network.advance(2.1)
         assert self.network.reactor.getDelayedCalls() == []
         answers = [self.ask(self.peer_links, vote()) for _ in range(3)]
@@ -287,7 +289,7 @@ class TimeLimitTests(LinksTestCase):
 
 
 class ReconnectTests(LinksTestCase):
-    def test_lost_connection_fails_its_calls_and_reconnects_promptly(self) -> None:
+    def test_lost_connection_fails_its_rpcs_and_reconnects_promptly(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         answer = self.ask(links, vote())
@@ -431,7 +433,7 @@ class ConfigureTests(LinksTestCase):
         assert not wire.closed
         assert len(self.network.wires) == 2
 
-    def test_removing_a_member_closes_its_link_and_fails_calls_to_it(self) -> None:
+    def test_removing_a_member_closes_its_link_and_fails_rpcs_to_it(self) -> None:
         links = self.linked()
         links.configure(CLUSTER, servers(n1=12001, n2=12002, n3=12003))
         self.network.settle()
@@ -459,7 +461,7 @@ class ConfigureTests(LinksTestCase):
         assert self.raft_server.requests == []
         assert len(self.network.open_wires) == 1
 
-    def test_links_configured_before_the_start_open_when_the_service_starts(
+    def test_configured_links_do_not_connect_until_the_service_starts(
         self,
     ) -> None:
         links = PeerLinks("n1", self.network.reactor)
@@ -484,7 +486,7 @@ class ConfigureTests(LinksTestCase):
         assert self.network.reactor.getDelayedCalls() == []
         assert self.logged() == []
 
-    def test_callback_of_a_failed_call_may_reconfigure_the_links(self) -> None:
+    def test_errback_of_a_failed_rpc_can_reconfigure_the_links(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         seen: list[str] = []
@@ -516,7 +518,7 @@ class StopTests(LinksTestCase):
         assert self.network.reactor.getDelayedCalls() == []
         assert self.logged() == []
 
-    def test_stopping_fails_pending_calls_and_aborts_the_connection(self) -> None:
+    def test_stopping_fails_pending_rpcs_and_aborts_the_connection(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         answer = self.ask(links, append(b"x"))

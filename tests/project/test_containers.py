@@ -41,7 +41,7 @@ def manifests() -> dict[str, Any]:
     }
 
 
-def test_compose_nodes_share_one_valid_command_line(compose: Any) -> None:
+def test_docker_compose_nodes_all_use_the_same_valid_command_line(compose: Any) -> None:
     [line] = {service["entrypoint"][-1] for service in compose.values()}
     for name, service in compose.items():
         assert service["hostname"] == name
@@ -78,7 +78,9 @@ def test_kubernetes_nodes_join_through_the_headless_service(
         assert selector.get("matchLabels", selector) == labels
 
 
-def test_service_name_is_added_to_the_certificates(manifests: dict[str, Any]) -> None:
+def test_readme_adds_the_kubernetes_service_name_to_the_certificates(
+    manifests: dict[str, Any],
+) -> None:
     """The README writes the name that clients use to the ``names`` file."""
     text = text_of("conf/README.rst")
     [name] = re.findall(r"^ +echo (\S+) >> secure/names$", text, flags=re.M)
@@ -94,7 +96,7 @@ def test_kubernetes_manifests_match_their_schemas(manifests: dict[str, Any]) -> 
         validator.validate(manifest, "1.34", strict=True)
 
 
-def test_image_volumes_and_pods_use_the_same_non_root_user() -> None:
+def test_container_image_its_volumes_and_the_pods_use_one_non_root_user() -> None:
     image = (CONF / "Containerfile").read_text()
     [user] = re.findall(r"^USER (\d+):\1$", image, flags=re.M)
     assert int(user) > 0
