@@ -244,7 +244,9 @@ class TestHandWrittenHistories:
             "a 0 1 w1 fail @5",
         ],
     )
-    def test_inconsistent_operation_is_rejected_on_creation(self, told: str) -> None:
+    def test_operation_with_an_impossible_response_cannot_be_created(
+        self, told: str
+    ) -> None:
         with pytest.raises(ValueError, match="answer"):
             history(told)
 
@@ -366,7 +368,7 @@ class TestRegisterHistories:
 
     @settings(max_examples=200, deadline=None)
     @given(PLANS, st.sampled_from([1, 3, 100]))
-    def test_history_of_a_real_register_is_always_accepted(
+    def test_history_of_an_atomic_register_is_always_accepted(
         self, plans: list[Any], values: int
     ) -> None:
         """Each operation takes effect at a single moment, so an order exists."""

@@ -170,7 +170,7 @@ def _unit() -> str:
     shutil.which("systemd-analyze") is None,
     reason="needs systemd-analyze; in Debian: apt install systemd",
 )
-def test_systemd_accepts_every_line_of_the_unit(tmp_path: Path) -> None:
+def test_systemd_accepts_every_line_of_the_unit_file(tmp_path: Path) -> None:
     """
     The test verifies a copy that names an existing program and user.
 

@@ -89,7 +89,7 @@ def test_responses_from_an_old_term_are_ignored() -> None:
     assert core.role.votes == {"a"}
 
 
-def test_leader_ignores_responses_from_its_earlier_term_as_leader() -> None:
+def test_reelected_leader_ignores_responses_from_its_previous_term() -> None:
     core = server()
     first = lead(core)
     core.handle(AppendEntries(4, "b", 1, 1, (), 0))
@@ -101,7 +101,7 @@ def test_leader_ignores_responses_from_its_earlier_term_as_leader() -> None:
     assert core.match_index("b") == 0
 
 
-def test_former_leader_ignores_late_responses_and_failed_calls() -> None:
+def test_former_leader_ignores_late_responses_and_failed_rpcs() -> None:
     core = server()
     calls = lead(core)
     core.handle(AppendEntries(4, "b", 1, 1, (), 0))

@@ -202,7 +202,9 @@ def test_each_campaign_picks_a_new_random_timeout() -> None:
 
 
 @pytest.mark.parametrize("begin", [save, campaign, stand, lead])
-def test_any_server_except_an_active_leader_may_vote_in_a_later_term(begin) -> None:
+def test_vote_request_with_a_later_term_is_granted_except_by_an_active_leader(
+    begin,
+) -> None:
     core = server()
     begin(core)
     is_leader = core.led_term is not None

@@ -277,7 +277,7 @@ def test_entries_are_batched_while_a_request_is_in_flight() -> None:
     assert [entry.index for entry in second.request.entries] == [3, 4, 5, 6, 7]
 
 
-def test_followers_at_the_same_index_share_one_batch() -> None:
+def test_followers_with_the_same_next_index_are_sent_the_same_batch_object() -> None:
     """A shared batch has to be encoded only once."""
     core = server(voters="abc")
     firsts = [call for probe in lead(core) for call in accept(core, probe)]
@@ -351,7 +351,7 @@ def test_entries_are_not_sent_while_the_preceding_entry_cannot_be_read() -> None
         core.response_received(heartbeat, AppendEntriesResponse(2, True))
 
 
-def test_new_commit_index_can_wait_to_be_sent_with_the_next_entries() -> None:
+def test_sending_a_new_commit_index_can_be_deferred_until_the_next_entries() -> None:
     """The driver chooses up to which index commits are announced immediately."""
     core = leading()
 
@@ -402,7 +402,7 @@ def test_heartbeat_does_not_commit_an_entry_that_is_still_in_flight() -> None:
     ] == [(2, 2)]
 
 
-def test_many_committed_entries_are_returned_in_batches() -> None:
+def test_many_committed_entries_are_handed_to_the_driver_in_batches() -> None:
     """Committing a long log all at once must not block other work."""
     core = server(log=(1,) * (2 * MAX_COMMITTED + 10))
     ask(core, (2 * MAX_COMMITTED + 10, 1), commit=2 * MAX_COMMITTED + 10)
@@ -410,7 +410,7 @@ def test_many_committed_entries_are_returned_in_batches() -> None:
     assert sizes == [MAX_COMMITTED, MAX_COMMITTED, 10, 0]
 
 
-def test_large_committed_entries_are_returned_in_batches() -> None:
+def test_large_committed_entries_are_handed_to_the_driver_in_batches() -> None:
     """Each batch holds at least one entry."""
     sizes = (0.3, 0.3, 0.3, 0.3, 0.9, 3, 0.1)
     large = [

@@ -94,7 +94,7 @@ def test_server_does_not_vote_unless_its_own_log_lists_it_as_a_member() -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_server_with_an_empty_disk_ignores_obsolete_configurations(
+def test_server_rejoining_with_an_empty_disk_ignores_obsolete_configurations(
     restarts: bool,
 ) -> None:
     """

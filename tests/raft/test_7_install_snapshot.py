@@ -192,7 +192,7 @@ def test_sender_of_a_chunk_is_recognised_as_the_leader() -> None:
     assert core.role == Follower("b")
 
 
-def test_chunk_from_a_second_leader_of_the_term_is_an_error() -> None:
+def test_chunk_from_a_second_leader_in_the_same_term_is_a_protocol_violation() -> None:
     """It is an error even when the receiver is the leader."""
     core = server(term=3)
     append(core, (1, 1))
@@ -428,7 +428,7 @@ def test_server_can_become_leader_before_restoring_its_snapshot() -> None:
 # The log after a snapshot.
 
 
-def test_append_entries_that_starts_before_the_installed_snapshot_is_accepted() -> None:
+def test_append_entries_rpc_that_overlaps_the_installed_snapshot_is_accepted() -> None:
     """Entries older than the snapshot are not a conflict (openraft 510)."""
     core = server()
     send(core, *requests(at(5, 2)))
@@ -441,7 +441,7 @@ def test_append_entries_that_starts_before_the_installed_snapshot_is_accepted() 
     assert [entry.index for entry in save(core).entries] == [6]
 
 
-def test_request_that_contradicts_a_snapshot_is_refused() -> None:
+def test_append_entries_rpc_that_conflicts_with_the_snapshot_is_refused() -> None:
     """The snapshot's last entry is committed, like all entries before it (5.4)."""
     core = server()
     send(core, *requests(at(5, 2)))
@@ -537,7 +537,7 @@ def test_leader_sends_chunks_from_the_requested_offset_and_then_entries() -> Non
     assert [entry.index for entry in call.request.entries] == [5, 6]
 
 
-def test_transfer_ends_early_if_the_receiver_needs_no_snapshot() -> None:
+def test_snapshot_transfer_ends_early_if_the_follower_does_not_need_it() -> None:
     """A follower that needs no snapshot says so after the first chunk (etcd)."""
     core, fetch = sender()
     core.fetched(fetch, CONTENT[0])
@@ -549,7 +549,7 @@ def test_transfer_ends_early_if_the_receiver_needs_no_snapshot() -> None:
 
 
 @pytest.mark.parametrize(("needed", "match"), [(5, 0), (16, 4)])
-def test_response_about_an_older_snapshot_advances_match_index_only_if_installed(
+def test_match_index_advances_for_an_outdated_snapshot_only_if_it_was_fully_received(
     needed: int, match: int
 ) -> None:
     core, fetch = sender()
@@ -564,7 +564,7 @@ def test_response_about_an_older_snapshot_advances_match_index_only_if_installed
     assert (fetch.snapshot, fetch.offset) == (newer, 0)
 
 
-def test_response_about_another_snapshot_does_not_move_the_offset() -> None:
+def test_response_for_an_older_snapshot_does_not_move_the_current_ones_offset() -> None:
     """Otherwise chunks of two snapshots could be mixed (smg 837)."""
     older, newer = SENT, at(5, 1, (b"other", b"content"))
     [request, *_] = requests(older)

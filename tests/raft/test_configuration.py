@@ -123,7 +123,7 @@ def test_any_server_can_be_made_a_nonvoter() -> None:
         assert changed.with_server(member("c", Suffrage.NONVOTER)) is changed
 
 
-def test_nonvoter_becomes_a_learner_before_it_gets_a_vote() -> None:
+def test_nonvoter_becomes_a_learner_before_it_becomes_a_voter() -> None:
     """It may be far behind, and has to catch up like any newcomer (4.2.1)."""
     configuration = of("ab").with_server(member("c", Suffrage.NONVOTER))
     changed = configuration.with_server(member("c"))

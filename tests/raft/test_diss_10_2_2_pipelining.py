@@ -61,7 +61,7 @@ def test_entries_are_pipelined_only_once_a_response_is_delayed() -> None:
     assert entries_of(third) == [5]
 
 
-def test_leader_tracks_the_in_flight_rpcs_whose_delay_would_start_pipelining() -> None:
+def test_leader_lists_the_in_flight_rpcs_that_hold_up_further_entries() -> None:
     """These are the calls that entries wait for, and the next after a delayed call."""
     core = leading("ab")
     assert list(core.awaited) == []
@@ -159,7 +159,7 @@ def test_entries_to_a_high_latency_follower_are_pipelined_immediately() -> None:
     assert (second.to, entries_of(second)) == ("c", [4])
 
 
-def test_leader_sends_the_commit_index_without_waiting_for_a_slow_follower() -> None:
+def test_slow_follower_is_sent_the_new_commit_index_before_it_responds() -> None:
     """Its clients need not wait for its disk."""
     core = leading()
     core.propose(b"x")
@@ -187,7 +187,7 @@ def test_leader_rewinds_the_next_index_and_probes_after_a_failed_rpc() -> None:
     assert entries_of(again) == [3, 4, 5]
 
 
-def test_delayed_rpc_does_not_resume_pipelining_after_a_failure() -> None:
+def test_delayed_response_does_not_restart_pipelining_after_an_rpc_has_failed() -> None:
     core = leading("ab")
     [failed] = pipeline(core, b"x")
     core.propose(b"y")
@@ -207,7 +207,7 @@ def test_no_further_request_is_sent_while_the_leader_probes_a_followers_log() ->
     assert save(core).early_calls == ()
 
 
-def test_completed_or_obsolete_rpc_does_not_trigger_pipelining() -> None:
+def test_reporting_a_completed_or_obsolete_rpc_as_delayed_has_no_effect() -> None:
     """The call was already answered, or belongs to an earlier leadership."""
     core = leading("ab")
     core.propose(b"x")

@@ -247,7 +247,7 @@ def test_late_timeoutnow_rpc_is_ignored(leader: str) -> None:
     assert save(core).calls == ()
 
 
-def test_timeoutnow_rpc_is_ignored_after_the_server_was_suspended() -> None:
+def test_timeoutnow_rpc_is_ignored_just_after_resuming_from_suspension() -> None:
     """The leader may have given up the transfer long ago."""
     core = following()
     core.slept()
@@ -335,7 +335,7 @@ def test_vote_requests_are_not_sent_until_the_save_in_progress_finishes() -> Non
         (RequestVote(2, "b", 2, 2, False, True), RequestVoteResponse(2, False)),
     ],
 )
-def test_transfer_does_not_override_the_other_voting_rules(
+def test_log_term_and_single_vote_rules_still_apply_during_a_transfer(
     vote: RequestVote, answer: RequestVoteResponse
 ) -> None:
     """The rules on logs, terms and one vote per term still apply (5.2, 5.4.1)."""

@@ -75,7 +75,7 @@ def test_server_withholds_its_vote_even_after_learning_of_a_later_term() -> None
     ("voters", "waits"),
     [(["a"], False), (["ab", "a"], True), (["ab", "a", "a"], False)],
 )
-def test_sole_remaining_voter_does_not_campaign_at_once_if_a_removal_is_uncommitted(
+def test_sole_voter_delays_its_election_if_a_voters_removal_may_be_uncommitted(
     voters: list[str], waits: bool
 ) -> None:
     entries = [
@@ -101,7 +101,7 @@ def test_leader_tracks_the_latest_heartbeat_acknowledged_by_followers() -> None:
     assert core.answered_round(lambda server_id: server_id != "b") == 0
 
 
-def test_response_waits_for_the_disk_only_for_a_new_entry_or_term() -> None:
+def test_response_waits_for_a_save_only_to_acknowledge_a_new_entry_or_term() -> None:
     """A response that acknowledges a new entry or term does have to wait."""
     core = server()
     heartbeat = AppendEntries(1, "b", 1, 1, (), 0)

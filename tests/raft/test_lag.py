@@ -54,7 +54,7 @@ def test_leader_resends_entries_that_a_follower_lost() -> None:
     assert (core.match_index("c"), core.ticks_behind("c")) == (2, 0)
 
 
-def test_staleness_is_the_time_since_the_applied_index_was_current() -> None:
+def test_staleness_is_the_time_since_the_state_machine_was_last_up_to_date() -> None:
     core = server("b")
     assert core.ticks_since_current(0) is None
     for commit_index in (1, 5, 9):

@@ -118,7 +118,7 @@ def test_log_slices_include_both_endpoints() -> None:
     assert [entry.index for entry in compacted(2, 3).between(6, 7)] == [6, 7]
 
 
-def test_slicing_compacted_entries_raises_instead_of_returning_fewer() -> None:
+def test_slicing_compacted_entries_raises_lookup_error() -> None:
     some = compacted(2, 3)
     with pytest.raises(LookupError):
         some.between(5, 7)
@@ -410,7 +410,7 @@ def test_byte_count_stays_correct_through_every_operation() -> None:
     assert some.memory_index == 7
 
 
-def test_compacting_entries_that_are_only_on_disk_keeps_the_entries_in_memory() -> None:
+def test_compacting_evicted_entries_does_not_affect_those_still_in_memory() -> None:
     some = log(1, 1, 2, 2, 3)
     some.forget(4, max_entries=1, max_bytes=1000)
     some.compact(snapshot(3, 2), first_index=2)

@@ -72,7 +72,7 @@ def test_server_may_restart_with_an_empty_log_only_if_its_disk_was_wiped() -> No
 
 
 @pytest.mark.parametrize("is_deposed", [True, False])
-def test_only_a_deposed_leader_may_keep_a_wiped_servers_match_index(
+def test_only_a_deposed_leader_may_have_a_stale_match_index_for_a_wiped_server(
     is_deposed: bool,
 ) -> None:
     """Only a deposed leader may not have heard that a server was removed and wiped."""
@@ -166,7 +166,7 @@ def test_commit_index_must_lie_within_the_log() -> None:
         observer.observe(a)
 
 
-def test_follower_must_not_commit_an_entry_before_its_leader() -> None:
+def test_follower_must_not_commit_an_entry_before_the_leader_does() -> None:
     """A follower learns of a commit only after its leader has decided it."""
     observer, a, *_ = watched((1, 1), (1, 1), (1, 1))
     a.commit_index = 2
@@ -227,7 +227,7 @@ def test_older_leader_may_lack_entries_committed_in_a_later_term() -> None:
     observer.observe(c)
 
 
-def test_newly_committed_entry_must_be_in_the_logs_of_later_leaders() -> None:
+def test_newly_committed_entry_must_be_in_the_logs_of_leaders_of_later_terms() -> None:
     """Leader Completeness is also checked when an older leader commits."""
     observer, a, _, c = watched((1, 4), (1, 4), (1,))
     c.current_term = 5

@@ -124,7 +124,7 @@ def test_snapshot_on_disk_must_match_its_digest_and_size(how: str) -> None:
         observer.compacted("a", *wrong, 5)
 
 
-def test_chunks_must_not_be_split_or_merged() -> None:
+def test_saved_snapshot_must_keep_its_original_chunk_boundaries() -> None:
     """A transfer could not resume if the same content had other chunk boundaries."""
     observer, a, _ = history()
     snapshot, pieces = snapshot_at(a, 4)
@@ -195,7 +195,7 @@ def test_compaction_must_keep_entries_after_the_snapshot() -> None:
         observer.compacted("a", *snapshot_at(a, 4), 6)
 
 
-def test_install_must_keep_committed_entries_after_the_snapshot() -> None:
+def test_installing_a_snapshot_must_keep_the_committed_entries_that_follow_it() -> None:
     """Those entries are written again together with the snapshot (figure 13)."""
     observer, a, _ = history(committed=5)
     snapshot, pieces = snapshot_at(a, 4)
@@ -320,7 +320,7 @@ def test_restarted_server_must_use_the_snapshot_on_its_disk() -> None:
     observer.observe(start(Log(disk, snapshot)))
 
 
-def test_entries_in_memory_must_stay_within_the_limit() -> None:
+def test_number_of_entries_in_memory_must_stay_within_the_limit() -> None:
     """Entries that are applied and on disk need not all stay in memory."""
     observer = Observer()
     a = server("a", (1, 4, 4, 4), term=4, timing=Timing(memory_entries=3), voters="a")

@@ -87,7 +87,7 @@ def test_state_that_was_already_saved_is_not_saved_again() -> None:
     assert not core.ready().must_save
 
 
-def test_save_starts_at_the_first_replaced_entry() -> None:
+def test_entries_are_saved_from_the_first_replaced_index_after_a_conflict() -> None:
     core = server(log=(1, 1, 1, 1))
     append(core, 3, (2, 1), make(3, 3))
     assert core.stable_index == 2
@@ -132,7 +132,7 @@ def test_outgoing_rpcs_are_held_back_during_a_save() -> None:
     assert all(call.request.pre_vote for call in core.ready().calls)
 
 
-def test_only_the_save_in_progress_can_be_acknowledged() -> None:
+def test_advance_accepts_only_the_ready_object_that_is_being_saved() -> None:
     """Acknowledging anything else is a bug in the driver."""
     core = server()
     with pytest.raises(ValueError, match="the Ready that is currently being saved"):

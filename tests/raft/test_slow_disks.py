@@ -55,7 +55,7 @@ def test_election_timer_is_paused_while_a_vote_is_being_saved() -> None:
     assert core.ticks_to_election == left - 1
 
 
-def test_elections_back_off_until_there_is_a_leader() -> None:
+def test_election_timeout_backs_off_exponentially_until_there_is_a_leader() -> None:
     core = server("b")
     timeout = core.timing.election_timeout
     for term, factor in enumerate((1, 1, 2, 4, 8, 8), start=2):
@@ -67,7 +67,7 @@ def test_elections_back_off_until_there_is_a_leader() -> None:
     assert core.ticks_to_election <= 2 * timeout
 
 
-def test_a_leader_that_steps_down_lets_the_others_campaign_first() -> None:
+def test_leader_that_steps_down_gives_other_servers_time_to_campaign_first() -> None:
     core = leading()
     core.step_down()
     assert (core.role, core.current_term) == (Follower(), 2)

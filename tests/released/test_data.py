@@ -103,7 +103,9 @@ def test_released_data_directory_can_be_read_and_appended_to(
     assert (after.snapshot, after.pieces) == (before.snapshot, before.pieces)
 
 
-def test_members_of_every_kind_are_read_from_log_and_snapshot(data: Path) -> None:
+def test_voters_learners_and_nonvoters_are_read_from_the_log_and_the_snapshot(
+    data: Path,
+) -> None:
     stored = reload(data / "killed")
     assert stored.snapshot is not None
     assert evolve(stored.hard_state, votes_from=0) == HardState(3, "node0")
@@ -168,7 +170,7 @@ def keys_of(node: Node) -> list[list[object]]:
 
 
 @pytest.mark.slow
-def test_node_resumes_from_released_data_and_recognises_retries(
+def test_node_starts_on_a_past_releases_data_and_recognises_retried_requests(
     node: Node, data: Path
 ) -> None:
     keys, retries = expected(data)

@@ -71,7 +71,7 @@ def released(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Release
         node.kill()
 
 
-def test_indexes_continue_from_where_the_restored_cluster_left_off(
+def test_new_writes_continue_from_the_last_index_of_a_restored_cluster(
     released: Released,
 ) -> None:
     released.start()
@@ -80,7 +80,9 @@ def test_indexes_continue_from_where_the_restored_cluster_left_off(
     assert last < released.ask("PUT", "/key/new", "1")["index"] < last + 100
 
 
-def test_retries_return_the_original_response_for_each_user(released: Released) -> None:
+def test_each_users_retried_request_gets_its_original_response(
+    released: Released,
+) -> None:
     released.start()
     for user, path, token, answer in released.expected["retries"]:
         assert released.ask("PUT", path, "1", user, token) == answer
@@ -100,7 +102,9 @@ def test_etcd_keys_keep_their_revisions_and_leases(released: Released) -> None:
         assert before - after == leased
 
 
-def test_backup_restores_etcd_keys_into_a_new_cluster(released: Released) -> None:
+def test_etcd_keys_are_restored_from_a_backup_into_a_new_cluster(
+    released: Released,
+) -> None:
     """A restore never revives a lease, so the keys of leases are left out."""
     shutil.rmtree(released.node.data_dir)
     released.start()
@@ -114,14 +118,14 @@ def test_backup_restores_etcd_keys_into_a_new_cluster(released: Released) -> Non
     ]
 
 
-def test_data_directory_of_a_secure_node_prevents_an_insecure_start(
+def test_node_with_a_secure_data_directory_refuses_to_start_without_the_secure_option(
     released: Released,
 ) -> None:
     released.node.launch()
     assert "--secure" in ended_with_one_line(released.node)
 
 
-def test_existing_file_of_reserved_disk_space_is_kept(released: Released) -> None:
+def test_existing_file_that_reserves_disk_space_is_kept(released: Released) -> None:
     reserve = released.node.data_dir / "hraftd.sqlite3-reserve"
     released.start()
     assert reserve.stat().st_size == 64 << 20

@@ -19,7 +19,7 @@ def test_transcript_matches_the_actual_output(
     check(HERE / name, request)
 
 
-def test_transcripts_of_the_papers_figures_exist() -> None:
+def test_transcripts_exist_for_figures_7_and_8_of_the_raft_paper() -> None:
     assert {"figure_7.txt", "figure_8.txt"} <= set(TRANSCRIPTS)
 
 
@@ -34,7 +34,7 @@ def test_wrong_result_in_a_transcript_is_detected() -> None:
     "command",
     ["sing", "start slowly", "server a 1\n> start", "cluster a\n\n> add a b sideways"],
 )
-def test_invalid_command_is_an_error(command: str) -> None:
+def test_invalid_command_in_a_transcript_raises_value_error(command: str) -> None:
     """A misspelt transcript must not be mistaken for a short one."""
     with pytest.raises(
         ValueError, match=r"no command|do not start|empty line|not added"

@@ -245,7 +245,7 @@ def test_running_node_picks_up_a_new_user_and_notifies_listeners(
     assert node._reactor.getDelayedCalls() == []
 
 
-def test_invalid_change_is_ignored_and_logged_once(
+def test_invalid_edit_to_the_users_file_is_ignored_and_logged_once(
     directory: Path, node: NodeSecurity
 ) -> None:
     node.startService()
@@ -264,7 +264,7 @@ def test_invalid_change_is_ignored_and_logged_once(
     assert len(poll(node)) == 1, "it was right in between"
 
 
-def test_too_short_admin_password_is_ignored_but_other_changes_apply(
+def test_short_admin_password_is_ignored_but_other_changes_take_effect(
     directory: Path, node: NodeSecurity
 ) -> None:
     node.startService()
@@ -352,7 +352,7 @@ def test_node_renews_its_certificate_halfway_through_its_validity(
     assert node.current.certificates.of_node != before
 
 
-def test_certificate_issued_while_the_clock_is_ahead_is_valid_after_correction(
+def test_certificate_issued_while_the_clock_is_ahead_is_valid_once_it_is_corrected(
     directory: Path, monkeypatch: Any
 ) -> None:
 

@@ -52,7 +52,7 @@ def test_wrong_or_malformed_credentials_match_no_user() -> None:
         assert known.find(header) is None, header
 
 
-def test_write_implies_read_and_rights_are_limited_to_their_prefix() -> None:
+def test_write_access_implies_read_and_each_right_covers_only_its_key_prefix() -> None:
     line = user_line("app", "x", ["write:app/", "read:conf/ä b"])
     user = users(line).find(b"Bearer x")
     assert user is not None
@@ -67,7 +67,7 @@ def test_write_implies_read_and_rights_are_limited_to_their_prefix() -> None:
     assert not user.is_admin
 
 
-def test_admin_user_and_rights_with_no_prefix_have_access_to_all_keys() -> None:
+def test_admin_rights_and_rights_without_a_prefix_cover_all_keys() -> None:
     known = users(user_line("web", "x", ["read"]), admin=("old", "new"))
     web = known.find(b"Bearer x")
     assert web is not None
@@ -115,7 +115,7 @@ def test_user_can_have_two_passwords() -> None:
         (f"app {'0' * 64} admin", "invalid access right"),
     ],
 )
-def test_invalid_line_is_reported_without_revealing_its_digest(
+def test_invalid_line_is_reported_without_revealing_the_password_digest(
     line: str, reason: str
 ) -> None:
     """The error gives the line number and the problem."""

@@ -34,7 +34,7 @@ from tests.servers import Group, member
         pytest.param("b/1", {"a": "", "c": "c/7"}, "b/1", id="it stands"),
     ],
 )
-def test_choice_of_bootstrap_node_depends_on_the_other_nodes_choices(
+def test_node_decides_which_node_should_bootstrap_from_what_its_peers_announce(
     mine: str, seen: dict[str, str], next_one: str
 ) -> None:
     """The node is b, and three nodes are expected."""

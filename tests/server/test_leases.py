@@ -131,7 +131,7 @@ class LeaseTests(SynchronousTestCase):
         assert told == [False]
         assert not self.reads_at_once(self.a)
 
-    def test_servers_of_an_earlier_version_do_not_count_towards_the_lease(self) -> None:
+    def test_servers_without_lease_support_do_not_count_towards_the_lease(self) -> None:
         """They forget their leader when they restart."""
         self.earlier.add("b")
         assert self.reads_at_once(self.a)
@@ -142,7 +142,7 @@ class LeaseTests(SynchronousTestCase):
         self.group.ticks(10)
         assert not self.reads_at_once(self.a)
 
-    def test_lease_read_falls_back_to_a_majority_read_if_the_leader_lacks_leases(
+    def test_lease_read_becomes_a_majority_read_if_the_leader_has_no_lease_support(
         self,
     ) -> None:
         read = self.b.read_barrier(ReadConfirmation.LEASE)

@@ -51,7 +51,7 @@ def nonvoter(server_id: str) -> Server:
 class RequestedChangeTests(SynchronousTestCase):
     """Whether a configuration satisfies a requested change."""
 
-    def test_adding_a_server_completes_once_it_has_the_requested_role_and_addresses(
+    def test_addition_is_complete_once_the_server_has_the_requested_role_and_addresses(
         self,
     ) -> None:
         learner = evolve(member("d"), suffrage=Suffrage.LEARNER)
@@ -72,7 +72,9 @@ class RequestedChangeTests(SynchronousTestCase):
                 there,
             )
 
-    def test_removal_completes_once_the_server_leaves_the_configuration(self) -> None:
+    def test_removal_is_complete_once_the_server_is_no_longer_in_the_configuration(
+        self,
+    ) -> None:
         configuration = Configuration((member("a"), nonvoter("d")))
         assert not Change("d", None).is_done(configuration)
         assert Change("e", None).is_done(configuration)
@@ -314,7 +316,9 @@ class ForwardedRequestTests(ChangesTestCase):
             assert failure.value.leader == member("a")
         assert self.group.sent_by("c", LeaderRequest) == []
 
-    def test_forwarding_fails_unless_another_server_is_the_leader(self) -> None:
+    def test_forwarding_fails_if_the_server_is_the_leader_has_no_leader_or_has_stopped(
+        self,
+    ) -> None:
         """The server has no leader, is the leader itself, or has stopped."""
         request = ReadIndex(ReadConfirmation.NONE)
         self.failureResultOf(self.a.ask_leader(request, 5.0), LeaderUnreachable)
@@ -341,7 +345,7 @@ class AddressBookTests(SynchronousTestCase):
         _, (_, b) = self.links.configure.call_args.args
         return b.raft
 
-    def test_discovered_address_is_used_until_the_configuration_is_updated(
+    def test_discovered_address_is_used_until_the_configured_address_changes(
         self,
     ) -> None:
         """The algorithm's next configuration may still have the old address."""

@@ -47,7 +47,9 @@ class AnswerTests(SynchronousTestCase):
         self.proposals.applied(entry(3, term=2), "another's")
         self.failureResultOf(answer, LeadershipLost)
 
-    def test_losing_leadership_fails_only_proposals_from_earlier_terms(self) -> None:
+    def test_proposals_from_a_given_term_can_be_spared_when_the_rest_are_failed(
+        self,
+    ) -> None:
         old = wait(self.proposals, entry(3, term=1), 1)
         new = wait(self.proposals, entry(4, term=3), 1)
         self.proposals.fail("no leader", but_of_term=3)
@@ -67,7 +69,7 @@ class AnswerTests(SynchronousTestCase):
         self.proposals.resume()
         self.successResultOf(waiting)
 
-    def test_callback_of_a_resumed_command_can_cancel_another_postponed_command(
+    def test_callback_of_one_postponed_command_can_cancel_another(
         self,
     ) -> None:
         second: list[Deferred[None]] = []
@@ -78,7 +80,9 @@ class AnswerTests(SynchronousTestCase):
         self.failureResultOf(second[0], CancelledError)
         self.proposals.check_capacity(MAX_PENDING_BYTES)
 
-    def test_wait_for_pending_proposals_ends_once_all_are_answered(self) -> None:
+    def test_when_empty_deferred_fires_once_all_pending_proposals_are_answered(
+        self,
+    ) -> None:
         """Postponed proposals count too. It fires at once if none are pending."""
         self.successResultOf(self.proposals.when_empty())
         answer = wait(self.proposals, entry(1), 1)
@@ -91,14 +95,14 @@ class AnswerTests(SynchronousTestCase):
         self.successResultOf(postponed)
         self.successResultOf(empty)
 
-    def test_wait_for_pending_proposals_ends_if_all_of_them_fail(self) -> None:
+    def test_when_empty_deferred_fires_if_all_pending_proposals_fail(self) -> None:
         answer = wait(self.proposals, entry(1), 1)
         empty = self.proposals.when_empty()
         self.proposals.fail("gone")
         self.failureResultOf(answer, LeadershipLost)
         self.successResultOf(empty)
 
-    def test_cancelling_one_wait_for_pending_proposals_does_not_affect_other_waits(
+    def test_cancelling_one_when_empty_deferred_does_not_affect_the_others(
         self,
     ) -> None:
         answer = wait(self.proposals, entry(1), 1)

@@ -49,7 +49,7 @@ class OneServerTests(SynchronousTestCase):
         self.failureResultOf(self.server.propose(bytes(101)), Overloaded)
         self.server.propose(set_command("k", "v"))
 
-    def test_restarted_server_applies_its_log_when_it_leads_again(self) -> None:
+    def test_restarted_server_applies_its_log_once_it_is_reelected(self) -> None:
         self.server.propose(set_command("k", "v"))
         self.group.turn()
         cluster_id, term = self.server.cluster_id, self.server.status().term
@@ -132,7 +132,7 @@ class OneServerTests(SynchronousTestCase):
         self.server.stopService()
         assert told[-1]
 
-    def test_driver_loop_hook_can_still_be_registered_under_its_old_method_name(
+    def test_collect_with_still_works_as_an_alias_of_before_turn(
         self,
     ) -> None:
         """That was its name in version 0.1."""

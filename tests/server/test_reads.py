@@ -15,7 +15,7 @@ from tests.servers import Group, set_command
 class WaitersTests(SynchronousTestCase):
     """Callers wait, each with a key."""
 
-    def test_waiters_with_matching_keys_are_resolved_in_order_and_others_keep_waiting(
+    def test_waiters_are_answered_in_order_and_only_if_their_key_matches(
         self,
     ) -> None:
         """Waiters with other keys keep waiting."""
@@ -37,7 +37,7 @@ class WaitersTests(SynchronousTestCase):
             self.failureResultOf(answer, ValueError)
         assert not waiting
 
-    def test_waiter_cancelled_by_an_earlier_callback_is_not_answered(self) -> None:
+    def test_waiter_cancelled_by_another_waiters_callback_is_not_answered(self) -> None:
         waiting: Waiters[str, int] = Waiters()
         first, second = waiting.add(1), waiting.add(2)
         first.addCallback(lambda _: second.cancel())
@@ -45,7 +45,7 @@ class WaitersTests(SynchronousTestCase):
         self.successResultOf(first)
         self.failureResultOf(second, CancelledError)
 
-    def test_waiter_added_by_a_callback_stays_pending_until_the_next_result(
+    def test_waiter_added_while_others_are_being_answered_stays_pending(
         self,
     ) -> None:
         waiting: Waiters[str, int] = Waiters()
@@ -87,7 +87,9 @@ class ServerTests(SynchronousTestCase):
     def value_at_b(self) -> str:
         return self.group.stores["b"].get("k").value
 
-    def test_read_on_a_follower_does_not_wait_for_the_commit_notification(self) -> None:
+    def test_follower_read_does_not_wait_for_the_leader_to_announce_the_commit(
+        self,
+    ) -> None:
         self.write("new")
         assert self.value_at_b() == "old"
         self.group.tell()
@@ -98,7 +100,7 @@ class ServerTests(SynchronousTestCase):
         self.successResultOf(barrier)
         assert self.value_at_b() == "newer"
 
-    def test_read_does_not_wait_for_later_writes_to_the_disk(self) -> None:
+    def test_read_does_not_wait_for_newer_entries_to_be_saved(self) -> None:
         """Committed entries that are saved locally can be read during another save."""
         self.write("new")
         for name in "ab":

@@ -111,7 +111,7 @@ def test_followers_with_hung_disks_are_not_mistaken_for_broken_links(logged) -> 
     assert leader.counts.leaderships_given_up == 0
 
 
-def test_a_server_whose_disk_hangs_refuses_snapshots() -> None:
+def test_server_with_a_hung_disk_refuses_to_take_or_read_a_snapshot() -> None:
     group = cluster()
     group.disk("c").hold("save", "snapshot")
     keep_writing(group, 1)
@@ -177,7 +177,7 @@ def test_leader_with_a_hung_disk_remains_leader_if_the_rest_lack_a_majority() ->
     )
 
 
-def test_leader_transfers_leadership_early_if_its_disk_blocks_writes() -> None:
+def test_leader_transfers_leadership_early_if_its_disk_holds_up_proposals() -> None:
     group = cluster()
     old = group.leader()
     old.consensus.max_unsynced_bytes = 100
@@ -226,7 +226,7 @@ def test_snapshot_waits_until_its_entries_are_on_disk() -> None:
     assert group.stores["a"].get("k").value == "2"
 
 
-def test_confirmed_read_survives_a_leader_change_while_awaiting_its_entry() -> None:
+def test_confirmed_read_waiting_for_its_read_index_survives_a_leader_change() -> None:
     group = cluster()
     old = group.leader()
     old.consensus.max_unsynced_bytes = 0

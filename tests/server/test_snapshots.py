@@ -218,7 +218,7 @@ class OnDemandTests(SingleServerTestCase):
         self.write()
         assert self.take().last_index == first.last_index + 1
 
-    def test_snapshot_is_impossible_before_anything_is_applied(self) -> None:
+    def test_snapshot_cannot_be_taken_before_any_entry_is_applied(self) -> None:
         fresh = self.group.start("x")
         self.failureResultOf(fresh.take_snapshot(), SnapshotImpossible)
 
@@ -308,7 +308,9 @@ class OnDemandTests(SingleServerTestCase):
         assert self.group.machines["a"].running.clock.getDelayedCalls() == []
         assert self.group.failures == []
 
-    def test_several_chunks_are_written_at_once_if_the_log_grows_fast(self) -> None:
+    def test_several_chunks_are_written_at_a_time_if_the_log_grows_quickly(
+        self,
+    ) -> None:
         self.patch(snapshots, "_KEEP_UP_BYTES", 100)
         self.write(20)
         self.disk.hold("snapshot")
@@ -498,7 +500,9 @@ class FollowerTests(BehindTestCase):
         assert self.pieces_sent()[-1].done
         assert self.group.stores["c"].applied == self.group.stores["a"].applied
 
-    def test_byte_threshold_counter_is_reset_when_a_snapshot_is_installed(self) -> None:
+    def test_installing_a_snapshot_resets_the_byte_count_that_triggers_the_next_one(
+        self,
+    ) -> None:
         c, disk = self.group.servers["c"], self.group.disk("c")
         self.group.settled(c.stopService())
         policy = SnapshotPolicy(1 << 30, 5_000, 0, 0, expansion_factor=0)
@@ -598,7 +602,7 @@ class PostponementTests(BehindTestCase):
 
     policy = SnapshotPolicy(20, 2_000, 0, 0)
 
-    def test_new_snapshot_waits_until_the_log_outgrows_the_snapshot_being_sent(
+    def test_next_snapshot_is_deferred_during_a_transfer_until_the_log_grows_too_large(
         self,
     ) -> None:
         """The log must exceed both four times the threshold and the snapshot's size."""

@@ -68,7 +68,9 @@ class StatusTests(SynchronousTestCase):
         assert (gone.match_index, there.match_index) == (last, last + 1)
         assert self.a.status().last_contact == 0.0
 
-    def test_follower_reports_its_leader_links_and_last_contact(self) -> None:
+    def test_follower_reports_its_leader_its_last_contact_and_its_connections(
+        self,
+    ) -> None:
         self.group.cut("a")
         self.group.ticks(10)
         status = self.b.status()
@@ -169,7 +171,9 @@ class StatisticsTests(SynchronousTestCase):
         self.group.until(lambda: self.server.status().leader == member("node1"))
         assert (counts.elections_won, counts.leader_changes) == (1, 2)
 
-    def test_sync_time_covers_a_batch_from_submission_to_completion(self) -> None:
+    def test_sync_time_is_measured_per_batch_from_submission_to_completion(
+        self,
+    ) -> None:
         sync, before = self.server.counts.sync, self.server.counts.entries_synced
         times = sum(sync.counts)
         self.disk.hold()

@@ -25,7 +25,9 @@ GONE = 10.0
 
 
 @pytest.mark.parametrize("seconds", [-1.0, 0.5, float("nan")])
-def test_too_short_dead_after_setting_is_rejected(seconds: float) -> None:
+def test_nonzero_dead_after_setting_below_one_second_is_rejected(
+    seconds: float,
+) -> None:
     """A restart must not be mistaken for death. 0 means never."""
     with pytest.raises(ValueError, match=r"dead_after must be .*at least 1 second"):
         VotePolicy(dead_after=seconds)
@@ -80,7 +82,7 @@ class VoteTests(VoterTestCase):
             self.die(newcomer)
         assert self.a.counts.votes_taken == 4
 
-    def test_new_server_becomes_an_extra_voter_if_the_missing_voter_returns(
+    def test_new_server_is_promoted_as_an_extra_voter_once_an_unreachable_voter_returns(
         self,
     ) -> None:
         self.group.cut("c")
@@ -122,7 +124,9 @@ class VoteTests(VoterTestCase):
         self.group.until(lambda: self.voters() == "abcd")
         assert self.group.failures == []
 
-    def test_suspended_leader_does_not_consider_its_members_dead(self) -> None:
+    def test_leader_does_not_consider_members_dead_after_resuming_from_suspension(
+        self,
+    ) -> None:
         joined = self.add("d")
         self.group.until(lambda: joined.called)
         term = self.a.status().term
