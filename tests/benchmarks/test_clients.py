@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     "client", ["http.client", "blocking", "asyncio", "Twisted", "aetcd"]
 )
-def test_client_benchmark_reports_figures_only_if_its_calls_succeed(
+def test_client_benchmark_reports_results_only_if_its_requests_succeed(
     tmp_path: Path, client: str
 ) -> None:
     system = SYSTEMS["etcd" if client == "aetcd" else "hraftd"]

@@ -57,7 +57,7 @@ def test_failed_calls_count_as_errors_and_not_towards_the_rate() -> None:
     assert figures["rate"] <= figures["calls"] / 0.1
 
 
-def test_library_speed_targets_are_compared_with_the_ratios_from_each_round() -> None:
+def test_library_table_compares_the_per_round_speedup_with_its_target() -> None:
     rates = {"hraftd": (600, 1800), "pysyncobj": (100, 200), TUNED: (1200, 1800)}
     run = results(
         *(

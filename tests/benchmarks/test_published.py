@@ -39,5 +39,7 @@ def test_published_tables_match_the_saved_results(saved: Results) -> None:
     assert (DOCS / "figures.rst").read_text("utf-8") == as_rst(saved), HINT
 
 
-def test_readme_headline_matches_the_saved_results(saved: Results) -> None:
+def test_performance_summary_in_the_readme_matches_the_saved_results(
+    saved: Results,
+) -> None:
     assert headline(saved) in (ROOT / "README.rst").read_text("utf-8"), HINT

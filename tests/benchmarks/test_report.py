@@ -95,7 +95,7 @@ def test_comparison_row_names_the_faster_system_or_says_if_the_target_is_met(
     assert table.rows[1][-1] == verdict
 
 
-def test_client_target_is_met_only_if_cpu_time_is_within_the_limit() -> None:
+def test_client_meets_its_target_only_if_its_cpu_time_is_within_the_limit() -> None:
     times = {REFERENCE: 100.0, "blocking": 101.0, "asyncio": 140.0, "aetcd": 50.0}
     [table] = tables(
         results(*(turn("client-get", name, cpu_us=us) for name, us in times.items()))
@@ -164,7 +164,9 @@ def test_the_report_is_valid_rst_even_without_matplotlib(
     assert "skipped the plot: install matplotlib" in capsys.readouterr().out
 
 
-def test_only_the_headline_of_the_readme_is_replaced(tmp_path: Path) -> None:
+def test_updating_the_readme_replaces_only_the_performance_summary(
+    tmp_path: Path,
+) -> None:
     readme = tmp_path / "README.rst"
     old = "Before.\n\nOn one machine with\na core.\n\nAfter.\n"
     readme.write_text(old)

@@ -109,7 +109,7 @@ def planned(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> dict[str, list[
     return found
 
 
-def test_full_run_uses_the_baseline_checkout_only_for_regression_checks(
+def test_full_run_uses_the_second_checkout_only_for_regression_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     found = planned(monkeypatch, "--beside", str(ROOT))
@@ -118,7 +118,7 @@ def test_full_run_uses_the_baseline_checkout_only_for_regression_checks(
     assert compared == ["post", "get", "single-client"]
 
 
-def test_baseline_checkout_is_included_in_every_measurement_requested_by_name(
+def test_second_checkout_is_included_in_every_explicitly_requested_measurement(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     options = ("--systems", "hraftd", "--beside", str(ROOT))

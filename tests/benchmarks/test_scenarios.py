@@ -53,13 +53,13 @@ def test_percentiles_treat_failed_requests_as_infinitely_slow() -> None:
         pytest.param([(1, FAILED)], math.inf, id="nothing succeeds"),
     ],
 )
-def test_longest_gap_is_the_longest_time_without_a_success(
+def test_longest_gap_is_the_longest_time_without_a_successful_request(
     requests: list[tuple[float, float]], gap: float
 ) -> None:
     assert longest_gap([Sample(*request) for request in requests]) == gap
 
 
-def test_an_unlimited_link_delays_data_by_half_a_round_trip() -> None:
+def test_link_without_a_bandwidth_limit_delays_data_by_half_a_round_trip() -> None:
     data = bytes(100_000)
     assert list(Shaper().schedule(Link(500), data, 7)) == [(7.25, data)]
 
@@ -103,6 +103,6 @@ def test_scenario_table_has_one_column_per_system() -> None:
     assert list(row[2:]) == ["never", "2.50 (1.50 to never)"]
 
 
-def test_failover_summary_includes_every_sample_of_a_round() -> None:
+def test_failover_table_shows_the_median_and_range_of_the_failover_times() -> None:
     [table] = tables(results(turn("failover", "hraftd", failover_s=[0.5, 0.9, 0.7])))
     assert table.rows[1][2] == "0.70 (0.50 to 0.90)"

@@ -80,7 +80,7 @@ def test_failed_requests_are_counted_but_excluded_from_the_rate() -> None:
     assert (result.rate, result.errors) == (100, 243)
 
 
-def test_output_without_figures_raises_an_error_that_quotes_it() -> None:
+def test_unparsable_wrk_output_is_quoted_in_the_error() -> None:
     with pytest.raises(ValueError, match="unable to connect"):
         read_output("unable to connect to 127.0.0.1:9 Connection refused\n")
 

@@ -119,7 +119,7 @@ list: [1.10, 0755, no, "1", !!str 2, null, {a: }]
 
 
 @pytest.mark.usefixtures("either_loader")
-def test_yaml_merge_gives_precedence_to_local_keys_then_the_first_anchor() -> None:
+def test_yaml_merge_prefers_explicit_keys_and_then_the_first_merged_mapping() -> None:
     text = """
 a: &a {x: 1, y: &one 1}
 b: &b {x: 2, z: 2}
@@ -169,7 +169,7 @@ def test_format_option_overrides_the_file_extension() -> None:
     assert read("a.json", "a: 1", "yaml") == {"a": "1"}
 
 
-def test_only_json_is_recognized_without_an_extension() -> None:
+def test_only_json_is_autodetected_if_the_file_has_no_extension() -> None:
     assert read("settings", ' {"a": 1}') == {"a": "1"}
     with pytest.raises(
         CommandError, match="settings: unknown format; use --format"

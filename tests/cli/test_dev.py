@@ -155,7 +155,7 @@ def test_unwritable_or_closed_standard_stream_causes_at_most_one_error_line(
 
 
 @needs_signals
-def test_list_exits_quietly_when_its_reader_closes_the_pipe(
+def test_list_exits_quietly_when_its_output_pipe_is_closed(
     cluster: tuple[Process, str],
 ) -> None:
     """An example is ``hraftd list | head -1``."""
@@ -314,7 +314,7 @@ def test_nodes_stop_when_the_parent_process_is_killed(
 
 
 @needs_signals
-def test_nodes_stop_when_the_log_reader_closes_the_pipe() -> None:
+def test_nodes_stop_when_the_output_pipe_is_closed() -> None:
     """``hraftd dev | head`` stops the nodes as soon as there is a line to print."""
     dev = subprocess.Popen(
         command("dev", "--port", str(free_base()), "--nodes", "2"),

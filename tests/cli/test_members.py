@@ -237,7 +237,7 @@ def test_status_shows_how_many_more_failures_are_tolerated(
     assert document["failures_tolerated"] == tolerated
 
 
-def test_status_reports_a_hung_disk_rather_than_an_unresponsive_member() -> None:
+def test_status_reports_a_member_with_a_hung_disk_as_lagging_not_unresponsive() -> None:
     shell = Shell()
     status = json.loads(shell.run("status --json").out)["members"][0]["status"]
     status["failures_tolerated"], status["members"][1]["last_contact_ms"] = 0, 3000
@@ -277,7 +277,7 @@ def test_status_via_a_stale_node_shows_the_leaders_member_list() -> None:
     assert "4 of 4 members reachable" in ran.out
 
 
-def test_different_node_at_a_members_address_is_not_shown_as_that_member() -> None:
+def test_status_detects_a_different_node_running_at_a_members_address() -> None:
     shell = Shell()
     sites = shell.network.sites
     sites["localhost:11001"] = sites["localhost:11002"]
@@ -286,7 +286,7 @@ def test_different_node_at_a_members_address_is_not_shown_as_that_member() -> No
     assert "2 of 3 members reachable" in ran.out
 
 
-def test_status_via_a_removed_node_shows_its_former_cluster() -> None:
+def test_status_from_a_removed_node_lists_the_remaining_members() -> None:
     """The removed node is not listed among the members."""
     shell = Shell()
     assert shell.run("remove node2").status == 0

@@ -64,7 +64,9 @@ class TestSettings:
         assert settings.limits.max_value_bytes == 1 << 20
         assert settings.limits.max_body_bytes == 8 << 20
 
-    def test_expect_option_sets_the_bootstrap_size_and_requires_join(self) -> None:
+    def test_expect_option_sets_the_initial_cluster_size_and_requires_join(
+        self,
+    ) -> None:
         assert settings_of("--expect", "3", "--join", "a:1").expect == 3
         assert "--expect requires --join" in refusal_of("--expect", "3")
         assert "expected a number of nodes, not 'no'" in refusal_of(
@@ -142,7 +144,7 @@ class TestSettings:
         with pytest.raises(SystemExit, match="--trust-proxy: 'nginx' does not"):
             settings_of("--trust-proxy", "nginx")
 
-    def test_secure_option_sets_the_directory_and_always_joins_over_tls(
+    def test_secure_option_sets_the_security_directory_and_allows_https_addresses(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         settings = settings_of("--secure", "secure", "--join", "https://a:1, b:2")
@@ -179,7 +181,7 @@ class TestSettings:
     ) -> None:
         assert Options().normalize_go_options(typed.split()) == meant.split()
 
-    def test_bare_word_is_a_data_directory_only_if_it_exists_or_is_the_default(
+    def test_bare_word_must_name_an_existing_or_the_default_data_directory(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.chdir(tmp_path)
@@ -223,7 +225,7 @@ class TestSettings:
             ("ünï", "ünï"),
         ],
     )
-    def test_default_directory_name_is_portable_for_any_node_id(
+    def test_default_data_directory_has_a_portable_name_for_any_node_id(
         self, server_id: str, folder: str
     ) -> None:
         assert settings_of("--id", server_id).data_dir == Path(folder)
@@ -405,7 +407,7 @@ class TestEnvironment:
             *("HRAFTD_0_SERVICE_HOST", "HRAFTD_0_PORT_11000_TCP_PROTO", "HRAFTD_NAME"),
         ],
     )
-    def test_environment_variables_for_systemd_clients_and_containers_are_accepted(
+    def test_variables_used_by_systemd_by_clients_or_by_containers_are_accepted(
         self, monkeypatch: pytest.MonkeyPatch, name: str
     ) -> None:
         monkeypatch.setenv(name, "x")
@@ -423,7 +425,7 @@ class TestEnvironment:
             ),
         ],
     )
-    def test_systemd_unit_variable_warns_unless_its_value_is_also_given_as_an_option(
+    def test_systemd_variable_causes_a_warning_unless_also_passed_as_an_option(
         self, monkeypatch: pytest.MonkeyPatch, name, value, arguments
     ) -> None:
         monkeypatch.setenv(name, value)

@@ -84,7 +84,7 @@ def test_command_help_lists_exit_statuses_and_fits_80_columns(
         ("set k -- \u2013json", "value", "\u2013json"),
     ],
 )
-def test_options_and_arguments_are_parsed_to_their_values(
+def test_options_and_arguments_are_parsed_correctly(
     typed: str, option: str, value: Any
 ) -> None:
     assert getattr(options_of(typed), option) == value
@@ -270,7 +270,7 @@ def test_unknown_command_gets_a_hint_unless_it_names_a_directory(
 
 
 @pytest.mark.parametrize("name", __main__._NEWER_COMMANDS)
-def test_existing_data_directory_named_like_a_new_command_still_starts_a_node(
+def test_node_starts_if_its_existing_directory_is_named_after_a_newer_command(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

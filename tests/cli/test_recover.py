@@ -114,7 +114,7 @@ def test_yes_option_skips_the_prompt_but_still_warns(
 
 
 @pytest.mark.parametrize("is_secure", [False, True])
-def test_recover_refuses_while_an_old_member_is_ready(
+def test_recover_refuses_to_run_while_an_old_member_reports_that_it_is_ready(
     operator: _Operator,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],

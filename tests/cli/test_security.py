@@ -45,7 +45,7 @@ def directory(tmp_path: Path) -> Path:
     return made
 
 
-def test_secure_command_lists_its_files_and_next_steps_on_a_terminal(
+def test_secure_command_lists_the_files_it_creates_and_the_next_steps(
     tmp_path: Path,
 ) -> None:
     made = run("secure", str(tmp_path / "a"))
@@ -91,7 +91,7 @@ def test_user_command_prints_credentials_without_storing_the_password(
     assert json.loads(run("user", str(directory), "c", "--json").out)["name"] == "c"
 
 
-def test_adding_a_second_password_warns_that_the_first_keeps_its_rights(
+def test_adding_a_second_password_warns_that_the_first_keeps_its_access_rights(
     directory: Path,
 ) -> None:
     """The message also explains how to revoke them."""
@@ -151,7 +151,9 @@ def test_invalid_user_command_leaves_the_users_file_unchanged(
     assert (directory / "users").read_bytes() == before
 
 
-def test_missing_directory_error_says_how_to_create_it(tmp_path: Path) -> None:
+def test_error_for_a_missing_security_directory_says_how_to_create_it(
+    tmp_path: Path,
+) -> None:
     ran = run("user", str(tmp_path / "none"), "app")
     assert (ran.status, ran.out) == (FAILED, "")
     assert f"hraftd secure {tmp_path / 'none'}" in ran.err
@@ -203,7 +205,7 @@ def ask(monkeypatch: pytest.MonkeyPatch, node: ServedNode) -> Ask:
     return ask
 
 
-def test_secure_directory_gives_admin_access_by_option_or_variable(
+def test_security_directory_in_an_option_or_a_variable_grants_admin_access(
     ask: Ask, secure: Path
 ) -> None:
     assert ask("set", "x", "1", "--secure", str(secure)).status == DONE
@@ -214,7 +216,7 @@ def test_secure_directory_gives_admin_access_by_option_or_variable(
     assert ask("get", "x", "--secure", str(secure), **told).status == DONE
 
 
-def test_ca_and_user_environment_variables_give_access_with_the_users_rights(
+def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
     ask: Ask, secure: Path
 ) -> None:
     told = {"CA": secure / "ca.pem", "USER": secure.with_name("app").read_text()}
@@ -255,7 +257,7 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
         assert "\n" not in ran.err
 
 
-def test_secure_client_reports_that_the_cluster_is_not_secure(
+def test_client_configured_for_tls_reports_that_the_cluster_does_not_use_tls(
     ask: Ask, secure: Path
 ) -> None:
     plain = ServedNode()

@@ -104,7 +104,7 @@ def test_invalid_script_line_fails_with_an_explanation(
     assert said in line
 
 
-def test_failure_to_write_output_reports_an_unknown_outcome(
+def test_shell_reports_an_unknown_outcome_if_it_cannot_write_its_output(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The exit status must not claim that nothing was changed."""

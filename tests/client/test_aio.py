@@ -67,7 +67,9 @@ def test_client_can_be_reused_on_a_second_event_loop(address: str) -> None:
     asyncio.run(client.close())
 
 
-def test_cancelled_watch_iteration_resumes_without_a_gap(run: Run) -> None:
+def test_watch_misses_no_change_after_a_wait_for_the_next_one_is_cancelled(
+    run: Run,
+) -> None:
     """An election's leaders are observed through an async iterator too."""
 
     async def work(client: Client) -> None:
@@ -93,7 +95,7 @@ def test_cancelled_watch_iteration_resumes_without_a_gap(run: Run) -> None:
     run(work)
 
 
-def test_lock_loss_is_raised_only_after_the_guarded_coroutine_ends(run: Run) -> None:
+def test_guard_raises_lock_lost_only_after_the_guarded_coroutine_ends(run: Run) -> None:
     steps = []
 
     async def long() -> None:

@@ -127,7 +127,7 @@ def test_restore_is_streamed_to_a_reachable_node() -> None:
         (FakeResponse(409, {"error": "overtaken"}), Refused),
     ],
 )
-def test_outcome_of_a_fully_uploaded_restore_is_unknown_unless_the_node_rejects_it(
+def test_uploaded_restore_has_an_unknown_outcome_unless_confirmed_or_rejected(
     answer: Any, error: type[Exception]
 ) -> None:
     world = World(A)

@@ -225,7 +225,7 @@ def test_watch_is_an_iterator_that_another_thread_can_close(
     assert {event.key for event in rest[0]} <= {"w/3"}
 
 
-def test_lock_works_as_a_context_manager_and_raises_lock_lost_when_lost(
+def test_lock_is_a_context_manager_that_raises_if_the_lock_is_lost(
     client: blocking.Client,
 ) -> None:
     with client.lock("lock", 6, holder="first") as lock:
@@ -315,7 +315,7 @@ def test_closing_the_client_closes_idle_connections() -> None:
 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows has no such signals")
-def test_ctrl_c_interrupts_a_lock_wait_without_taking_the_lock_later(
+def test_ctrl_c_cancels_a_pending_lock_acquisition(
     client: blocking.Client,
 ) -> None:
     with client.lock("mine", 15):
@@ -366,7 +366,7 @@ def test_forked_child_can_use_the_client_without_disturbing_the_parent(
         assert client.get("parent") is not None
 
 
-def test_call_from_the_background_thread_raises_instead_of_deadlocking(
+def test_call_from_the_clients_background_thread_raises_instead_of_deadlocking(
     client: blocking.Client,
 ) -> None:
     """The garbage collector may run a ``__del__`` method in that thread."""

@@ -240,7 +240,7 @@ def test_local_lock_operations_do_not_block_the_event_loop(address: str) -> None
     asyncio.run(main())
 
 
-def test_presence_key_exists_only_inside_its_with_block(
+def test_key_registered_with_present_exists_only_inside_the_with_block(
     node: Node, tmp_path: Path
 ) -> None:
     """The key is restored if another client overwrites or deletes it."""
@@ -267,7 +267,9 @@ with Client("{node.http}") as client, client.present("servers/a", "10.0.0.1:80",
         assert client.get("servers/a") is None
 
 
-def test_exclusive_function_never_runs_concurrently(address: str) -> None:
+def test_function_decorated_with_exclusive_never_runs_concurrently(
+    address: str,
+) -> None:
     """Other callers skip it or wait. The same holds for a coroutine function."""
     client = Client(address)
     begun, go_on = Event(), Event()

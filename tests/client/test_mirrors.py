@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
 
-def test_blocking_mirror_reports_each_change_once_and_follows_a_restore(
+def test_blocking_mirror_reports_each_change_once_and_reflects_a_restored_backup(
     address: str,
 ) -> None:
     seen: Queue[dict[str, str]] = Queue()
@@ -147,7 +147,7 @@ def test_exceptions_in_the_on_change_callback_are_printed_by_default(
     assert ran.stderr.count("ValueError: a typo in the configuration") == 2
 
 
-def test_mirror_logs_a_fatal_error_and_raises_it_on_access() -> None:
+def test_fatal_error_is_logged_and_then_raised_when_the_mirror_is_read() -> None:
     world = World(A)
     page = FakeResponse(200, {"index": 5, "keys": [], "more": False})
     world[A].script.extend([HEAD, page])

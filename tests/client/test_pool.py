@@ -30,7 +30,9 @@ def test_a_frequently_used_connection_stays_open(world: World) -> None:
     assert len(world[A].connections) == 1
 
 
-def test_an_idle_connection_is_closed_without_another_request(world: World) -> None:
+def test_idle_connection_is_closed_even_if_no_further_request_is_made(
+    world: World,
+) -> None:
     world.pass_time(1)
     write(world)
     world.pass_time(2 * IDLE_SECONDS, step=1)

@@ -32,7 +32,7 @@ def becomes(condition: Callable[[], object]) -> Deferred[None]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_writes_are_applied_once_while_the_leader_is_killed(
+async def test_writes_are_not_applied_twice_when_the_leader_is_killed(
     trio: list[Node], caplog: pytest.LogCaptureFixture
 ) -> None:
     """

@@ -172,7 +172,7 @@ def test_client_retries_until_a_dead_leader_is_replaced() -> None:
     assert world.result_of(writing, 2.0) == 9
 
 
-def test_request_is_forwarded_when_the_leader_is_unreachable() -> None:
+def test_request_is_forwarded_if_the_client_cannot_reach_the_leader_directly() -> None:
     """
     If the client cannot reach the leader's address, for example behind a port mapping,
     it asks the node that named the leader to forward the request.
@@ -297,7 +297,7 @@ def test_transport_does_not_retry_requests_by_itself() -> None:
         ),
     ],
 )
-def test_error_explains_that_the_port_belongs_to_another_server(
+def test_error_gives_a_hint_if_the_port_does_not_speak_http(
     says: Any, error: type[Exception], reason: str
 ) -> None:
     """If that server has responded, it has certainly not applied a write."""
@@ -398,7 +398,7 @@ def test_local_reads_go_to_the_nearest_node_and_other_reads_go_to_the_leader() -
     ]
 
 
-def test_explicit_endpoint_is_tried_once_with_no_failover() -> None:
+def test_request_to_a_specific_endpoint_is_tried_once_without_failover() -> None:
     world = World(A, B)
     world[B].script.append(FakeResponse(200, {"role": "follower"}))
     status = world.client.status("localhost:11001")

@@ -57,7 +57,7 @@ def in_child(work: Callable[[], object]) -> str:
     return result
 
 
-def test_mirror_keeps_updating_without_a_reference_to_its_client(
+def test_mirror_keeps_updating_if_the_program_keeps_no_reference_to_the_client(
     client: blocking.Client, address: str
 ) -> None:
     mirror = blocking.Client(address).mirror("k").start()
@@ -84,7 +84,7 @@ def test_several_threads_can_start_the_same_mirror_concurrently(
         assert seen.get(timeout=DEADLINE) == value
 
 
-def test_twisted_mirror_start_can_be_retried_and_opens_only_one_watch() -> None:
+def test_starting_a_twisted_mirror_can_be_retried_and_opens_only_one_watch() -> None:
     world = World(A)
     world[A].otherwise = "lost"
     mirror = world.client.mirror("k")
@@ -101,7 +101,7 @@ def test_twisted_mirror_start_can_be_retried_and_opens_only_one_watch() -> None:
         world.result_of(mirror.start())
 
 
-def test_closing_a_mirror_fails_its_pending_start() -> None:
+def test_pending_start_fails_when_the_mirror_is_closed() -> None:
     world = World(A)
     world[A].otherwise = "lost"
     mirror = world.client.mirror("k")
@@ -160,7 +160,7 @@ def test_a_mirror_continues_in_both_processes_after_a_fork(
 
 
 @forks
-def test_on_change_callback_is_called_for_changes_that_a_forked_child_missed(
+def test_forked_child_calls_on_change_for_changes_made_before_its_mirror_restarts(
     client: blocking.Client,
 ) -> None:
     parent, changed = os.getpid(), threading.Event()

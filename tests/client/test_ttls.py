@@ -18,7 +18,9 @@ def world() -> RealWorld:
     return RealWorld()
 
 
-def test_value_returns_the_default_only_for_a_missing_key(world: RealWorld) -> None:
+def test_value_method_returns_the_default_only_for_a_missing_key(
+    world: RealWorld,
+) -> None:
     client, result = world.client, world.result_of
     assert result(client.value("flag")) is None
     assert result(client.value("flag", default="off")) == "off"

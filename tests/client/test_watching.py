@@ -60,7 +60,7 @@ def test_watch_resumes_on_the_next_node_after_a_lost_connection() -> None:
     assert watch.index == 8
 
 
-def test_resumed_watch_sends_the_cluster_id_with_its_index() -> None:
+def test_resumed_watch_sends_the_cluster_id_along_with_the_last_index() -> None:
     """
     It does so even if an older node omitted the id in between. The program can also
     pass the id, and read it from the watch.
@@ -233,7 +233,7 @@ def test_watch_that_cannot_start_raises_unavailable_within_the_timeout() -> None
         world.result_of(world.client.watch().__anext__(), 3.5)
 
 
-def test_started_watch_keeps_reconnecting_unless_a_reconnect_timeout_expires() -> None:
+def test_open_watch_keeps_reconnecting_unless_its_reconnect_timeout_expires() -> None:
     for patience in (None, 5.0):
         world = World(A, timeout=3.0)
         world[A].otherwise = HEAD

@@ -171,7 +171,9 @@ def test_direct_send_to_a_closed_peer_does_not_raise(line: Line) -> None:
     write_directly(line.transport, b"answer")
 
 
-def test_other_transports_such_as_tls_use_their_own_write(line: Line) -> None:
+def test_direct_send_falls_back_to_write_for_tls_and_other_transports(
+    line: Line,
+) -> None:
     other = StringTransport()
     write_directly(other, b"answer")
     assert other.value() == b"answer"
@@ -235,7 +237,7 @@ def test_data_sent_just_before_a_close_is_read(reactor: Any) -> None:
     assert receiver.ends == [ConnectionDone]
 
 
-def test_patched_reactor_writes_responses(reactor: Any) -> None:
+def test_patched_reactor_still_handles_writable_sockets(reactor: Any) -> None:
     """Events other than readable data are left to Twisted."""
     receiver, client = connect(reactor)
     with client:
@@ -260,7 +262,7 @@ def test_exception_in_a_protocol_closes_only_its_connection(reactor: Any) -> Non
         client.close()
 
 
-def test_responses_are_deferred_only_if_several_sockets_are_ready(
+def test_responses_are_postponed_only_if_several_sockets_are_ready(
     reactor: Any,
 ) -> None:
     done: list[str] = []

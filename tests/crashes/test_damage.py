@@ -140,7 +140,7 @@ def test_flipped_bit_is_either_harmless_or_detected(
     print(f"{tried} changes of one bit, {refused} refused")
 
 
-def test_truncated_file_is_rejected_unless_no_data_was_lost(
+def test_truncated_file_is_either_harmless_or_detected(
     victim: Victim, exhaustive: bool
 ) -> None:
     random = Random(SEED)
@@ -187,7 +187,7 @@ def test_extra_bytes_at_the_end_of_a_file_are_ignored(victim: Victim) -> None:
             assert found == victim.stored, (path.name, len(more))
 
 
-def test_zeroed_sector_is_rejected_unless_no_data_was_lost(victim: Victim) -> None:
+def test_zeroed_sector_is_either_harmless_or_detected(victim: Victim) -> None:
     for path in sorted(victim.directory.iterdir()):
         data = path.read_bytes()
         for start in range(0, len(data), 512):

@@ -238,7 +238,7 @@ mount -o remount,bind,ro "$2"
 
 
 @pytest.mark.parametrize("read_only", [".", FILE], ids=["directory", "file"])
-def test_read_only_data_is_refused_and_left_intact(
+def test_read_only_data_directory_or_database_is_refused_and_left_intact(
     tmp_path: Path, read_only: str
 ) -> None:
     data_dir = filled(tmp_path / NODE)
@@ -258,7 +258,7 @@ def test_new_directory_on_a_read_only_file_system_is_refused(tmp_path: Path) -> 
     assert [*tmp_path.iterdir()] == []
 
 
-def test_directory_left_by_a_crash_is_refused_if_a_file_is_read_only(
+def test_crashed_nodes_data_directory_is_refused_if_a_file_is_read_only(
     tmp_path: Path,
 ) -> None:
     data_dir = filled(tmp_path / NODE)

@@ -64,7 +64,7 @@ class TestPayload:
 
     @given(st.binary(max_size=60))
     @settings(max_examples=300, deadline=None)
-    def test_arbitrary_payload_is_rejected_unless_canonically_encoded(
+    def test_payload_decoder_accepts_only_canonical_encodings(
         self, data: bytes
     ) -> None:
         try:
@@ -180,9 +180,7 @@ class TestEntries:
 
     @given(st.binary(max_size=60).map(lambda data: b"\x01" + data))
     @settings(max_examples=300, deadline=None)
-    def test_arbitrary_entry_bytes_are_rejected_unless_canonically_encoded(
-        self, data: bytes
-    ) -> None:
+    def test_entry_decoder_accepts_only_canonical_encodings(self, data: bytes) -> None:
         try:
             entries = unpack_entries(data, 1)
         except CodecError:
@@ -204,7 +202,9 @@ class TestEntries:
                 with pytest.raises(CodecError):
                     unpack_entries(data[:length], 7)
 
-    def test_corrupted_byte_never_decodes_to_the_original_entries(self) -> None:
+    def test_data_with_a_corrupted_byte_never_decodes_to_the_original_entries(
+        self,
+    ) -> None:
         data = pack_entries(LOG)
         for position in range(len(data)):
             flipped = bytearray(data)

@@ -32,7 +32,7 @@ def same(one: object, other: object) -> bool:
 
 @given(VALUES)
 @settings(max_examples=300, deadline=None)
-def test_any_plain_value_round_trips_with_its_types(value: object) -> None:
+def test_any_plain_value_round_trips_with_its_types_preserved(value: object) -> None:
     assert same(decode_value(encode_value(value)), value)
 
 
@@ -116,7 +116,7 @@ def test_malformed_value_is_refused(data: bytes, why: str) -> None:
 
 @given(st.sampled_from([b"", b"l", b"o", b"s"]), st.binary(max_size=40))
 @settings(max_examples=300, deadline=None)
-def test_arbitrary_bytes_are_rejected_unless_canonically_encoded(
+def test_value_decoder_accepts_only_canonical_encodings(
     kind: bytes, rest: bytes
 ) -> None:
     try:

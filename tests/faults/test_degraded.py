@@ -159,7 +159,7 @@ def test_client_mirror_switches_away_from_a_follower_with_a_hung_disk(
     until(lambda: failures_tolerated(leader) == 0, "the follower no longer counts")
 
 
-def test_follower_catches_up_after_its_disk_is_rolled_back(
+def test_follower_catches_up_after_its_data_directory_is_replaced_by_an_old_copy(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     leader, follower, _ = by_role(cluster)

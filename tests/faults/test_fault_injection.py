@@ -190,7 +190,7 @@ def test_connection_cut_mid_stream_delivers_only_part_of_the_data(
     assert len(heard) < 1000
 
 
-def test_link_in_the_refused_state_closes_existing_and_new_connections(
+def test_link_set_to_refuse_traffic_closes_existing_and_new_connections(
     wires: Wires, caller: socket.socket
 ) -> None:
     gate = caller.getpeername()
@@ -214,7 +214,9 @@ def test_size_limited_disk_rejects_writes_until_space_is_freed(tmp_path: Path) -
 
 @pytest.mark.skipif(WHY_NO_SYNC_DELAY is not None, reason=str(WHY_NO_SYNC_DELAY))
 @pytest.mark.parametrize("function", ["fsync", "fdatasync"])
-def test_sync_hangs_until_the_delay_is_cleared(tmp_path: Path, function: str) -> None:
+def test_injected_fsync_hang_lasts_until_it_is_cleared(
+    tmp_path: Path, function: str
+) -> None:
     delay = SyncDelay(tmp_path / "delay")
     line = [sys.executable, "-c", f"import os; os.{function}(1)"]
     program = Program(tmp_path, line=line, environment=delay.environment)

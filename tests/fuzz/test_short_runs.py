@@ -99,7 +99,7 @@ class TestPlantedBugs:
         with pytest.raises(IndexError):
             Reader("broken", [b"abcd"], read).take(b"ab")
 
-    def test_two_encodings_of_one_value_are_detected(self) -> None:
+    def test_decoder_that_accepts_a_non_canonical_encoding_is_detected(self) -> None:
         lenient = Reader("lenient", [b"1"], int, lambda n: b"%d" % n, ValueError)
         assert not lenient.take(b"x")
         with pytest.raises(AssertionError, match="is written as"):

@@ -33,7 +33,7 @@ def waiters(client: Client, key: str) -> list[str]:
     return [other for other in keys if key in other and other != key]
 
 
-def test_lock_exports_the_fencing_token_and_returns_the_exit_status(
+def test_lock_passes_the_fencing_token_to_the_command_and_returns_its_exit_status(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     holder = hraftd("lock", key, "--ttl", "10m", "--", *job.line("child"))
@@ -55,7 +55,7 @@ def test_run_sets_environment_variables_from_keys(
 
 @slow
 @linux_only
-def test_wrapped_command_does_not_inherit_pythons_locale_variable(
+def test_wrapped_command_does_not_inherit_the_lc_ctype_that_python_sets(
     address: str, key: str
 ) -> None:
     line = real.command("lock", key, "--endpoint", address, "--", "/usr/bin/env")
@@ -206,7 +206,7 @@ def test_run_fails_if_two_keys_map_to_the_same_variable(
 
 
 @slow
-def test_run_restarts_the_command_only_for_valid_changed_values(
+def test_run_restarts_the_command_only_if_the_variables_change_and_are_valid(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     client.set(f"{key}db/host", "a")

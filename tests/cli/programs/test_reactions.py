@@ -74,7 +74,9 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     return world
 
 
-def test_run_does_not_restart_if_the_variables_are_unchanged(world: World) -> None:
+def test_run_does_not_restart_the_command_if_the_variables_are_unchanged(
+    world: World,
+) -> None:
     world.type("set app/x 1")
     world.begin("run --env app/ --restart")
     world.type("set app/x 1")

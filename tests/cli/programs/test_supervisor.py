@@ -39,7 +39,7 @@ class Reactor:
         ("deadline", Outcome(None, expired=True)),
     ],
 )
-def test_program_is_not_started_if_a_signal_stop_request_or_deadline_comes_first(
+def test_program_is_not_started_after_a_signal_a_stop_request_or_the_deadline(
     event: str, expected: Outcome
 ) -> None:
     reactor = Reactor()

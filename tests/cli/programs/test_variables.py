@@ -26,7 +26,7 @@ def test_keys_become_upper_case_variable_names_with_underscores() -> None:
 @pytest.mark.parametrize(
     ("typed", "used"), [("app", "app/"), ("app/", "app/"), ("app.", "app."), ("", "")]
 )
-def test_a_prefix_without_a_separator_gets_a_trailing_slash(
+def test_slash_is_appended_to_a_prefix_that_does_not_end_in_a_separator(
     typed: str, used: str
 ) -> None:
     assert directory_prefix(typed) == used
