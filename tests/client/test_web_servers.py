@@ -43,6 +43,9 @@ GUNICORN = [
 UWSGI = [
     *("-c", "import pyuwsgi, sys; pyuwsgi.run(sys.argv[1:])"),
     *("--master", "--module", "page", "--http-socket", "{address}"),
+    # As the manual requires. Otherwise uWSGI may fork while the client's background
+    # thread holds the GIL, and the worker then waits for the GIL forever.
+    *("--enable-threads", "--py-call-uwsgi-fork-hooks"),
 ]
 
 
