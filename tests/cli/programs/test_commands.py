@@ -202,7 +202,7 @@ def test_run_fails_if_two_keys_map_to_the_same_variable(
     client.set(f"{key}db-host", "b")
     runner = hraftd("run", "--env", key, "--", *job.line())
     assert (runner.ended(), job.events("pid")) == (125, [])
-    assert "both set DB_HOST" in runner.text
+    assert "both map to the environment variable DB_HOST" in runner.text
 
 
 @slow
@@ -213,7 +213,9 @@ def test_run_restarts_the_command_only_if_the_variables_change_and_are_valid(
     runner = hraftd("run", "--env", key, "--restart", "--", *job.line("child"))
     job.wait_for("start")
     client.set(f"{key}db-host", "collides")
-    runner.says("both set DB_HOST; the command will keep running")
+    runner.says(
+        "both map to the environment variable DB_HOST; the command will keep running"
+    )
     assert len(job.running()) == 2
     # Restore the values that the program already has, then write a burst of changes.
     client.delete(f"{key}db-host")
