@@ -22,7 +22,7 @@ clients that watch keys, :mod:`~hraftd.web.http_metrics` and :mod:`~hraftd.web.m
 collect metrics for Prometheus, and :mod:`~hraftd.web.openapi` provides a
 machine-readable description of the API.
 
-Read :mod:`~hraftd.web.fast_lane` last. It dispatches simple key requests to the same
+Read :mod:`~hraftd.web.fast_path` last. It dispatches simple key requests to the same
 routes without going through twisted.web, which is faster and gives identical responses.
-``HttpSite(..., fast_lane=False)`` turns it off.
+``HttpSite(..., fast_path=False)`` turns it off.
 """

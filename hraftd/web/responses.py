@@ -84,7 +84,7 @@ class Reply(Protocol):
     The interface through which a response's status and headers are set.
 
     It is implemented by twisted.web requests, and by the lighter requests of the fast
-    lane, which bypasses twisted.web.
+    path, which bypasses twisted.web.
     """
 
     @property

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tests.web import test_lanes
+from tests.web import test_fast_path_equivalence
 
 from .mutation import mutated, nonsense
 
@@ -33,9 +33,9 @@ PIECES = [
     *(b"?level=weak", b"&level=none", b"?freshness=1s", b"?forward", b"&forward=0"),
 ]
 
-#: Extends the headers in :mod:`tests.web.test_lanes`.
+#: Extends the headers in :mod:`tests.web.test_fast_path_equivalence`.
 HEADERS = [
-    *test_lanes.HEADERS,
+    *test_fast_path_equivalence.HEADERS,
     *(b"Content-Type: application/x-www-form-urlencoded", b"Host: \xff\x00"),
     *(b"Cookie: a=b; =; ;", b'If-Match: "3", W/"4"', b"If-Match: 3", b"If-Match: "),
     *(b'If-None-Match: "1", "2", "3"', b'If-Match: "99999999999999999999"'),
@@ -45,7 +45,7 @@ HEADERS = [
 ]
 
 BODIES = [
-    *test_lanes.BODIES,
+    *test_fast_path_equivalence.BODIES,
     *(b'{"id": "node0", "addr": "localhost:12000"}', b'{"id": "x", "addr": "x:1"}'),
     *(b'{"id": "x", "addr": "x:1", "voter": true}', b'{"id": "node1", "voter": 1}'),
     *(b"raw value", b"\xff\xfe", b"null", b"1e999"),

@@ -271,7 +271,7 @@ def test_node_serves_key_requests_without_importing_modules_they_do_not_need() -
         timeout=60,
     )
     imported = set(done.stdout.split())
-    assert "hraftd.web.fast_lane.lane" in imported
+    assert "hraftd.web.fast_path.dispatch" in imported
     unused = {
         *("prometheus_client", "treq", "hraftd.web.root"),
         *("cryptography", "service_identity", "hraftd.client.client"),

@@ -1,4 +1,4 @@
-"""``HRAFTD_FAST_LANE=0 pytest tests/web`` tests the API without the fast lane."""
+"""``HRAFTD_FAST_PATH=0 pytest tests/web`` tests the API without the fast path."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 
 from hraftd.web.site import HttpSite
 
-if os.environ.get("HRAFTD_FAST_LANE") == "0":
-    HttpSite.__init__.__kwdefaults__["fast_lane"] = False
-    # This module tests the fast lane itself.
-    collect_ignore = ["test_fast_lane.py"]
+if os.environ.get("HRAFTD_FAST_PATH") == "0":
+    HttpSite.__init__.__kwdefaults__["fast_path"] = False
+    # This module tests the fast path itself.
+    collect_ignore = ["test_fast_path.py"]

@@ -1,4 +1,4 @@
-"""Two secure in-memory nodes with the same users; only one has the fast lane."""
+"""Two secure in-memory nodes with the same users; only one has the fast path."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class Connection:
 
 
 class SecureNodes:
-    """Two identical nodes, one with the fast lane and one without."""
+    """Two identical nodes, one with the fast path and one without."""
 
     def __init__(
         self,
@@ -86,13 +86,13 @@ class SecureNodes:
         self.directory = Directory(insecure_too=insecure_too, **rights)
         proxies = tuple(trusted_proxies)
         self.nodes = []
-        for fast_lane in (True, False):
+        for fast_path in (True, False):
             node = OneNode(Clock())
             node.site = HttpSite(
                 node.requests,
                 node.server,
                 node.clock,
-                fast_lane=fast_lane,
+                fast_path=fast_path,
                 security=self.directory,
                 allowed_origins=allowed_origins,
                 trusted_proxies=proxies,
@@ -119,7 +119,7 @@ class SecureNodes:
         fast, slow = self.connect(is_plain=is_plain)
         written = fast.send(data)
         assert written == slow.send(data)
-        # The second time, the fast lane has the headers and the response cached.
+        # The second time, the fast path has the headers and the response cached.
         if not fast.transport.disconnecting:
             again = fast.send(data)
             assert again == slow.send(data)

@@ -2,7 +2,7 @@
 Every key operation on every node of a three-node cluster: when it is new, after a
 failover, after a restart from snapshots, and after a snapshot installation.
 
-Each case runs with and without the fast lane. The individual features are tested in
+Each case runs with and without the fast path. The individual features are tested in
 more depth elsewhere; this module checks that none of these events affects them.
 """
 
@@ -151,14 +151,14 @@ def check_cluster_routes(node: Node) -> None:
         assert node.get(path).code == 200
 
 
-@pytest.mark.parametrize("fast_lane", [True, False], ids=["fast lane", "without"])
+@pytest.mark.parametrize("fast_path", [True, False], ids=["fast path", "without"])
 @pytest.mark.parametrize(
     "happens", [nothing, failover, restart, restart_from_snapshots, installed_snapshot]
 )
 def test_all_operations_work_on_every_node_after_any_disruption(
-    happens: Callable[[Cluster], None], fast_lane: bool
+    happens: Callable[[Cluster], None], fast_path: bool
 ) -> None:
-    cluster = Cluster(fast_lane=fast_lane)
+    cluster = Cluster(fast_path=fast_path)
     first = cluster.ask("b", "PUT", "/key/kept?forward", b"1", TOKEN)
     assert first.code == 200
     began = cluster.group.clock.seconds()

@@ -1,4 +1,4 @@
-"""What all responses have in common, whatever their route, status or lane."""
+"""What all responses have in common, whatever their route, status or code path."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TAGGED = b'If-None-Match: "3"'
 #: The expected status, the request line and a header.
 REQUESTS = [
     (200, b"GET /key/foo", b"Accept: */*"),
-    (200, b"GET /key/foo", b"X-Not-For-The-Fast-Lane: 1"),
+    (200, b"GET /key/foo", b"X-Not-For-The-Fast-Path: 1"),
     (200, b"GET /key/foo?level=linearizable", b"Accept: */*"),
     (200, b"GET /key", b"Accept: */*"),
     (200, b"HEAD /key/foo", b"Accept: */*"),
@@ -32,7 +32,7 @@ REQUESTS = [
     (400, b"GET /key/%", b"Accept: */*"),
     (400, b"nonsense", b"Accept: */*"),
     (404, b"GET /key/nobody", b"Accept: */*"),
-    (404, b"GET /key/nobody", b"X-Not-For-The-Fast-Lane: 1"),
+    (404, b"GET /key/nobody", b"X-Not-For-The-Fast-Path: 1"),
     (404, b"GET /nothing", b"Accept: */*"),
     (405, b"PATCH /txn", b"Accept: */*"),
     (412, b"GET /key/foo", b'If-Match: "1"'),

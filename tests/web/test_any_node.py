@@ -34,7 +34,7 @@ class Cluster:
     """Three nodes with their HTTP sites; ``a`` is the leader."""
 
     group: Group = field(factory=lambda: Group(policy=POLICY))
-    fast_lane: bool = True
+    fast_path: bool = True
     network: Network = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -49,7 +49,7 @@ class Cluster:
     def serve(self, name: str) -> None:
         server = self.group.servers[name]
         requests = Gateway(server, self.group.stores[name], self.group.clock)
-        site = HttpSite(requests, server, self.group.clock, fast_lane=self.fast_lane)
+        site = HttpSite(requests, server, self.group.clock, fast_path=self.fast_path)
         self.network.sites[member(name).http] = site
 
     def start(self, name: str, *request: object) -> Deferred[Answer]:

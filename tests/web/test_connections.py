@@ -48,7 +48,7 @@ class ClientPool:
 
 
 def test_longest_idle_connection_is_evicted_first() -> None:
-    """A recently used connection is kept, whichever lane served it."""
+    """A recently used connection is kept, whichever code path served it."""
     crowd = ClientPool()
     clients = [crowd.connect() for _ in range(LIMIT)]
     crowd.clock.advance(1)

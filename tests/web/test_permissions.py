@@ -1,5 +1,5 @@
 """
-Authorisation over HTTP. Each request goes through both the fast lane and twisted.web,
+Authorisation over HTTP. Each request goes through both the fast path and twisted.web,
 which must respond identically.
 """
 
@@ -384,7 +384,7 @@ def test_insecure_too_option_allows_plaintext_and_anonymous_clients() -> None:
 
 
 def test_plaintext_or_anonymous_client_is_logged_once_a_day_per_address() -> None:
-    """It does not matter which lane serves the client."""
+    """It does not matter which code path serves the client."""
     nodes = SecureNodes(insecure_too=True, app="read")
     said = "the client at 192.168.1.1 still connects without {}, which works only with "
     for _ in range(2):
@@ -446,12 +446,12 @@ def test_denial_is_logged_with_user_and_address_but_no_password(
 
 
 def test_flood_of_wrong_passwords_does_not_fill_the_log_or_the_header_cache() -> None:
-    """They cause only a few log lines, and the fast lane does not cache them."""
+    """They cause only a few log lines, and the fast path does not cache them."""
     nodes = SecureNodes(app="write:app/")
     connection = nodes.connect()[0]
     read = request("GET /key/app/x", "app")
     connection.send(read)
-    known = dict(connection.channel.lane._blocks)
+    known = dict(connection.channel.fast_path._blocks)
     with capturedLogs() as events:
         for number in range(3000):
             connection.channel.dataReceived(request("GET /key/app/x", f"app:{number}"))
@@ -459,7 +459,7 @@ def test_flood_of_wrong_passwords_does_not_fill_the_log_or_the_header_cache() ->
     answers = connection.transport.value()
     assert answers.count(b"HTTP/1.1 401 ") == FIRST
     assert answers.count(b"HTTP/1.1 429 ") == 3000 - FIRST
-    assert connection.channel.lane._blocks.keys() <= known.keys()
+    assert connection.channel.fast_path._blocks.keys() <= known.keys()
 
 
 def test_password_guessing_is_throttled_without_locking_others_out() -> None:
@@ -498,14 +498,14 @@ def test_huge_authorization_header_gets_401() -> None:
 
 
 @pytest.mark.parametrize("is_plain", [True, False])
-@pytest.mark.parametrize("fast_lane", [True, False])
+@pytest.mark.parametrize("fast_path", [True, False])
 def test_redirect_keeps_the_scheme_of_the_request(
-    is_plain: bool, fast_lane: bool
+    is_plain: bool, fast_path: bool
 ) -> None:
     clock = Clock()
     server = ScriptedServer(outcome=NotLeader(LEADER))
     requests = Gateway(server, KeyValueStore(), clock, on_follower=OnFollower.REDIRECT)
-    site = HttpSite(requests, server, clock, fast_lane=fast_lane)
+    site = HttpSite(requests, server, clock, fast_path=fast_path)
     for line in ("POST /key", "PUT /key/x?redirect"):
         connection = Connection(SimpleNamespace(site=site, clock=clock), is_plain)
         answer = connection.send(request(line, None, '{"x": "1"}'))

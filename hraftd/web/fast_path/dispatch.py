@@ -1,4 +1,4 @@
-"""Dispatches fast-lane requests to the key routes, and caches responses to reads."""
+"""Dispatches fast-path requests to the key routes, and caches responses to reads."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from twisted.python.failure import Failure
 from hraftd.common.reactor_patches import write_directly
 from hraftd.gateway.pending import Pending
 from hraftd.web.channel import BUFFER_BYTES, TURN_SECONDS
-from hraftd.web.fast_lane.reading import MAX_BYTES, REQUEST_LINE, HeaderBlocks
-from hraftd.web.fast_lane.request import Context, LightRequest, Route
+from hraftd.web.fast_path.reading import MAX_BYTES, REQUEST_LINE, HeaderBlocks
+from hraftd.web.fast_path.request import Context, LightRequest, Route
 from hraftd.web.parsing.target import segments
 from hraftd.web.responses import PendingResponse, Refusal, failed, rendered
 
@@ -42,7 +42,7 @@ SMALL_BODY_BYTES = 2048
 PIPELINE_SECONDS = 5 * TURN_SECONDS
 
 
-class FastLane:
+class FastPath:
     """Serves common requests on all of a site's connections, bypassing twisted.web."""
 
     def __init__(
@@ -56,7 +56,7 @@ class FastLane:
         record: Callable[[Any, int | None], object] | None,
     ) -> None:
         """
-        Set up a fast lane for the key routes and etcd's API.
+        Set up a fast path for the key routes and etcd's API.
 
         :param key_api: a function that returns the key routes. It is not called until
             the first request, because it imports Klein.
@@ -123,7 +123,7 @@ class FastLane:
         Serve the requests at the start of the data that a connection has received.
 
         :return: the bytes that were not served. They start at the first request that
-            the fast lane cannot serve now: a request that is unusual, incomplete or
+            the fast path cannot serve now: a request that is unusual, incomplete or
             refused, or that must wait for other connections or for the previous
             response.
         """
@@ -178,7 +178,7 @@ class FastLane:
         return data[position:]
 
     def is_awaiting_body(self, channel: Channel, data: bytes) -> bool:
-        """Return whether the data is a fast-lane request whose body is incomplete."""
+        """Return whether the data is a fast-path request whose body is incomplete."""
         _, end = self._read(channel, data, 0, channel.used_at)
         return end > len(data)
 
@@ -189,7 +189,7 @@ class FastLane:
         Parse the request that starts at ``position`` in the data.
 
         :return: the request and the offset where it ends. The result is ``(None, end)``
-            if the request's body is incomplete, and ``(None, 0)`` if the fast lane does
+            if the request's body is incomplete, and ``(None, 0)`` if the fast path does
             not recognise the request.
         """
         line = REQUEST_LINE.match(data, position, position + MAX_BYTES)

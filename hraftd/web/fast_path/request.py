@@ -1,4 +1,4 @@
-"""The fast lane's request object, which also builds the bytes of the response."""
+"""The fast path's request object, which also builds the bytes of the response."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from hraftd.security.users import User
     from hraftd.web.channel import Channel
-    from hraftd.web.fast_lane.reading import Headers
+    from hraftd.web.fast_path.reading import Headers
     from hraftd.web.http_metrics import RouteStats
     from hraftd.web.responses import Dependency, PendingResponse
 
@@ -36,14 +36,14 @@ _WITH_BODY = _WITHOUT_BODY + b"Content-Type: %b\r\nContent-Length: %d\r\n"
 
 
 class Route(msgspec.Struct, frozen=True):
-    """A fast-lane route: one Klein URL rule combined with one HTTP method."""
+    """A fast-path route: one Klein URL rule combined with one HTTP method."""
 
     method: bytes
     #: The path up to its parameter, and the path's first segment.
     path: bytes
     first_part: bytes
     has_parameter: bool
-    #: The longest body that the lane accepts, in bytes.
+    #: The longest body that the fast path accepts, in bytes.
     max_length: int
     handler: Callable[..., bytes | PendingResponse | Deferred[bytes]]
     tally: RouteStats
@@ -51,7 +51,7 @@ class Route(msgspec.Struct, frozen=True):
 
 @define(eq=False)
 class Context:
-    """State shared by all requests that one fast lane serves."""
+    """State shared by all requests that one fast path serves."""
 
     #: Returns the current time on the reactor's clock.
     seconds: Callable[[], float]

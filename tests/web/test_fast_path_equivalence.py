@@ -1,7 +1,7 @@
 """
-The fast lane and twisted.web respond identically to any input.
+The fast path and twisted.web respond identically to any input.
 
-Two identical nodes, one with the fast lane and one without, receive the same bytes,
+Two identical nodes, one with the fast path and one without, receive the same bytes,
 split at the same places and at the same times. Their output is compared byte for byte,
 except for the ``Date`` header. Their metrics and stored data are compared too.
 """
@@ -54,7 +54,7 @@ class Step:
     ticks: int
 
 
-class Lane:
+class Session:
     def __init__(self, site: HttpSite, tick: Callable[[], object]) -> None:
         """
         Open a connection to the site.
@@ -267,7 +267,7 @@ def conversations(draw: st.DrawFn) -> list[Step]:
 class Cluster:
     """A deterministic in-memory cluster of a leader and a follower."""
 
-    def __init__(self, asked: str, *, fast_lane: bool, **options: object) -> None:
+    def __init__(self, asked: str, *, fast_path: bool, **options: object) -> None:
         self.group = Group()
         leader = self.group.first("node0")
         self.group.join("node1")
@@ -278,8 +278,8 @@ class Cluster:
         clock = self.group.clock
         server = self.group.servers[asked]
         requests = Gateway(server, self.store, clock, limits=LIMITS, **options)
-        self.site = HttpSite(requests, server, clock, fast_lane=fast_lane)
-        self.lane = Lane(self.site, lambda: self.group.ticks(1))
+        self.site = HttpSite(requests, server, clock, fast_path=fast_path)
+        self.session = Session(self.site, lambda: self.group.ticks(1))
 
     def state(self) -> object:
         """Return the final state of the node that received the requests."""
@@ -290,7 +290,7 @@ class Stage:
     """A node with a scripted Raft server."""
 
     def __init__(
-        self, script: dict[str, object], *, fast_lane: bool, **options: object
+        self, script: dict[str, object], *, fast_path: bool, **options: object
     ) -> None:
         self.clock = Clock()
         self.server = ScriptedServer(**script)
@@ -299,9 +299,9 @@ class Stage:
             store.apply(index, set_command(key, value))
         requests = Gateway(self.server, store, self.clock, limits=LIMITS)
         self.site = HttpSite(
-            requests, self.server, self.clock, fast_lane=fast_lane, **options
+            requests, self.server, self.clock, fast_path=fast_path, **options
         )
-        self.lane = Lane(self.site, lambda: self.clock.advance(1.0))
+        self.session = Session(self.site, lambda: self.clock.advance(1.0))
 
     def state(self) -> object:
         """Return the proposed commands, decoded so that encoding does not matter."""
@@ -316,13 +316,13 @@ def compare(fast: Node, slow: Node, steps: Sequence[Step]) -> None:
     settle = Step(b"", 12)
     for step in (*steps, settle):
         for node in (fast, slow):
-            node.lane.take(step)
-        assert fast.lane.answers == slow.lane.answers
-        assert fast.lane.progress == slow.lane.progress
+            node.session.take(step)
+        assert fast.session.answers == slow.session.answers
+        assert fast.session.progress == slow.session.progress
     assert fast.state() == slow.state()
     for node in (fast, slow):
-        node.lane.lose()
-    assert fast.lane.counted() == slow.lane.counted()
+        node.session.lose()
+    assert fast.session.counted() == slow.session.counted()
     for node in (fast, slow):
         assert not node.site.channels
 
@@ -379,7 +379,7 @@ def test_fast_path_matches_twisted_web_for_each_sample_request() -> None:
     """Each request that the conversations are built from is sent twice."""
     script = SCRIPTS["applied"]
     for request in ALONE:
-        pair = Stage(script, fast_lane=True), Stage(script, fast_lane=False)
+        pair = Stage(script, fast_path=True), Stage(script, fast_path=False)
         compare(*pair, [Step(request, 2), Step(request, 2), Step(get(b"foo"), 2)])
 
 
@@ -402,8 +402,8 @@ def test_fast_path_matches_twisted_web_on_real_leaders_and_followers(
 
     def pair() -> tuple[Cluster, Cluster]:
         return (
-            Cluster(asked, fast_lane=True, **options),
-            Cluster(asked, fast_lane=False, **options),
+            Cluster(asked, fast_path=True, **options),
+            Cluster(asked, fast_path=False, **options),
         )
 
     compare_for_any_bytes(pair, 60)
@@ -419,8 +419,8 @@ def test_fast_path_matches_twisted_web_for_authenticated_requests() -> None:
     for request in ALONE:
         step = Step(request.replace(b"\r\n", header, 1), 2)
         pair = (
-            Stage(SCRIPTS["applied"], fast_lane=fast_lane, security=Directory(**RIGHTS))
-            for fast_lane in (True, False)
+            Stage(SCRIPTS["applied"], fast_path=fast_path, security=Directory(**RIGHTS))
+            for fast_path in (True, False)
         )
         compare(*pair, [step, step, Step(get(b"foo"), 2)])
 
@@ -432,8 +432,8 @@ def test_fast_path_matches_twisted_web_for_random_requests_and_users(
     options = {"security": Directory(insecure_too=insecure_too, **RIGHTS)}
     compare_for_any_bytes(
         lambda: (
-            Stage(SCRIPTS["applied"], fast_lane=True, **options),
-            Stage(SCRIPTS["applied"], fast_lane=False, **options),
+            Stage(SCRIPTS["applied"], fast_path=True, **options),
+            Stage(SCRIPTS["applied"], fast_path=False, **options),
         ),
         60,
     )
@@ -459,5 +459,5 @@ def test_fast_path_matches_twisted_web_for_every_raft_outcome(
     script: dict[str, object],
 ) -> None:
     compare_for_any_bytes(
-        lambda: (Stage(script, fast_lane=True), Stage(script, fast_lane=False)), 30
+        lambda: (Stage(script, fast_path=True), Stage(script, fast_path=False)), 30
     )

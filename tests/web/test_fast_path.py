@@ -1,8 +1,9 @@
 """
-Which requests take the fast lane, and how it behaves on a connection.
+Which requests take the fast path, and how it behaves on a connection.
 
-:mod:`tests.web.test_lanes` shows that it responds exactly as twisted.web does. This
-module checks that it is used for the intended requests and for no others.
+:mod:`tests.web.test_fast_path_equivalence` shows that it responds exactly as
+twisted.web does. This module checks that it is used for the intended requests and for
+no others.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
 from hraftd.web.app import new_app
 from hraftd.web.channel import BUFFER_BYTES
-from hraftd.web.fast_lane.lane import MAX_CACHED, MAX_CACHED_BYTES
+from hraftd.web.fast_path.dispatch import MAX_CACHED, MAX_CACHED_BYTES
 from hraftd.web.request import Request
 from hraftd.web.responses import answer as respond
 from hraftd.web.site import CLOSE_SECONDS, TIMEOUT, HttpSite
@@ -141,7 +142,7 @@ def test_requests_that_the_fast_path_cannot_serve_fall_back_to_twisted_web(
 def test_fragmented_request_leaves_the_fast_path_only_if_its_headers_are_split(
     request_: bytes,
 ) -> None:
-    """The following request takes the fast lane again."""
+    """The following request takes the fast path again."""
     head = request_.index(b"\r\n\r\n") + 4
     for end in range(1, len(request_)):
         clock = Clock()
@@ -216,7 +217,7 @@ def test_first_request_to_a_route_is_counted_under_the_route_name() -> None:
 def test_fast_path_can_be_disabled() -> None:
     clock = Clock()
     node = OneNode(clock)
-    visitor = Visitor(HttpSite(node.requests, node.server, clock, fast_lane=False))
+    visitor = Visitor(HttpSite(node.requests, node.server, clock, fast_path=False))
     visitor.ask(GET + GET)
     assert visitor.seen == 2
 
@@ -233,7 +234,7 @@ def test_pipelined_responses_are_sent_in_one_write() -> None:
 
 
 class WaitingTests(Wire):
-    """A fast-lane write whose response is still pending."""
+    """A fast-path write whose response is still pending."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -397,10 +398,10 @@ class DisconnectedClientTests(Wire):
         assert traffic.tally(b"GET", b"/key/foo").codes == {None: 1}
 
 
-@pytest.mark.parametrize("fast_lane", [True, False])
+@pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("request_", [GET, STATUS.replace(b"status", b"key")])
 def test_responses_pause_while_a_client_does_not_read(
-    fast_lane: bool, request_: bytes
+    fast_path: bool, request_: bytes
 ) -> None:
     """
     A client that keeps sending requests without reading gets no more responses.
@@ -413,7 +414,7 @@ def test_responses_pause_while_a_client_does_not_read(
     store.apply(1, set_command("foo", "x" * 30_000))
     server = ScriptedServer()
     requests = Gateway(server, store, clock)
-    site = HttpSite(requests, server, clock, fast_lane=fast_lane)
+    site = HttpSite(requests, server, clock, fast_path=fast_path)
     channel = site.buildProtocol(None)
     line = Line(channel)
     line.transport.setTcpNoDelay = lambda enabled: None
@@ -475,15 +476,15 @@ def test_response_cache_is_bounded() -> None:
     node = OneNode(Clock())
     visitor = Visitor(node.site)
     visitor.ask(GET)
-    lane = visitor.channel.lane
+    fast_path = visitor.channel.fast_path
     for number in range(MAX_CACHED + 5):
         node.store.apply(10 + number, set_command(f"key{number}", "x"))
         visitor.ask(b"GET /key/key%d HTTP/1.1\r\nHost: x\r\n\r\n" % number)
-        assert len(lane._cache) <= MAX_CACHED
-    assert len(lane._cache) == 5
+        assert len(fast_path._cache) <= MAX_CACHED
+    assert len(fast_path._cache) == 5
     node.store.apply(9999, set_command("foo", "x" * MAX_CACHED_BYTES))
     visitor.ask(GET)
-    assert len(lane._cache) == 5
+    assert len(fast_path._cache) == 5
     assert visitor.seen == 0
 
 
