@@ -31,11 +31,12 @@ def _caption(results: Results) -> str:
         for contender in results.contenders(calls.name)
     )
     text = (
-        f"These figures are from {record['date']} (rounds: {record['rounds']}, with "
-        f"turns of {record['seconds']} s; failed calls: {failed:,}), with hraftd "
-        f"{versions['hraftd']} on Python {machine['Python']} and PySyncObj "
-        f"{versions['pysyncobj']}. The machine had {machine['cores']} cores "
-        f"({machine['processor']}). Its disk: {machine['disk']}."
+        f"These figures were measured on {record['date']} with hraftd "
+        f"{versions['hraftd']}, Python {machine['Python']} and PySyncObj "
+        f"{versions['pysyncobj']}. There were {record['rounds']} rounds, in which each "
+        f"cluster ran for {record['seconds']} s, and {failed:,} calls failed. The "
+        f"machine had {machine['cores']} {machine['processor']} cores. Disk: "
+        f"{machine['disk']}."
     )
     return fill(text, _WIDTH, break_on_hyphens=False)
 

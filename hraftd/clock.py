@@ -42,9 +42,9 @@ def steady_seconds(reactor: IReactorTime) -> Callable[[], float]:
     """
     Return a clock that keeps counting while the machine is suspended.
 
-    This is for client code, which must not change the clock of the application's
-    reactor. If ``reactor`` is a test clock rather than a real reactor, the returned
-    clock reports the test clock's time.
+    Client code uses this instead of :func:`use_monotonic_time`, which would patch a
+    reactor that belongs to the application. If ``reactor`` is a test clock rather than
+    a real reactor, the returned clock reports the test clock's time.
     """
     if isinstance(reactor, ReactorBase):
         return boottime_clock()

@@ -396,7 +396,7 @@ def _encode_as_lines(command: Set) -> Iterator[bytes]:
 
 
 def _encode(command: Command | Operation) -> bytes:
-    """Encode a command without using the newline-separated ``P`` format."""
+    """Encode a command with a length prefix before each key and value."""
     match command:
         # The patterns do not capture fields, because that is slow.
         case Set():
@@ -521,7 +521,7 @@ def _encode_milliseconds(number: int, least: int = 0) -> bytes:
 
 def _check_milliseconds(number: int, least: int) -> None:
     if not least <= number <= MAX_MILLISECONDS:
-        raise CodecError(f"a time of {number} milliseconds is out of range")
+        raise CodecError(f"a TTL or timestamp of {number} milliseconds is out of range")
 
 
 def _check_token(token: str) -> None:

@@ -331,7 +331,7 @@ class Schedule:
             raise self.monitor.violation
 
     def _start_without_data(self) -> None:
-        """Start the machines with empty disks, at random times during the faults."""
+        """Start the machines at random times, and let them form a new cluster."""
         rng = Random(f"{self.seed} founders")
         expected = rng.randint(len(self._names) // 2 + 1, len(self._names))
         founders = Founders(self.cluster, self._names, expected)

@@ -1,5 +1,5 @@
 """
-Dissertation 9.6 and 4.2.3: pre-vote, and the lease on votes.
+Dissertation 9.6 and 4.2.3: pre-vote, and leader stickiness.
 
 A server that was away, cannot receive messages, or cannot win does not disrupt the
 cluster.
@@ -82,7 +82,7 @@ def test_active_leader_refuses_to_vote(pre_vote: bool) -> None:
 
 
 def test_follower_of_an_active_leader_grants_votes_only_to_that_leader() -> None:
-    """The lease on votes does not block the leader that holds it (hashicorp 605)."""
+    """Leader stickiness does not block the former leader itself (hashicorp 605)."""
     core = server()
     core.handle(AppendEntries(1, "b", 1, 1, (), 0))
     assert core.handle(RequestVote(2, "b", 1, 1, True)) == RequestVoteResponse(1, True)

@@ -58,7 +58,7 @@ class AnswerTests(SynchronousTestCase):
         self.proposals.fail("no leader")
         self.failureResultOf(new, LeadershipLost)
 
-    def test_command_can_be_postponed_a_second_time(self) -> None:
+    def test_held_command_can_be_held_again_when_it_is_released(self) -> None:
         again: list[Deferred[None]] = []
         self.proposals.postpone(1).addCallback(
             lambda _: again.append(self.proposals.postpone(1))

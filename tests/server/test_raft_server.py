@@ -132,7 +132,7 @@ class OneServerTests(SynchronousTestCase):
         self.server.stopService()
         assert told[-1]
 
-    def test_collect_with_still_works_as_an_alias_of_before_turn(
+    def test_batching_hook_can_be_registered_under_its_former_name(
         self,
     ) -> None:
         """That was its name in version 0.1."""

@@ -308,7 +308,8 @@ class Observer(ObservedDisks):
             elif known is not entry and known != entry:
                 raise InvariantViolated(
                     f"State Machine Safety: {server.server_id} considers "
-                    f"{name(entry)} committed, but {name(known)} was committed earlier"
+                    f"{name(entry)} committed, but {name(known)} was already "
+                    "committed at the same index"
                 )
         if server.led_term is not None and commit_index > life.commit_index:
             require(
@@ -446,8 +447,8 @@ class Observer(ObservedDisks):
             ):
                 raise InvariantViolated(
                     f"State Machine Safety: {server.server_id} applied {name(entry)} "
-                    f"after entry {disk.applied}, but that entry is out of order, "
-                    "uncommitted or not on disk"
+                    f"after entry {disk.applied}, but entries must be applied in "
+                    "order, once they are committed and on disk"
                 )
             disk.applied = entry.index
         in_memory = server.log.last_index - server.log.memory_index
