@@ -111,7 +111,7 @@ def _add(directory: Path, options: Namespace, screen: Screen) -> None:
                 f"it, run: {command} --remove-old {name}"
             )
             screen.error(
-                f"To change the rights of all passwords, run: {command} --set-rights "
+                f"To change this user's access rights, run: {command} --set-rights "
                 f"{name} RIGHT..."
             )
         if screen.err.isatty():

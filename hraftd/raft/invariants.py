@@ -1,5 +1,5 @@
 """
-The properties of figure 3, which must hold for a group of servers at every moment.
+Raft's safety properties, which must hold for a group of servers at every moment.
 
 There is one function for each property. Each inspects the servers' current state, and
 compares the parts of their logs that all of them have in memory. Checks that need a
@@ -8,7 +8,7 @@ history of earlier states are in :mod:`hraftd.simulator.checks.observer`.
 The algorithm does not use this module. Tests and the simulator do, and
 :exc:`InvariantViolated` is raised if a property does not hold.
 
-Raft figure 3 and 5.4.
+See figure 3 and section 5.4 of the Raft paper.
 """
 
 from __future__ import annotations

@@ -164,7 +164,7 @@ class _Picture:
         return since <= self._last and (until is None or until >= self._first)
 
     def _times(self) -> Iterator[float]:
-        """Yield the time of each event, so that each gets its own row."""
+        """Yield the times of all events; each time becomes a row of the diagram."""
         yield from (one.time for one in self._sentences)
         for states in self._servers.values():
             yield from (state.time for state in states)

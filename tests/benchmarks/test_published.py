@@ -26,7 +26,7 @@ def saved() -> Results:
     return Results(json.loads((DOCS / "results.json").read_text("utf-8")))
 
 
-def test_published_results_include_every_measurement_and_no_problems(
+def test_published_results_are_complete_and_free_of_errors(
     saved: Results,
 ) -> None:
     assert saved.record["problems"] == []

@@ -425,7 +425,7 @@ class TestEnvironment:
             ),
         ],
     )
-    def test_systemd_variable_causes_a_warning_unless_also_passed_as_an_option(
+    def test_node_warns_about_ignored_variables_meant_for_the_systemd_unit(
         self, monkeypatch: pytest.MonkeyPatch, name, value, arguments
     ) -> None:
         monkeypatch.setenv(name, value)

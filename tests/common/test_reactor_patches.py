@@ -262,7 +262,7 @@ def test_exception_in_a_protocol_closes_only_its_connection(reactor: Any) -> Non
         client.close()
 
 
-def test_responses_are_postponed_only_if_several_sockets_are_ready(
+def test_sends_are_batched_only_if_several_sockets_are_readable(
     reactor: Any,
 ) -> None:
     done: list[str] = []

@@ -159,7 +159,7 @@ def _run_until_one_fails(sentence: str, seeds: Iterable[int], **settings: Any) -
         run()
 
 
-def test_schedule_fails_with_the_first_violation_even_if_it_was_caught() -> None:
+def test_run_fails_on_a_violation_even_if_its_exception_is_swallowed() -> None:
     """The first violation counts, even if other code has handled its exception."""
     schedule = Schedule(1, seconds=1.0, servers=3)
     for time, word in ((0.7, "first"), (0.8, "second")):
