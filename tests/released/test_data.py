@@ -109,7 +109,7 @@ def test_voters_learners_and_nonvoters_are_read_from_the_log_and_the_snapshot(
     stored = reload(data / "killed")
     assert stored.snapshot is not None
     assert evolve(stored.hard_state, votes_from=0) == HardState(3, "node0")
-    # Version 0.3.0 also records its commit index there.
+    # Versions from 0.3.0 on also record their commit index there.
     assert stored.hard_state.votes_from in (1, 41)
     all_kinds = {*Suffrage}
     in_snapshot = stored.snapshot.configuration
@@ -200,7 +200,7 @@ def test_released_backup_can_be_restored(node: Node, data: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0", "0.4.0"])
 def test_program_written_for_a_release_still_works(
     version: str, tmp_path: Path
 ) -> None:

@@ -1,0 +1,48 @@
+"""
+The replicated class whose journal is stored in ``formats.zip``.
+
+Stored calls are replayed with this code, so its fields and commands must not change.
+"""
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from decimal import Decimal
+from enum import Enum
+from uuid import UUID
+
+from hraftd.replicated import command
+
+
+class Unit(Enum):
+    PIECE = "piece"
+    BOX = "box"
+
+
+@dataclass
+class Article:
+    id: UUID
+    price: Decimal
+    added: datetime
+    unit: Unit
+    barcode: bytes
+    size: tuple[float, float] | None
+
+
+@dataclass
+class Inventory:
+    articles: dict[str, Article] = field(default_factory=dict)
+    #: A call that is skipped, repeated or reordered changes this list.
+    serials: list[int] = field(default_factory=list)
+
+    @command
+    def add(self, name: str, article: Article) -> None:
+        if name in self.articles:
+            raise KeyError(name)
+        self.articles[name] = article
+
+    @command
+    def issue(self, count: int = 1) -> int:
+        """Issue serial numbers, and return the last."""
+        first = len(self.serials)
+        self.serials += range(first, first + count)
+        return self.serials[-1]

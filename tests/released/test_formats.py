@@ -1,0 +1,360 @@
+"""
+Commands of wire version 4, snapshots of formats 4 and 5, and recovered clusters that
+released versions have stored must always stay readable.
+
+``make_formats.py`` says how the data was made, and what is in it.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+import pytest
+
+from hraftd.gateway.backup_file import BackupReader
+from hraftd.kv.codec import decode_command
+from hraftd.kv.store import KeyValueStore
+from hraftd.replicated import Member
+from tests.disks import reload
+from tests.etcd_json import call
+from tests.nodes import Node
+from tests.processes import DEADLINE, environment, until
+from tests.released.inventory import Inventory
+from tests.released.test_data import is_ready, listing
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+ARCHIVES = sorted(Path(__file__).parent.glob("*/formats.zip"))
+
+#: The data directories and the backups that have no journal.
+DIRECTORIES = "log", "snapshot", "recovered"
+BACKUPS = "snapshot.backup", "recovered.backup"
+
+#: Seconds by which a TTL may differ from the recorded TTL. The commands that change a
+#: TTL do so by at least a year.
+TTL_TOLERANCE = 3600
+
+
+@pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
+def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """Return a folder with all the data that a version left."""
+    shutil.unpack_archive(request.param, tmp_path / "data")
+    return tmp_path / "data"
+
+
+def expected(path: Path) -> dict[str, Any]:
+    """Return what the released version's clients saw in a directory or a backup."""
+    return json.loads(path.with_name("expected.json").read_text("utf-8"))[path.name]
+
+
+def chunks_of(path: Path) -> list[bytes]:
+    """Return the chunks of a backup, or of the snapshot in a data directory."""
+    if path.is_dir():
+        return list(reload(path).pieces)
+    reader = BackupReader()
+    chunks = reader.feed(path.read_bytes())
+    reader.end()
+    return chunks
+
+
+def commands_of(directory: Path) -> dict[int, bytes]:
+    """Return the commands that a node has to apply after its snapshot, by index."""
+    stored = reload(directory)
+    applied = stored.snapshot.last_index if stored.snapshot else 0
+    return {
+        entry.index: entry.payload
+        for entry in stored.entries
+        if entry.index > applied and isinstance(entry.payload, bytes)
+    }
+
+
+def unwrapped(command: bytes) -> bytes:
+    """Strip a command's timestamp and idempotency key, without today's codec."""
+    if command[:1] == b"C":
+        command = command[9:]
+    if command[:1] == b"O":
+        command = command[5 + int.from_bytes(command[1:5], "big") :]
+    return command
+
+
+def bodies_of(directory: Path, letter: bytes) -> list[Any]:
+    """Return the MessagePack bodies of the commands with this letter."""
+    commands = map(unwrapped, commands_of(directory).values())
+    return [msgspec.msgpack.decode(each[1:]) for each in commands if each[:1] == letter]
+
+
+def load(chunks: Iterable[bytes]) -> KeyValueStore:
+    store = KeyValueStore()
+    restoration = store.restore()
+    for chunk in chunks:
+        restoration.add(chunk)
+    restoration.finish()
+    return store
+
+
+def replay(path: Path) -> KeyValueStore:
+    """Return the state that a backup or a data directory holds."""
+    chunks = chunks_of(path)
+    store = load(chunks) if chunks else KeyValueStore()
+    if path.is_dir():
+        for index, command in commands_of(path).items():
+            store.apply(index, command)
+    return store
+
+
+def ttls_of(keys: list[dict[str, Any]]) -> dict[str, float | None]:
+    return {each["key"]: each.get("ttl") for each in keys}
+
+
+# What the archives contain.
+
+
+@pytest.mark.parametrize(
+    ("name", "letters"),
+    [("log", "UBQWF"), ("snapshot", "BQWF"), ("recovered", "BQWF"), ("journal", "M")],
+)
+def test_logs_contain_every_command_of_wire_version_4(
+    data: Path, name: str, letters: str
+) -> None:
+    commands = commands_of(data / name).values()
+    assert set(letters) <= {chr(unwrapped(command)[0]) for command in commands}
+    for command in commands:
+        decode_command(command)
+
+
+@pytest.mark.parametrize("name", DIRECTORIES)
+def test_logs_contain_every_batched_operation_and_every_etcd_request(
+    data: Path, name: str
+) -> None:
+    writes = [write for batch, _ in bodies_of(data / name, b"B") for write, *_ in batch]
+    assert {write[0] for write in writes} == set("SDT")
+    operations = [
+        each for write in writes if write[0] == "T" for each in write[2] + write[3]
+    ]
+    assert {operation[0] for operation in operations} >= set("SGKL")
+    assert {request for body in bodies_of(data / name, b"Q") for request in body} == {
+        *("put", "delete_range", "txn"),
+        *("grant", "keep_alive", "revoke", "sweep"),
+    }
+
+
+def test_snapshots_and_backups_have_formats_4_and_5(data: Path) -> None:
+    assert chunks_of(data / "log") == []
+    for name in ("snapshot", "recovered", *BACKUPS):
+        assert chunks_of(data / name)[0][0] == 4, name
+    for name in ("journal", "journal.backup"):
+        assert chunks_of(data / name)[0][0] == 5, name
+
+
+def test_snapshot_contains_the_effects_of_the_commands(data: Path) -> None:
+    store = load(chunks_of(data / "snapshot"))
+    held = {key: (value, index) for key, value, index in listing(store)}
+    # U, then B: the writes of a batch share an index.
+    assert store.version == 4
+    assert held["first-batch/else"][1] == held["first-batch/txn"][1]
+    # Q
+    assert held["etcd/key/first/txn"][0].endswith("\nnew")
+    # W
+    assert held["first/kept"][0] == "new"
+    assert store.ttl("first/longer") > 3 * store.ttl("first/kept")
+    assert store.ttl("first/permanent") is None
+    # F
+    assert [key for key in held if key.startswith("first/a")] == ["first/ab"]
+
+
+@pytest.mark.parametrize("name", ["journal", "journal.backup"])
+def test_journal_has_a_checkpoint_and_later_entries(data: Path, name: str) -> None:
+    journal = load(chunks_of(data / name)).journal
+    assert journal.application == "Inventory"
+    assert journal.epoch > 0
+    checkpoint, entries = b"".join(journal.checkpoint), b"".join(journal.entries)
+    assert b"in the checkpoint" in checkpoint
+    assert b"in the checkpoint" not in entries
+    assert b"after the checkpoint" in entries
+
+
+def test_recovered_cluster_has_indexes_of_16_digits(data: Path) -> None:
+    store = replay(data / "recovered")
+    assert len(str(store.get("third/kept").index)) == 16
+    assert len(str(store.get("second/kept").index)) == 10
+    stored = reload(data / "recovered")
+    assert len(str(stored.hard_state.current_term)) == 13
+    assert [server.id for server in stored.snapshot.configuration.servers] == ["node0"]
+
+
+# What today's code makes of them.
+
+
+@pytest.mark.parametrize("name", [*DIRECTORIES, *BACKUPS, "journal", "journal.backup"])
+def test_replaying_gives_the_original_keys_indexes_and_ttls(
+    data: Path, name: str
+) -> None:
+    """The state also survives a snapshot that this version takes."""
+    keys = expected(data / name)["keys"]
+    replayed = replay(data / name)
+    for store in (replayed, load(replayed.snapshot())):
+        assert listing(store) == [[k["key"], k["value"], k["index"]] for k in keys]
+        ttls = {each["key"]: store.ttl(each["key"]) for each in keys}
+        assert ttls == pytest.approx(ttls_of(keys), abs=TTL_TOLERANCE)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    """Return a node that has not been started."""
+    node = Node(tmp_path / "node0", "node0")
+    node.directory.mkdir()
+    yield node
+    node.kill()
+    assert "Traceback" not in node.log
+
+
+def start(node: Node) -> None:
+    node.start()
+    until(lambda: is_ready(node), "it has applied its log")
+
+
+def keys_of(node: Node) -> list[dict[str, Any]]:
+    return node.ask("GET", "/key?limit=1000").content["keys"]
+
+
+def etcd_keys_of(node: Node) -> list[dict[str, Any]]:
+    return call(node, "kv/range", {"key": "\0", "range_end": "\0"})["kvs"]
+
+
+def retry(node: Node, method: str, path: str, body: str | None, token: str) -> Any:
+    with closing(HTTPConnection("127.0.0.1", node.http_port, DEADLINE)) as connection:
+        connection.request(method, path, body, {"Idempotency-Key": token})
+        response = connection.getresponse()
+        assert response.status == 200
+        return json.loads(response.read())
+
+
+def assert_same_keys(
+    found: list[dict[str, Any]], wanted: list[dict[str, Any]], *fields: str
+) -> None:
+    """Compare the names and TTLs of listed keys, and the given fields."""
+    assert ttls_of(found) == pytest.approx(ttls_of(wanted), abs=TTL_TOLERANCE)
+    for field in fields:
+        assert [each[field] for each in found] == [each[field] for each in wanted]
+
+
+def without_etcd(keys: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Leave out the keys that store etcd's data, which is checked through its API."""
+    return [each for each in keys if not each["key"].startswith("etcd/")]
+
+
+def assert_serves(node: Node, seen: dict[str, Any]) -> None:
+    """Check that a node has what clients saw, and continues from there."""
+    for *request, response in seen["retries"]:
+        assert retry(node, *request) == response
+    keys = without_etcd(keys_of(node))
+    assert_same_keys(keys, without_etcd(seen["keys"]), "value", "index")
+    assert etcd_keys_of(node) == seen["etcd"]
+    for leased in (each for each in seen["etcd"] if "lease" in each):
+        lease = call(node, "lease/timetolive", {"ID": leased["lease"], "keys": True})
+        assert lease["keys"] == [leased["key"]]
+        assert lease["TTL"] > lease["grantedTTL"] - TTL_TOLERANCE
+    assert node.set(new="1").content["index"] > seen["index"]
+    assert node.status()["term"] > seen["term"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", DIRECTORIES)
+def test_node_serves_released_data_and_recognises_retried_requests(
+    node: Node, data: Path, name: str
+) -> None:
+    (data / name).rename(node.data_dir)
+    start(node)
+    assert_serves(node, expected(data / name))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["snapshot", "recovered"])
+def test_recovering_released_data_keeps_it_and_raises_its_indexes(
+    node: Node, data: Path, name: str
+) -> None:
+    (data / name).rename(node.data_dir)
+    members = data / "members.json"
+    members.write_text(json.dumps([{"id": node.id, "raft": node.raft}]))
+    subprocess.run(
+        [sys.executable, "-m", "hraftd", "recover", "--yes", node.data_dir, members],
+        check=True,
+        env=environment({}),
+        timeout=DEADLINE,
+    )
+    start(node)
+    assert_serves(node, expected(data / name))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BACKUPS)
+def test_released_backup_is_restored_into_a_new_cluster_with_higher_indexes(
+    node: Node, data: Path, name: str
+) -> None:
+    """A restore never revives a lease, so the keys of leases are left out."""
+    seen = expected(data / name)
+    start(node)
+    answer = node.ask("POST", "/restore", (data / name).read_bytes())
+    assert answer.status == 200, answer
+    restored = without_etcd(keys_of(node))
+    assert_same_keys(restored, without_etcd(seen["keys"]), "value")
+    assert min(each["index"] for each in restored) > seen["index"]
+    etcd = etcd_keys_of(node)
+    assert min(each["mod_revision"] for each in etcd) > seen["index"]
+    assert [(each["key"], each["value"]) for each in etcd] == [
+        (each["key"], each["value"]) for each in seen["etcd"] if "lease" not in each
+    ]
+    # The backup's idempotency keys prevent these writes from being applied again.
+    for *request, _ in seen["retries"]:
+        retry(node, *request)
+    assert_same_keys(without_etcd(keys_of(node)), restored, "value", "index")
+
+
+def member_at(node: Node) -> Member[Inventory]:
+    """Return a member with the directory and addresses of a stopped node."""
+    addresses = {"haddr": node.http, "raddr": node.raft}
+    return Member(
+        Inventory, id=node.id, data=node.data_dir, timeout=DEADLINE, **addresses
+    )
+
+
+def assert_replicates(
+    member: Member[Inventory], node: Node, seen: dict[str, Any]
+) -> None:
+    """Check that a member has the object that was seen, and continues from there."""
+    assert json.loads(member.read(msgspec.json.encode)) == seen["object"]
+    assert member.call(Inventory.issue) == len(seen["object"]["serials"])
+    assert node.get("beside") == "the object"
+    assert node.set(new="1").content["index"] > seen["index"]
+
+
+@pytest.mark.slow
+def test_member_rebuilds_its_object_from_a_released_journal(
+    node: Node, data: Path
+) -> None:
+    seen = expected(data / "journal")
+    assert "in the log" in seen["object"]["articles"]
+    (data / "journal").rename(node.data_dir)
+    with member_at(node) as member:
+        assert_replicates(member, node, seen)
+
+
+@pytest.mark.slow
+def test_member_rebuilds_its_object_from_a_released_backup(
+    node: Node, data: Path
+) -> None:
+    backup = data / "journal.backup"
+    with member_at(node) as member:
+        member.call(Inventory.issue)
+        answer = node.ask("POST", "/restore", backup.read_bytes())
+        assert answer.status == 200, answer
+        assert_replicates(member, node, expected(backup))
