@@ -18,7 +18,17 @@ if TYPE_CHECKING:
     from tests.nodes import Node
 
 #: The commits of released versions.
-RELEASED = {"0.1.0": "0a32680", "0.2.0": "f303423", "0.3.0": "46a1b17"}
+RELEASED = {
+    "0.1.0": "0a32680",
+    "0.2.0": "f303423",
+    "0.3.0": "46a1b17",
+    "0.4.0": "7a99749",
+}
+
+#: The releases that predate wire version 4, which added batches, changes of a TTL,
+#: deletion by prefix, etcd commands and replicated classes. Then all later releases.
+BEFORE_WIRE_4 = "0.1.0", "0.2.0", "0.3.0"
+SINCE_WIRE_4 = tuple(version for version in RELEASED if version not in BEFORE_WIRE_4)
 
 #: Runs the command that follows with the hraftd package next to this script. ``twistd``
 #: would otherwise use the installed plugin.
@@ -44,7 +54,8 @@ def released(
 ) -> Path:
     """Return a program that runs the command after it with a released version."""
     commit = RELEASED[request.param]
-    folder = tmp_path_factory.mktemp("released")
+    folder = tmp_path_factory.mktemp("released") / request.param
+    folder.mkdir()
     archive = folder / "source.tar"
     git = ["git", "-C", str(ROOT), "archive", f"--output={archive}"]
     try:
@@ -66,6 +77,11 @@ def released(
     launcher = folder / "launcher.py"
     launcher.write_text(LAUNCHER)
     return launcher
+
+
+def speaks_wire_4(released: Path) -> bool:
+    """Return whether the program from :func:`released` supports wire version 4."""
+    return released.parent.name in SINCE_WIRE_4
 
 
 def upgrade(node: Node, more_options: Sequence[str] = ()) -> None:

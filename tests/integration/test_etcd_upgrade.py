@@ -1,4 +1,4 @@
-"""Clients of etcd's API keep working during a rolling upgrade from 0.3.0."""
+"""Clients of etcd's API keep working during a rolling upgrade from 0.3.0 or later."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.faults.etcd_clients import record
 from tests.nodes import Connection
 from tests.processes import PAUSE, until
 
-from .releases import transfer_leadership_to, upgrade
+from .releases import SINCE_WIRE_4, speaks_wire_4, transfer_leadership_to, upgrade
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -114,12 +114,12 @@ def until_abandoned_keys_are_gone(nodes: Sequence[Node]) -> None:
         )
 
 
-@pytest.mark.parametrize("released", ["0.3.0"], indirect=True)
+@pytest.mark.parametrize("released", ["0.3.0", *SINCE_WIRE_4], indirect=True)
 @pytest.mark.parametrize("leading", ["old", "new"])
 def test_writes_and_leases_survive_upgrading_the_last_old_member(
     processes: Processes, released: Path, leading: str
 ) -> None:
-    """A lease granted by 0.3.0 lives while it is renewed, and expires otherwise."""
+    """A lease granted by a release lives while it is renewed, and expires otherwise."""
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     first, second, last = nodes
     upgrade(first)
@@ -137,16 +137,23 @@ def test_writes_and_leases_survive_upgrading_the_last_old_member(
             for holder in holders:
                 holder.wait_for_more()
 
-        # The old member has received no etcd request, so it does not delete these keys.
+        # In 0.3.0, a member that has received no etcd request never deletes these keys.
         abandon_lease(first)
         check_progress()
+        if speaks_wire_4(released):
+            # The old member evaluates the same commands, and must get the same results.
+            until_abandoned_keys_are_gone([last])
+            [counter] = call(first, "kv/range", COUNTER)["kvs"]
+            [later] = call(last, "kv/range", COUNTER)["kvs"]
+            assert later["create_revision"] == counter["create_revision"]
+            assert later["version"] == int(later["value"]) + 1 >= counter["version"]
         last.stop()
         abandon_lease(second)
         check_progress()
-        assert first.get(CREATED) != TRACKS_ALL
+        # The state machine evaluates the requests once all members speak version 4.
+        assert (first.get(CREATED) == TRACKS_ALL) == speaks_wire_4(released)
         abandon_lease(first)
         upgrade(last)
-        # From now on, the state machine evaluates the requests.
         last.learns(CREATED, TRACKS_ALL)
         check_progress()
 

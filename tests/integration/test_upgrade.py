@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING
@@ -15,10 +16,18 @@ from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
 from tests.faults.counters import Counters
 from tests.faults.run import judge
-from tests.integration.releases import transfer_leadership_to, upgrade
+from tests.integration.releases import (
+    BEFORE_WIRE_4,
+    SINCE_WIRE_4,
+    speaks_wire_4,
+    transfer_leadership_to,
+    upgrade,
+)
 from tests.integration.test_starting import first_answers
-from tests.nodes import leader_among, write
-from tests.processes import DEADLINE, Program, until
+from tests.nodes import leader_among, until_caught_up, write
+from tests.processes import DEADLINE, ROOT, Program, until
+from tests.replicated.clusters import until_voters
+from tests.replicated.test_processes import RemoteMember, Traffic, take_snapshots
 from tests.security.authority import Authority
 
 if TYPE_CHECKING:
@@ -64,18 +73,22 @@ class Writes:
         self._kept |= {f"{keys}/transaction": "ran", f"{keys}/lives": "an hour"}
         self._kept[f"{keys}/once"] = "written once"
 
-    def write_new_kinds(self) -> None:
-        """Make the writes that no released version knows."""
-        client = self._client
-        assert client.delete_prefix("stage/old/many/").deleted == MANY
-        assert client.expire("stage/old/lives", 7200)
-        for key, least in (("stage/old/lives", 7000), ("stage/new/updated", 3000)):
+    def write_wire_4(self, earlier: str, latest: str) -> None:
+        """
+        Make the writes that need wire version 4, on the keys of an earlier stage.
+
+        Also check that the update in the latest stage has kept its key's TTL.
+        """
+        client, keys = self._client, f"stage/{earlier}"
+        assert client.delete_prefix(f"{keys}/many/").deleted == MANY
+        assert client.expire(f"{keys}/lives", 7200)
+        for key, least in ((f"{keys}/lives", 7000), (f"stage/{latest}/updated", 3000)):
             assert client.get(key, level="linearizable").ttl > least
         for number in range(MANY):
-            del self._kept[f"stage/old/many/{number:04}"]
+            del self._kept[f"{keys}/many/{number:04}"]
 
-    def check_new_kinds_are_refused(self) -> None:
-        """They would stop the members that are not upgraded yet."""
+    def check_wire_4_is_refused(self) -> None:
+        """Such writes would stop the members that are not upgraded yet."""
         with pytest.raises(Unavailable, match="upgrade or start"):
             self._client.delete_prefix("stage/", timeout=1)
 
@@ -142,7 +155,8 @@ def test_rolling_upgrade_under_load_loses_no_writes(
 ) -> None:
     """
     Nodes of both versions lead in turn. No write is applied twice, and no client waits
-    longer than for an election. Afterwards the new features work.
+    longer than for an election. The commands of wire version 4 are used as soon as all
+    members support them, and no sooner.
     """
     nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
     last = leader_among(nodes)
@@ -157,16 +171,24 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         upgrade(first, VOTES_MOVE)
         transfer_leadership_to(first, nodes)
         writes.write("new-leads-old")
-        Writes([first]).check_new_kinds_are_refused()
+        if speaks_wire_4(released):
+            counters.until_batched()
+            writes.write_wire_4("old", "new-leads-old")
+        else:
+            Writes([first]).check_wire_4_is_refused()
         upgrade(second, VOTES_MOVE)
         clients.wait_for_more(50, 60)
         transfer_leadership_to(last, nodes)
         writes.write("old-leads-new")
-        assert counters.shared_indexes == 0
+        if speaks_wire_4(released):
+            counters.until_batched()
+            writes.write_wire_4("new-leads-old", "old-leads-new")
+        else:
+            assert counters.shared_indexes == 0
         upgrade(last, VOTES_MOVE)
         counters.until_batched()
         writes.write("new")
-        writes.write_new_kinds()
+        writes.write_wire_4("old-leads-new", "new")
         newcomer = replace(first, nodes, processes)
         clients.wait_for_more(50, 60)
         first.start()
@@ -179,6 +201,7 @@ def test_rolling_upgrade_under_load_loses_no_writes(
         assert "Traceback" not in node.log
 
 
+@pytest.mark.parametrize("released", BEFORE_WIRE_4, indirect=True)
 def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     processes: Processes, released: Path
 ) -> None:
@@ -205,6 +228,82 @@ def test_outdated_nodes_are_refused_once_the_log_contains_a_batch(
     until(lambda: reason in returning.log and reason in leader.log, "both say why")
     upgrade(returning, VOTES_MOVE)
     until(lambda: returning.ask("GET", "/key/count/0").status == 200, "it catches up")
+
+
+@pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
+def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
+    processes: Processes, released: Path
+) -> None:
+    """One joins from this version's snapshot, and one reopens this version's files."""
+    old_version = [sys.executable, str(released)]
+    nodes = processes.cluster(3, options=("--snapshot-trailing", "1"))
+    with Counters(nodes) as counters:
+        counters.until_batched()
+    until_caught_up(nodes)
+    take_snapshots(nodes)
+    leader = leader_among(nodes)
+    returning = next(node for node in nodes if node is not leader)
+    returning.kill()
+    returning.prefix = old_version
+    returning.start()
+    joining = processes.start("node3", join=[leader.http], prefix=old_version)
+    nodes.append(joining)
+    until_voters(nodes)
+    until_caught_up(nodes)
+    assert "restored the leader's snapshot" in joining.log
+    counts = leader.ask("GET", "/key?prefix=count/").content["keys"]
+    assert counts
+    for node in (returning, joining):
+        assert node.ask("GET", "/key?prefix=count/").content["keys"] == counts
+
+
+@pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
+def test_rolling_upgrade_of_a_replicated_class_runs_each_call_once(
+    processes: Processes, released: Path, tmp_path: Path
+) -> None:
+    """Members of both versions lead in turn, and their checkpoints agree."""
+    old_version = {"PYTHONPATH": os.pathsep.join([str(released.parent), str(ROOT)])}
+    # The members' program comes from this checkout, but its hraftd must not.
+    probe = Program(tmp_path / "probe", environment=old_version)
+    probe.line = [sys.executable, "-c", "import hraftd; print(hraftd.__file__)"]
+    probe.launch()
+    assert probe.ended() == 0
+    assert probe.log.startswith(str(released.parent))
+    members: list[RemoteMember] = []
+    for name in "abc":
+        join = [member.http for member in members]
+        member = RemoteMember(tmp_path / name, name, join=join, environment=old_version)
+        processes.nodes.append(member)
+        members.append(member)
+        member.launch()
+    until_voters(members)
+
+    def until_checkpointed() -> None:
+        position = leader_among(members).request("request_checkpoint")
+        until(
+            lambda: all(
+                member.request("checkpoint_position") >= position for member in members
+            ),
+            "all members have a new checkpoint",
+        )
+
+    with Traffic.running() as traffic:
+        for member in members:
+            traffic.add(member, callers=1)
+        traffic.wait_for_more(members)
+        first, second, last = members
+        for upgraded, leader in ((first, first), (second, last), (last, second)):
+            take_snapshots([upgraded])
+            upgraded.kill()
+            upgraded.environment = {}
+            upgraded.launch()
+            traffic.wait_for_more(members)
+            transfer_leadership_to(leader, members)
+            traffic.wait_for_more(members)
+            until_checkpointed()
+    traffic.verify(members)
+    for member in members:
+        assert "Traceback" not in member.log
 
 
 def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(

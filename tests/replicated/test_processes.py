@@ -15,7 +15,7 @@ from xmlrpc.client import ResponseError, ServerProxy
 import pytest
 from attrs import define, field
 
-from tests.integration.releases import released
+from tests.integration.releases import released, speaks_wire_4
 from tests.integration.secure import as_tls_admin, run
 from tests.nodes import Node, leader_among
 from tests.ports import free_port
@@ -251,6 +251,9 @@ def test_key_value_node_cannot_join_a_replicated_object_cluster(processes):
 
 def test_node_from_an_earlier_release_cannot_join_the_cluster(processes, released):
     refusal = "stranger replicates only keys, but a replicates Archive"
+    if speaks_wire_4(released):
+        # From 0.4.0 on, a node knows about replicated classes and reports this itself.
+        refusal = "it replicates Archive, but this node replicates only keys"
     prefix = sys.executable, str(released)
     assert_stranger_is_refused(processes, refusal, prefix=prefix)
 
