@@ -38,7 +38,7 @@ MAX_CACHED_BYTES = 4096
 SMALL_BODY_BYTES = 2048
 
 #: How many seconds one client's pipelined requests are served without a break. The rest
-#: go to twisted.web, which takes turns with other clients.
+#: wait until other clients have had a turn.
 PIPELINE_SECONDS = 5 * TURN_SECONDS
 
 
@@ -118,17 +118,18 @@ class FastPath:
         self._blocks.clear()
         self._cache.clear()
 
-    def serve(self, channel: Channel, data: bytes) -> bytes:
+    def serve(self, channel: Channel, data: bytes, began: float) -> int:
         """
         Serve the requests at the start of the data that a connection has received.
 
-        :return: the bytes that were not served. They start at the first request that
+        :param began: when the connection's turn began, by the reactor's clock.
+        :return: how many bytes were served. The rest start at the first request that
             the fast path cannot serve now: a request that is unusual, incomplete or
             refused, or that must wait for other connections or for the previous
             response.
         """
         context = self._context
-        began = channel.used_at = context.seconds()
+        channel.used_at = began
         if began >= context.date_until:
             context.update_date(began)
         if self._cache and (cached := self._cache.get(data)) is not None:
@@ -136,7 +137,7 @@ class FastPath:
             if self._look_up(key) is record and is_fresh():
                 tally.answered_at_once += 1
                 write_directly(channel.transport, answer)
-                return b""
+                return len(data)
         # Responses to requests that arrived together are sent together.
         answers, position = b"", 0
         while position < len(data):
@@ -175,7 +176,7 @@ class FastPath:
                 break
         if answers:
             write_directly(channel.transport, answers)
-        return data[position:]
+        return position
 
     def is_awaiting_body(self, channel: Channel, data: bytes) -> bool:
         """Return whether the data is a fast-path request whose body is incomplete."""
