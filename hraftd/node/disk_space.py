@@ -8,7 +8,7 @@ from twisted.logger import Logger
 
 from hraftd.common.periodic import Periodic
 from hraftd.interfaces import StorageError
-from hraftd.kv.codec import is_delete_only
+from hraftd.kv.codec import allowed_when_full
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -56,7 +56,7 @@ def disk_space_monitor(
         # The disk was full when the node stopped. Do not let anything fill it again
         # before the first check has finished.
         server.free_disk_bytes, was_full = 0, None
-    server.allowed_when_full = is_delete_only
+    server.allowed_when_full = allowed_when_full
 
     def checked(free_bytes: int | None) -> None:
         nonlocal was_full, next_hand_over, problem

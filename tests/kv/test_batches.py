@@ -24,9 +24,9 @@ from hraftd.kv.commands import (
     Set,
     Timestamped,
     Transaction,
-    keys_of,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.declarations import keys_of
 from hraftd.kv.idempotency import digest_of
 from hraftd.kv.results import RecordedResult, Skipped, result_of
 from hraftd.kv.store import KeyValueStore

@@ -24,9 +24,9 @@ from hraftd.kv.commands import (
     Set,
     Timestamped,
     Transaction,
-    needs_time,
 )
 from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.kv.declarations import needs_time
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 INDEXES = st.lists(st.integers(0, 2**64 - 1), max_size=3).map(tuple)
@@ -330,6 +330,10 @@ def test_arbitrary_bytes_are_rejected_unless_canonically_encoded(
             "idempotency key must be",
         ),
         (b"O\x00\x00\x00\x01t", "is truncated"),
+        (b"O\x00\x00\x00\x01tB\x92\x90\x00", "cannot have an idempotency key"),
+        (b"C" + bytes(8) + b"U\x00\x00\x00\x04", "cannot have a timestamp"),
+        (b"V\x05", "is truncated"),
+        (b"V\x04B\x92\x90\x00", "unsupported wire version 4"),
         (b"O\x00\x00\x00\x01tO\x00\x00\x00\x01tS\x00\x00\x00\x00", "command type b'O'"),
     ],
 )

@@ -9,13 +9,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hraftd.encoding.entries import CodecError
-from hraftd.kv import codec, records
+from hraftd.kv import records
 from hraftd.kv import state as contents
 from hraftd.kv.codec import (
     decode_command,
     encode_command,
     encode_in_steps,
+    fields,
     may_have_parts,
+    sets,
+    transactions,
 )
 from hraftd.kv.commands import (
     BackupPiece,
@@ -44,10 +47,11 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "LEAF_KEYS", 3)
     monkeypatch.setattr(contents, "_KEYS_AT_ONCE", 2)
     monkeypatch.setattr(contents, "_STEP", 2)
-    monkeypatch.setattr(codec, "_MIN_PAIRS_FOR_LINES", 2)
-    monkeypatch.setattr(codec, "_READ_AHEAD", 2)
-    monkeypatch.setattr(codec, "_ENCODED_PER_STEP", 3)
-    monkeypatch.setattr(codec, "_READ_AHEAD_BYTES", 2)
+    monkeypatch.setattr(sets, "_MIN_PAIRS_FOR_LINES", 2)
+    monkeypatch.setattr(sets, "_READ_AHEAD", 2)
+    monkeypatch.setattr(sets, "_READ_AHEAD_BYTES", 2)
+    monkeypatch.setattr(transactions, "_READ_AHEAD", 2)
+    monkeypatch.setattr(fields, "_ENCODED_PER_STEP", 3)
 
 
 def steps_of(

@@ -10,9 +10,9 @@ import pytest
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import (
+    allowed_when_full,
     decode_command,
     encode_command,
-    is_delete_only,
     run_to_completion,
     version_of,
 )
@@ -68,8 +68,8 @@ def test_old_transaction_format_rejects_newer_operations() -> None:
 
 
 def test_prefix_deletion_is_allowed_when_the_disk_is_full() -> None:
-    assert is_delete_only(encode_command(Idempotent("token", DeletePrefix("a"))))
-    assert not is_delete_only(encode_command(only(SetKeepingTTL("a", "b"))))
+    assert allowed_when_full(encode_command(Idempotent("token", DeletePrefix("a"))))
+    assert not allowed_when_full(encode_command(only(SetKeepingTTL("a", "b"))))
 
 
 def test_changing_a_ttl_does_not_notify_watchers() -> None:

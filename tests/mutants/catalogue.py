@@ -353,9 +353,9 @@ MUTANTS = (
     ),
     Mutant(
         "an expiry command held during a leadership transfer keeps its old timestamp",
-        "hraftd.kv.codec",
-        "    return command[:1] in (_STAMP, _EXPIRE)\n",
-        "    return command[:1] == _STAMP\n",
+        "hraftd.kv.codec.headers",
+        "    if not needs_stamp(command):\n",
+        "    if command[:1] == EXPIRE or not needs_stamp(command):\n",
         "hraftd",
         ("transfer", "clog", "kill"),
     ),
@@ -517,9 +517,9 @@ MUTANTS = (
     ),
     Mutant(
         "a batch that sets a TTL has no timestamp",
-        "hraftd.kv.commands",
-        "            return any(needs_time(each.write) for each in writes)\n",
-        "            return False\n",
+        "hraftd.kv.declarations",
+        "if type(part) not in _TIMELESS and needs_time(part):",
+        "if type(command) is not Batch and needs_time(part):",
         "hraftd",
     ),
     Mutant(

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import Delete, Set, Transaction, needs_time
+from hraftd.kv.commands import Delete, Set, Transaction
 from hraftd.kv.conditions import Absent, HasValue
+from hraftd.kv.declarations import needs_time
 from hraftd.kv.results import TransactionResult
 from hraftd.server.refusals import Refusal
 from hraftd.simulator.checks.histories import Read

@@ -34,9 +34,9 @@ from hraftd.kv.commands import (
     Set,
     Timestamped,
     Transaction,
-    needs_time,
 )
 from hraftd.kv.conditions import Absent, HasValue
+from hraftd.kv.declarations import needs_time
 from hraftd.kv.records import INDEX_BYTES, Versioned
 from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import EXPIRED_AT_ONCE

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.etcd import view
 from hraftd.etcd.view import STEP
 from hraftd.gateway.version_gate import VersionGate
-from hraftd.kv.codec import encode_command, is_delete_only
+from hraftd.kv.codec import allowed_when_full, encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.server.refusals import unavailable, unknown
 from hraftd.web.parsing.long_bodies import PAUSE_SECONDS
@@ -163,7 +163,7 @@ class KeyTests(WithNode):
         self.response_to("kv/put", **kv("a"))
         self.node.server.free_disk_bytes, self.node.server.allowed_when_full = (
             10_000,
-            is_delete_only,
+            allowed_when_full,
         )
         assert self.response_to("kv/deleterange", key=A) == {"deleted": "1"}
         putting = self.begin("kv/put", **kv("a"))

@@ -1,0 +1,88 @@
+"""
+Encodes and decodes the commands that are stored as MessagePack: B, Q and V.
+
+Each is a command's letter, followed by the command as msgspec encodes it. If the
+command needs a wire version above 4, the letter V and that version come first.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hraftd.encoding.entries import CodecError
+from hraftd.etcd.commands import EtcdCommand
+from hraftd.kv.codec.headers import KINDS, VERSIONED
+from hraftd.kv.commands import NEWEST_VERSION, Batch
+from hraftd.kv.declarations import letter_of, required_version
+
+if TYPE_CHECKING:
+    from hraftd.kv.commands import Command
+
+#: The last wire version whose commands are identified by their letter alone.
+LAST_UNPREFIXED_VERSION = 4
+
+_ENCODER = msgspec.msgpack.Encoder()
+
+#: What error messages call a command.
+_NAMES: dict[type, str] = {Batch: "batch", EtcdCommand: "etcd command"}
+
+
+def encode_messagepack(command: Command) -> bytes:
+    """Encode a command as its letter and its fields, without validating them."""
+    return letter_of(type(command)) + _ENCODER.encode(command)
+
+
+def encode_versioned(command: Command, version: int) -> bytes:
+    """
+    Encode a command in the form V.
+
+    :raises CodecError: if a field is invalid.
+    """
+    encoded = VERSIONED + bytes((version,)) + encode_messagepack(command)
+    # msgspec validates only when it decodes, and a committed command that cannot be
+    # decoded would stop every node.
+    read_versioned(encoded, 0)
+    return encoded
+
+
+def read_versioned(data: bytes, position: int) -> tuple[Command, int]:
+    """Read a command of the form V, which extends to the end of ``data``."""
+    if len(data) < position + 3:
+        raise CodecError("the command is truncated")
+    version = data[position + 1]
+    if not LAST_UNPREFIXED_VERSION < version <= NEWEST_VERSION:
+        raise CodecError(f"unsupported wire version {version}")
+    return read_messagepack(data, position + 2, version)
+
+
+def read_messagepack(
+    data: bytes, position: int, version: int = LAST_UNPREFIXED_VERSION
+) -> tuple[Command, int]:
+    """
+    Read a command that starts with its letter, and extends to the end of ``data``.
+
+    :param version: the wire version with which the command passed the version gate.
+    """
+    letter = data[position : position + 1]
+    kind = KINDS.get(letter)
+    if kind is None:
+        raise CodecError(f"unknown command type {letter!r}")
+    try:
+        command = _decoder_of(kind).decode(data[position + 1 :])
+        needed = required_version(command)
+    except (msgspec.DecodeError, RecursionError) as error:
+        name = _NAMES.get(kind, "command")
+        raise CodecError(f"the {name} is malformed: {error}") from error
+    if needed != version:
+        raise CodecError(
+            f"the command is marked as wire version {version}, but needs {needed}"
+        )
+    return command, len(data)
+
+
+@cache
+def _decoder_of(kind: type[Command]) -> msgspec.msgpack.Decoder[Command]:
+    return msgspec.msgpack.Decoder(kind)

@@ -1,0 +1,269 @@
+"""
+Declares what the rest of hraftd needs to know about each kind of command.
+
+Some commands consist of *parts*: a batch has writes, a transaction has conditions and
+operations, and an etcd command has a request. :data:`DECLARATIONS` has one row for each
+class of command or part, which describes only that class. The functions in this module
+combine the rows of a command and all of its parts, however deeply they are nested.
+
+``docs/contributing.rst`` has the steps for adding a row.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from functools import cache
+from operator import attrgetter, itemgetter
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar
+
+import msgspec
+
+from hraftd.etcd import requests as etcd
+from hraftd.etcd.commands import EtcdCommand
+from hraftd.kv.commands import (
+    BATCH_VERSION,
+    ETCD_VERSION,
+    TTL_VERSION,
+    BackupPiece,
+    Batch,
+    Delete,
+    DeletePrefix,
+    Expire,
+    Get,
+    Idempotent,
+    JournalEntry,
+    RequireVersion,
+    Set,
+    SetKeepingTTL,
+    Timestamped,
+    Transaction,
+)
+from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hraftd.kv.commands import Command, Operation, Write
+    from hraftd.kv.conditions import Condition
+
+    #: A command, or anything that a command can contain.
+    Part: TypeAlias = Command | Operation | Condition | etcd.Request | etcd.Compare
+    #: The keys that a write may change, and the keys that it may read.
+    Keys: TypeAlias = tuple[list[str], list[str]]
+
+_Part = TypeVar("_Part", bound=msgspec.Struct)
+
+#: Returns the key of a pair.
+_KEY = itemgetter(0)
+_TTL = attrgetter("ttl")
+
+
+class Clock(Enum):
+    """When the effect of a part depends on the cluster's clock."""
+
+    NEVER = auto()
+    #: Unless its ``ttl`` field is ``None``.
+    WITH_TTL = auto()
+    ALWAYS = auto()
+
+
+class FullDisk(Enum):
+    """What a leader whose disk is full does with a part."""
+
+    #: The part adds no data of its own.
+    ALLOW = auto()
+    REFUSE = auto()
+
+
+# Looking up a member of an enumeration is slow.
+_WITH_TTL, _ALWAYS = Clock.WITH_TTL, Clock.ALWAYS
+
+
+class Declaration(msgspec.Struct, Generic[_Part], frozen=True):
+    """The properties of one class of command or part, regardless of its parts."""
+
+    kind: type[_Part]
+    #: The oldest wire version whose servers can apply it.
+    version: int
+    clock: Clock
+    full_disk: FullDisk
+    #: Returns its keys. Required for everything that can be part of a batch.
+    keys: Callable[[_Part], Keys] | None = None
+    #: Returns the parts that it contains directly.
+    parts: Callable[[_Part], Sequence[Part]] | None = None
+    #: The letter of a command whose class has no MessagePack tag (:func:`letter_of`).
+    letter: str | None = None
+
+
+class _HasKey(Protocol):
+    @property
+    def key(self) -> str: ...
+
+
+def _changes_key(part: _HasKey) -> Keys:
+    return [part.key], []
+
+
+def _reads_key(part: _HasKey) -> Keys:
+    return [], [part.key]
+
+
+def _changes_pairs(part: Set) -> Keys:
+    pairs = part.pairs
+    # Most sets have one pair, for which ``map`` is slow.
+    return [pairs[0][0]] if len(pairs) == 1 else [*map(_KEY, pairs)], []
+
+
+def _keys_in_transaction(transaction: Transaction) -> Keys:
+    changed: list[str] = []
+    read: list[str] = []
+    for part in _in_transaction(transaction):
+        its_changed, its_read = _KEYS[type(part)](part)
+        changed += its_changed
+        read += its_read
+    return changed, read
+
+
+def _in_transaction(transaction: Transaction) -> Sequence[Part]:
+    return transaction.conditions + transaction.then + transaction.otherwise
+
+
+def _in_batch(batch: Batch) -> Sequence[Part]:
+    return [each.write for each in batch.writes]
+
+
+def _in_envelope(envelope: Idempotent | Timestamped) -> Sequence[Part]:
+    return () if envelope.command is None else (envelope.command,)
+
+
+def _in_etcd_command(command: EtcdCommand) -> Sequence[Part]:
+    return (command.request,)
+
+
+def _in_etcd_txn(txn: etcd.Txn) -> Sequence[Part]:
+    return [*txn.compare, *(each.request for each in txn.success + txn.failure)]
+
+
+_ROWS: tuple[Declaration[Any], ...] = (
+    # Operations. The first two are commands as well.
+    Declaration(Set, 1, Clock.WITH_TTL, FullDisk.REFUSE, _changes_pairs),
+    Declaration(Delete, 1, Clock.NEVER, FullDisk.ALLOW, _changes_key),
+    Declaration(Get, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    Declaration(SetKeepingTTL, TTL_VERSION, Clock.NEVER, FullDisk.REFUSE, _changes_key),
+    Declaration(Expire, TTL_VERSION, Clock.WITH_TTL, FullDisk.REFUSE, _changes_key),
+    # Conditions.
+    Declaration(Exists, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    Declaration(Absent, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    Declaration(HasValue, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    Declaration(ChangedAt, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    Declaration(NotChangedAt, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    # Commands without parts. A backup's deadlines are rebased onto the clock.
+    Declaration(DeletePrefix, 4, Clock.NEVER, FullDisk.ALLOW, letter="F"),
+    Declaration(BackupPiece, 1, Clock.ALWAYS, FullDisk.REFUSE, letter="R"),
+    Declaration(RequireVersion, 4, Clock.NEVER, FullDisk.REFUSE, letter="U"),
+    Declaration(JournalEntry, 4, Clock.NEVER, FullDisk.REFUSE, letter="M"),
+    # Commands with parts.
+    Declaration(
+        Transaction,
+        1,
+        Clock.NEVER,
+        FullDisk.ALLOW,
+        _keys_in_transaction,
+        parts=_in_transaction,
+    ),
+    Declaration(
+        Batch, BATCH_VERSION, Clock.NEVER, FullDisk.ALLOW, parts=_in_batch, letter="B"
+    ),
+    Declaration(
+        Idempotent, 1, Clock.NEVER, FullDisk.ALLOW, parts=_in_envelope, letter="O"
+    ),
+    Declaration(
+        Timestamped, 1, Clock.ALWAYS, FullDisk.ALLOW, parts=_in_envelope, letter="C"
+    ),
+    # Any etcd request may involve leases, which depend on the clock.
+    Declaration(
+        EtcdCommand,
+        ETCD_VERSION,
+        Clock.ALWAYS,
+        FullDisk.ALLOW,
+        parts=_in_etcd_command,
+        letter="Q",
+    ),
+    # The parts of an etcd command, which are identified by field names.
+    Declaration(etcd.Put, 4, Clock.ALWAYS, FullDisk.REFUSE),
+    Declaration(etcd.Range, 4, Clock.ALWAYS, FullDisk.ALLOW),
+    Declaration(etcd.DeleteRange, 4, Clock.ALWAYS, FullDisk.ALLOW),
+    Declaration(etcd.Compare, 4, Clock.ALWAYS, FullDisk.ALLOW),
+    Declaration(etcd.Txn, 4, Clock.ALWAYS, FullDisk.ALLOW, parts=_in_etcd_txn),
+    Declaration(etcd.Grant, 4, Clock.ALWAYS, FullDisk.REFUSE),
+    Declaration(etcd.KeepAlive, 4, Clock.ALWAYS, FullDisk.REFUSE),
+    Declaration(etcd.Revoke, 4, Clock.ALWAYS, FullDisk.ALLOW),
+    Declaration(etcd.Sweep, 4, Clock.ALWAYS, FullDisk.ALLOW),
+)
+
+#: The declaration of each class that can appear in the log.
+DECLARATIONS: dict[type, Declaration[Any]] = {row.kind: row for row in _ROWS}
+
+# The functions below run for every write, so they look up what they can in these.
+_KEYS = {row.kind: row.keys for row in _ROWS if row.keys is not None}
+_FIXED_VERSIONS = {row.kind: row.version for row in _ROWS if row.parts is None}
+_TIMELESS = {
+    row.kind for row in _ROWS if row.parts is None and row.clock is Clock.NEVER
+}
+
+
+@cache
+def letter_of(kind: type) -> bytes:
+    """
+    Return the letter that identifies a command, operation or condition in the log.
+
+    For a class that can be part of a batch, the letter is its MessagePack tag.
+    """
+    declaration = DECLARATIONS[kind]
+    letter: str = declaration.letter or declaration.kind.__struct_config__.tag
+    return letter.encode()
+
+
+def required_version(command: Part) -> int:
+    """Return the oldest wire version that supports a command and all of its parts."""
+    declaration = DECLARATIONS[type(command)]
+    version = declaration.version
+    if declaration.parts is not None:
+        for part in declaration.parts(command):
+            needed = _FIXED_VERSIONS.get(type(part)) or required_version(part)
+            if needed > version:
+                version = needed
+    return version
+
+
+def needs_time(command: Part) -> bool:
+    """Whether the effect of a command or any of its parts depends on the clock."""
+    declaration = DECLARATIONS[type(command)]
+    clock = declaration.clock
+    if clock is _ALWAYS:
+        return True
+    if clock is _WITH_TTL and _TTL(command) is not None:
+        return True
+    if declaration.parts is not None:
+        for part in declaration.parts(command):
+            if type(part) not in _TIMELESS and needs_time(part):
+                return True
+    return False
+
+
+def adds_data(command: Part) -> bool:
+    """Whether a command or any of its parts is refused when the disk is full."""
+    declaration = DECLARATIONS[type(command)]
+    if declaration.full_disk is FullDisk.REFUSE:
+        return True
+    parts = declaration.parts
+    return parts is not None and any(map(adds_data, parts(command)))
+
+
+def keys_of(write: Write) -> Keys:
+    """
+    Return the keys that a write may change, and those that it may read.
+
+    Both branches of a transaction count, since it is not yet known which will run.
+    """
+    return _KEYS[type(write)](write)
