@@ -2,8 +2,8 @@
 Keeps new kinds of commands out of the log until every member can apply them.
 
 A server that encounters an unknown command must stop, because skipping it would make
-its data diverge. So each command has a minimum wire version
-(:func:`hraftd.kv.codec.version_of`), and there are two rules:
+its data diverge. So each command has a minimum wire version, which is the newest that
+any of its parts needs (:mod:`hraftd.kv.declarations`), and there are two rules:
 
 1. The leader accepts a command only if every member is known to support the command's
    version. The node that creates the command makes the same check, and uses older kinds
@@ -25,7 +25,7 @@ from attrs import define, field
 
 from hraftd.errors import Overloaded
 from hraftd.kv.codec import version_of
-from hraftd.kv.commands import FIRST_VERSION
+from hraftd.kv.commands import FIRST_VERSION, NEWEST_VERSION
 from hraftd.kv.staged_backup import INDEX_OFFSET_VERSION
 
 if TYPE_CHECKING:
@@ -65,9 +65,14 @@ class VersionGate:
         return [
             member.id
             for member in self._server.configuration.servers
-            if member.id != self._server.server_id
-            and (self._version_of_peer(member.id) or FIRST_VERSION) < version
+            if self._version_of_member(member.id) < version
         ]
+
+    def _version_of_member(self, server_id: str) -> int:
+        # This server counts too, because a newer follower may forward a command to it.
+        if server_id == self._server.server_id:
+            return NEWEST_VERSION
+        return self._version_of_peer(server_id) or FIRST_VERSION
 
     def check(self, command: bytes) -> int:
         """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
+from hraftd.errors import Overloaded
 from hraftd.gateway.backups import Backups
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.version_gate import VersionGate
@@ -21,7 +22,9 @@ def test_wire_versions_cover_every_command_and_each_maps_to_a_release() -> None:
     assert list(RELEASES) == list(range(1, WIRE_VERSION + 1))
 
 
-class GateTests(Cluster):
+class GatedCluster(Cluster):
+    """A cluster in which the test decides which versions the members speak."""
+
     def setUp(self) -> None:
         #: What each node knows of the others' wire versions.
         self.seen = {name: dict.fromkeys("abc", BATCH_VERSION) for name in "abc"}
@@ -34,6 +37,8 @@ class GateTests(Cluster):
         gate = self.gates[name] = VersionGate(server, store, self.seen[name].get)
         return Gateway(server, store, running.clock, gate=gate)
 
+
+class GateTests(GatedCluster):
     def entries_for_two_deletes(self, at: str = "a") -> int:
         for key in "kl":
             self.submit(Delete(key), at=at)
@@ -71,6 +76,12 @@ class GateTests(Cluster):
         self.seen["a"]["c"] = 3
         assert self.entries_for_two_deletes(at="b") == 2
         assert self.required() == [1, 1, 1]
+
+    def test_leader_refuses_a_command_that_is_newer_than_itself(self) -> None:
+        newer = NEWEST_VERSION + 1
+        self.seen["a"].update(b=newer, c=newer)
+        refused = self.failureResultOf(self.a.propose(b"V%cT" % newer), Overloaded)
+        assert str(refused.value).endswith(f"version {newer}; upgrade or start a")
 
     def test_newly_added_member_of_unknown_version_disables_batching(self) -> None:
         self.group.join("d")
