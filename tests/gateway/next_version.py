@@ -1,0 +1,146 @@
+"""
+Runs the scenarios of :mod:`tests.gateway.test_next_version`, and prints JSON.
+
+This module works only with the copy of hraftd that those tests create.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import Any
+
+from hraftd.encoding.entries import CodecError
+from hraftd.etcd.commands import EtcdCommand
+from hraftd.etcd.requests import Ping
+from hraftd.interfaces import ClientRequest
+from hraftd.kv.codec import (
+    allowed_when_full,
+    decode_command,
+    encode_command,
+    encode_in_steps,
+    run_to_completion,
+    version_of,
+)
+from hraftd.kv.commands import (
+    NEWEST_VERSION,
+    Append,
+    Batch,
+    BatchedWrite,
+    Delete,
+    Idempotent,
+    Pause,
+    Timestamped,
+    Transaction,
+)
+from hraftd.kv.conditions import IsEmpty
+from hraftd.kv.declarations import needs_time
+from hraftd.kv.store import KeyValueStore
+from tests.gateway.test_batching import put
+from tests.gateway.test_version_gate import GatedCluster
+from tests.kv.stores import restored
+
+
+def append(key: str, ttl: int | None = None) -> Transaction:
+    return Transaction((), (Append(key, "x", ttl),))
+
+
+def write_concurrently(at: str, know_of_old_member: str) -> dict[str, Any]:
+    """Send six new writes and three old ones to one node, at the same moment."""
+    cluster = GatedCluster()
+    cluster.setUp()
+    for name, seen in cluster.seen.items():
+        seen.update(dict.fromkeys("abc", NEWEST_VERSION))
+        if name in know_of_old_member:
+            seen["c"] = NEWEST_VERSION - 1
+    for number in range(6):
+        token = f"token{number}" if number % 2 else None
+        cluster.submit(
+            append(f"new{number}", 60_000 if number == 5 else None), token, at
+        )
+    for write in (put("plain"), put("expiring", ttl=60_000), Delete("gone")):
+        cluster.submit(write, at=at)
+    outcomes = cluster.finish()
+    group = cluster.group
+    group.ticks(8)
+    return {
+        "statuses": [getattr(each, "code", 200) for each in outcomes],
+        "messages": [*{each.message for each in outcomes if hasattr(each, "code")}],
+        "forwarded": [
+            version_of(each.command) for each in group.sent_by(at, ClientRequest)
+        ],
+        "log": [
+            entry.payload.hex()
+            for _, entries, _ in group.disk("a").saves
+            for entry in entries
+            if isinstance(entry.payload, bytes)
+        ],
+        "keys": [key for key, _ in group.stores["c"].records("", "")],
+        "required": [gate.required for gate in cluster.gates.values()],
+    }
+
+
+COMMANDS = {
+    "operation": append("k"),
+    "else branch": Transaction((), (), (Append("k", "x", None),)),
+    "condition": Transaction((IsEmpty("k"),), (Delete("k"),)),
+    "idempotent": Idempotent("t", append("k")),
+    "envelopes": Timestamped(1, Idempotent("t", append("k", 5))),
+    "batch": Batch((BatchedWrite(Delete("l")), BatchedWrite(append("k"))), 9),
+    "long": Transaction((), tuple(Append(f"k{n}", "x", None) for n in range(50))),
+    "etcd": Timestamped(1, EtcdCommand.of(Ping())),
+    "command": Pause(7),
+}
+
+
+def describe(command: Any) -> dict[str, Any]:
+    encoded = encode_command(command)
+    store = KeyValueStore(many_keys=50)
+    steps = store.apply_in_steps(1, encoded)
+    if steps is None:
+        store.apply(1, encoded)
+    else:
+        run_to_completion(steps)
+    return {
+        "encoded": encoded.hex(),
+        "encoded in steps": run_to_completion(encode_in_steps(command)).hex(),
+        "round trips": decode_command(encoded) == command,
+        "state version": restored(store.snapshot()).version,
+        "in steps": steps is not None,
+        "keys": len(store),
+        "needs time": needs_time(command),
+        "allowed when full": allowed_when_full(encoded),
+    }
+
+
+def error_of(function: Any, argument: object) -> str | None:
+    try:
+        function(argument)
+    except CodecError as error:
+        return str(error)
+    return None
+
+
+def main() -> None:
+    marked = encode_command(COMMANDS["batch"])
+    old_batch = encode_command(Batch((BatchedWrite(Delete("l")),), 9))
+    report = {
+        "leader": write_concurrently("a", "ab"),
+        "follower": write_concurrently("b", "b"),
+        "forwarded": write_concurrently("b", "a"),
+        "upgraded": write_concurrently("b", ""),
+        "commands": {name: describe(each) for name, each in COMMANDS.items()},
+        "errors": {
+            "unmarked": error_of(decode_command, marked[2:]),
+            "needlessly marked": error_of(decode_command, marked[:2] + old_batch),
+            "unknown letter": error_of(decode_command, marked[:2] + b"?"),
+            "invalid field": error_of(encode_command, append("k", 0)),
+            "huge number": error_of(encode_command, append("k", 2**64)),
+            "surrogate": error_of(encode_command, append("\ud800")),
+        },
+    }
+    json.dump(report, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

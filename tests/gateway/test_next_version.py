@@ -1,0 +1,246 @@
+"""
+Whatever the next wire version adds stays out of the log while a member is too old.
+
+These tests follow ``docs/contributing.rst`` in a copy of the package. They add an
+operation, a condition, an etcd request and a command, without touching the codec.
+:mod:`tests.gateway.next_version` runs against that copy, and this process, with the
+unchanged package, plays the old member.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import hraftd
+from hraftd.encoding.entries import CodecError
+from hraftd.kv.codec import decode_command, version_of
+from hraftd.kv.commands import NEWEST_VERSION
+from hraftd.kv.store import KeyValueStore
+from hraftd.peers.hello import WIRE_VERSION
+
+NEXT = NEWEST_VERSION + 1
+
+#: A file, a text that occurs once in it, and what to insert after that text.
+INSERTIONS = [
+    ("peers/hello.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
+    # An operation.
+    ("kv/commands.py", "\nOperation: TypeAlias = ", "Append | "),
+    (
+        "kv/commands.py",
+        "le=MAX_MILLISECONDS)]\n",
+        """
+class Append(msgspec.Struct, frozen=True, array_like=True, tag="a"):
+    key: str
+    value: str
+    ttl: _TTL | None
+""",
+    ),
+    ("kv/state.py", "from hraftd.kv.commands import (", "Append,"),
+    (
+        "kv/state.py",
+        "        match operation:\n",
+        """
+            case Append(key, value, ttl):
+                record = _latest(key, changes, look_up) or record_of(index, "")
+                changes[key] = record_of(index, versioned(record).value + value), ttl
+                results.append(None)
+""",
+    ),
+    # A condition.
+    ("kv/conditions.py", "\nCondition: TypeAlias = ", "IsEmpty | "),
+    (
+        "kv/conditions.py",
+        "import INDEX_BYTES, index_in\n",
+        """
+class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
+    key: str
+""",
+    ),
+    (
+        "kv/conditions.py",
+        "    match condition:\n",
+        """
+        case IsEmpty():
+            return record is not None and len(record) == INDEX_BYTES
+""",
+    ),
+    # An etcd request.
+    ("etcd/requests.py", "\nWriteRequest: TypeAlias = ", "Ping | "),
+    ("etcd/requests.py", "    lease: str\n", "class Ping(Fields): pass\n"),
+    ("etcd/commands.py", "\nfrom hraftd.etcd.requests import (", "Ping,"),
+    ("etcd/commands.py", "Sweep | None = None\n", "    ping: Ping | None = None\n"),
+    ("etcd/commands.py", "\n_FIELDS = {", 'Ping: "ping",'),
+    ("etcd/commands.py", "    match request:\n", "        case Ping(): return {}\n"),
+    # A command.
+    ("kv/commands.py", "\nCommand: TypeAlias = (", "Pause |"),
+    (
+        "kv/commands.py",
+        "    payload: bytes\n",
+        "class Pause(msgspec.Struct, frozen=True): seconds: int\n",
+    ),
+    ("kv/store.py", "\nfrom hraftd.kv.commands import (", "Pause,"),
+    ("kv/store.py", "        match inner:\n", "            case Pause(): pass\n"),
+    # Their declarations.
+    (
+        "kv/declarations.py",
+        "import EtcdCommand\n",
+        "from hraftd.kv.commands import Append, Pause\n"
+        "from hraftd.kv.conditions import IsEmpty\n",
+    ),
+    (
+        "kv/declarations.py",
+        "_ROWS: tuple[Declaration[Any], ...] = (",
+        f"""
+    Declaration(Append, {NEXT}, Clock.WITH_TTL, FullDisk.REFUSE, _changes_key),
+    Declaration(IsEmpty, {NEXT}, Clock.NEVER, FullDisk.ALLOW, _reads_key),
+    Declaration(etcd.Ping, {NEXT}, Clock.ALWAYS, FullDisk.ALLOW),
+    Declaration(Pause, {NEXT}, Clock.NEVER, FullDisk.REFUSE, letter="p"),
+""",
+    ),
+]
+
+
+def plant(directory: Path) -> None:
+    """Copy hraftd into a directory, and turn the copy into the next wire version."""
+    package = directory / "hraftd"
+    shutil.copytree(Path(hraftd.__file__).parent, package)
+    edits = [
+        (
+            "peers/hello.py",
+            f"\nWIRE_VERSION = {WIRE_VERSION}",
+            f"\nWIRE_VERSION = {NEXT}",
+        ),
+        ("kv/commands.py", f"NEWEST_VERSION = {NEXT - 1}", f"NEWEST_VERSION = {NEXT}"),
+        *((name, text, text + more) for name, text, more in INSERTIONS),
+    ]
+    for name, old, new in edits:
+        source = (package / name).read_text("utf-8")
+        assert source.count(old) == 1, f"{old!r} must occur once in {name}"
+        (package / name).write_text(source.replace(old, new), "utf-8")
+
+
+@pytest.fixture(scope="module")
+def report(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+    directory = tmp_path_factory.mktemp("next_version")
+    plant(directory)
+    path = os.pathsep.join(map(str, (directory, Path(__file__).parents[2])))
+    process = subprocess.run(
+        [sys.executable, "-m", "tests.gateway.next_version"],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": path},
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert process.returncode == 0, process.stderr
+    return json.loads(process.stdout)
+
+
+@pytest.mark.parametrize("scenario", ["leader", "follower", "forwarded"])
+def test_concurrent_new_operations_are_refused_while_other_writes_succeed(
+    report: dict[str, Any], scenario: str
+) -> None:
+    found = report[scenario]
+    assert found["statuses"] == [503] * 6 + [200] * 3
+    [message] = found["messages"]
+    assert f"wire protocol version {NEXT}; upgrade or start c" in message
+    assert max(found["required"]) < NEXT
+
+
+@pytest.mark.parametrize("scenario", ["leader", "follower", "forwarded"])
+def test_old_member_can_apply_the_whole_log(
+    report: dict[str, Any], scenario: str
+) -> None:
+    store = KeyValueStore()
+    for index, command in enumerate(report[scenario]["log"], 1):
+        store.apply(index, bytes.fromhex(command))
+    assert [key for key, _ in store.records("", "")] == ["expiring", "plain"]
+
+
+def test_follower_forwards_new_operations_only_if_it_knows_of_no_old_member(
+    report: dict[str, Any],
+) -> None:
+    assert NEXT not in report["follower"]["forwarded"]
+    assert NEXT in report["forwarded"]["forwarded"]
+
+
+def test_upgraded_cluster_batches_new_operations_and_then_requires_their_version(
+    report: dict[str, Any],
+) -> None:
+    found = report["upgraded"]
+    assert found["statuses"] == [200] * 9
+    assert len(found["log"]) == 1
+    assert found["keys"] == ["expiring", *(f"new{n}" for n in range(6)), "plain"]
+    assert found["required"] == [NEXT] * 3
+
+
+@pytest.mark.parametrize(
+    ("name", "needs_time", "is_allowed_when_full"),
+    [
+        ("operation", False, False),
+        ("else branch", False, False),
+        ("condition", False, True),
+        ("idempotent", False, False),
+        ("envelopes", True, False),
+        ("batch", False, False),
+        ("long", False, False),
+        ("etcd", True, True),
+        ("command", False, False),
+    ],
+)
+def test_new_part_determines_the_properties_of_its_command(
+    report: dict[str, Any], name: str, needs_time: bool, is_allowed_when_full: bool
+) -> None:
+    found = report["commands"][name]
+    assert found["round trips"]
+    assert found["encoded in steps"] == found["encoded"]
+    assert found["state version"] == NEXT
+    assert found["needs time"] == needs_time
+    assert found["allowed when full"] == is_allowed_when_full
+    # An old node can tell the version, although it cannot decode the command.
+    encoded = bytes.fromhex(found["encoded"])
+    assert version_of(encoded) == NEXT
+    with pytest.raises(CodecError, match=f"unsupported wire version {NEXT}"):
+        decode_command(encoded)
+
+
+def test_long_transaction_with_new_operations_is_applied_in_steps(
+    report: dict[str, Any],
+) -> None:
+    found = report["commands"]["long"]
+    assert (found["in steps"], found["keys"]) == (True, 50)
+
+
+def test_encoding_of_new_operations_is_stable(report: dict[str, Any]) -> None:
+    """Idempotency digests depend on these bytes, which msgspec produces."""
+    assert bytes.fromhex(report["commands"]["envelopes"]["encoded"]) == (
+        b"C\0\0\0\0\0\0\0\1O\0\0\0\1t"
+        + b"V%cT" % NEXT
+        + b"\x94\xa1T\x90\x91\x94\xa1a\xa1k\xa1x\x05\x90"
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [
+        ("unmarked", f"marked as wire version 4, but needs {NEXT}"),
+        ("needlessly marked", f"marked as wire version {NEXT}, but needs 4"),
+        ("unknown letter", "unknown command type b'?'"),
+        ("invalid field", "the command is malformed"),
+        ("huge number", "too large"),
+        ("surrogate", "not valid Unicode"),
+    ],
+)
+def test_invalid_new_command_is_refused_with_a_reason(
+    report: dict[str, Any], name: str, why: str
+) -> None:
+    assert why in report["errors"][name]
