@@ -185,7 +185,7 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
                 f"nothing was changed: key {options.key!r} not found",
             )
         case OutcomeUnknown():
-            return UNKNOWN, f"{text}; check the current state before you retry"
+            return UNKNOWN, f"{text}; it may still take effect later"
         case Unavailable() if "does not speak TLS" in str(error):
             return FAILED, (
                 "the cluster does not use TLS; omit --secure and https://, and unset "

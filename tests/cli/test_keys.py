@@ -231,7 +231,7 @@ def test_write_without_a_majority_exits_with_status_4_or_5() -> None:
     # The leader has not noticed yet.
     unknown = shell.run("set a b --timeout 15s")
     assert (unknown.status, unknown.out) == (UNKNOWN, "")
-    assert "before you retry" in unknown.err
+    assert "may still take effect later" in unknown.err
     refused = shell.run("set a b --timeout 15s")
     assert refused.status == UNAVAILABLE
     assert refused.err.count("try again") == 1

@@ -376,7 +376,7 @@ def test_remove_exits_with_status_4_when_the_response_is_lost() -> None:
     ran = shell.run("remove node2 --timeout 2s")
     assert writes
     assert ran.status == 4, ran
-    assert "before you retry" in ran.err
+    assert "may still take effect later" in ran.err
 
 
 @pytest.mark.parametrize(
