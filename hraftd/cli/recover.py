@@ -4,7 +4,7 @@ The ``hraftd recover`` command: its checks, its prompt and its output.
 The command replaces the cluster membership stored by a stopped node;
 :mod:`hraftd.node.recovery` does the work. The command first checks whether the
 cluster's other members still have a leader. If they do, the cluster has not lost its
-majority, and recovering the node would create a second cluster with the same id.
+majority, and recovering the node would create a second cluster.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.common.addresses import parse_address
 from hraftd.interfaces import StorageError
-from hraftd.kv.staged_backup import MAY_BE_LOST
-from hraftd.node.recovery import CannotRecover, read_members, stopped_node
+from hraftd.kv.indexes import seconds_ahead
+from hraftd.node.recovery import CannotRecover, read_members, source_of, stopped_node
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from hraftd.cli.output import Screen
     from hraftd.node.recovery import StoppedNode
-    from hraftd.raft.configuration import Configuration, Server
+    from hraftd.raft.configuration import Server
 
 #: Printed before the operator is asked to confirm.
 WARNING = """\
@@ -40,18 +40,18 @@ Before you continue:
   get beyond any that clients have seen.
 - If the cluster is still running, at different addresses or without this node,
   do not recover it. Start it with --join, and the address of a member.
-- Recover only one node: of those that are left, the one whose last entry (see above)
-  has the highest term, and among equal terms the highest index. Then let the others
-  join it with empty data directories. Only if several nodes have exactly the same
-  last entry can all of them be members: recover each of them with this same file
-  before you start any.
-- Never start a node that is left out, nor a member that was not recovered: with the
-  old members that it remembers, it may continue as a separate cluster."""
+- The data comes from only one node: of those that are left, choose the one whose last
+  entry (see above) has the highest term, and among equal terms the highest index.
+  Recover that node, and let the others join it with empty data directories. Or list it
+  first in the file, and recover each of the others with this same file.
+- The cluster gets a new id, and will refuse every node that was not recovered until
+  that node joins with an empty data directory. A majority of such nodes can still form
+  a separate cluster, so stop them if you can."""
 
-_SMALL_STEP = """\
-- This time indexes will rise by only a billion, because the file names several members
-  or the data is ahead of the clock. If this data is an old copy, or was recovered
-  before, fencing tokens may fall."""
+_CLOCK_BEHIND = """\
+- The clock of this machine is behind the indexes in this data, so they will rise by
+  only a billion. If this data is an old copy, or was recovered before, fencing tokens
+  may fall."""
 
 #: Timeout in seconds for probing a member, slightly longer than a member takes to
 #: respond.
@@ -73,7 +73,7 @@ def recover(options: Namespace, screen: Screen) -> int:
             node.replace_members(members, time.time())
     except (CannotRecover, StorageError) as error:
         raise CommandError(FAILED, str(error)) from error
-    others = [server.id for server in members.servers if server.id != node.id]
+    others = [server.id for server in members if server.id != node.id]
     screen.line(
         f"{node.id} has been recovered"
         + (
@@ -119,24 +119,25 @@ def _is_ready(server: Server) -> bool:
     return False
 
 
-def _plan(node: StoppedNode, members: Configuration) -> Iterator[str]:
+def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:
     yield (
-        f"The log of {node.id} (cluster {node.cluster_id}) ends at entry "
-        f"{node.last_index} of term {node.last_term}; applying all of its entries "
-        f"gives {len(node.store)} keys."
+        f"The log of {node.id} (cluster {node.cluster_id}) ends at {node.position}; "
+        f"applying all of its entries gives {len(node.store)} keys."
     )
     yield "Its current members are:"
-    yield from _lines(node.configuration)
+    yield from _lines(node.configuration.servers)
     yield "They will be:"
     yield from _lines(members)
     yield from WARNING.splitlines()
-    if node.index_step(members, time.time()) == MAY_BE_LOST:
-        yield from _SMALL_STEP.splitlines()
+    if (source := source_of(members)) != node.id:
+        yield f"- {source} is the first voter, so its data will replace this node's."
+    elif seconds_ahead(node.client_index, time.time()) >= 0:
+        yield from _CLOCK_BEHIND.splitlines()
 
 
-def _lines(configuration: Configuration) -> list[str]:
+def _lines(members: Sequence[Server]) -> list[str]:
     return [
         f"  {server.id}: {server.suffrage.value}, Raft at {server.raft}"
         + (f", HTTP at {server.http}" if server.http else "")
-        for server in configuration.servers
+        for server in members
     ]

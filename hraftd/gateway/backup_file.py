@@ -33,6 +33,9 @@ _MAX_HEADER_BYTES = 4096
 #: The size limit for a chunk. Keys and values within their limits never reach it.
 MAX_PIECE_BYTES = 12 << 20
 
+#: No cluster reaches this index, and a restore could not continue from it.
+_MAX_INDEX = 10**17
+
 _LENGTH = Struct(">I")
 
 
@@ -79,7 +82,9 @@ class BackupHeader:
                     "term": int(term),
                     "size": int(size),
                     "digest": str(digest),
-                } if size > 0 and len(digest) == 2 * DIGEST_BYTES:
+                } if (
+                    index < _MAX_INDEX and size > 0 and len(digest) == 2 * DIGEST_BYTES
+                ):
                     return cls(cluster, index, term, size, bytes.fromhex(digest))
         except (ValueError, RecursionError):
             pass

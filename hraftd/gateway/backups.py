@@ -12,6 +12,12 @@ others.
 The chunks are numbered, and repeating one that was already applied has no effect. So a
 chunk whose outcome is unknown is simply sent again, and a restore survives the election
 of a new leader.
+
+Every restore makes the indexes that clients see jump ahead (:mod:`hraftd.kv.indexes`).
+The size of the jump is fixed by the first chunk, and the restored keys get that chunk's
+new index. Other clients keep writing during the upload, so the restore is completed
+only if their writes cannot have reached that index. Otherwise a key's index could fall,
+and a comparison with an index from before the restore could succeed.
 """
 
 from __future__ import annotations
@@ -28,17 +34,18 @@ from hraftd.etcd.leases import has_leases
 from hraftd.gateway.backup_file import BackupHeader, frame
 from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.kv.commands import ETCD_VERSION, BackupPiece, RequireVersion
+from hraftd.kv.indexes import continue_index, seconds_ahead
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot_header import version_of_snapshot
-from hraftd.kv.staged_backup import MAY_BE_LOST, encode_restore_name
+from hraftd.kv.staged_backup import STALE_ENTRIES, encode_restore_name
 from hraftd.server.refusals import Refusal, unavailable, unknown
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.gateway.client_requests import Gateway
-    from hraftd.gateway.reads import Consistency
     from hraftd.interfaces import Applied
     from hraftd.kv.commands import Command
     from hraftd.server.raft_server import RaftServer
@@ -51,6 +58,14 @@ LEADER_WAIT_SECONDS = 30.0
 
 #: Seconds between two attempts.
 PAUSE_SECONDS = 0.25
+
+#: The least that a restore raises the cluster's index by, which leaves room for the
+#: entries that are appended during the upload.
+MIN_JUMP = 2 * STALE_ENTRIES
+
+#: How many seconds a restore may wait for the time of day to pass the cluster's index.
+#: A wait is needed just after another restore, or if the nodes' clocks differ.
+CLOCK_WAIT_SECONDS = 5.0
 
 
 class Backup:
@@ -92,10 +107,16 @@ class Backups:
         :raises Refusal: if the node cannot catch up or take a snapshot now.
         """
         await self.requests.until_fresh(consistency)
-        cluster_id = self.server.cluster_id
-        reading = await self.server.read_snapshot().addErrback(snapshot_refusal)
-        index = self.requests.store.client_index(reading.snapshot.last_index)
-        return Backup(cluster_id or "", reading, index)
+        store = self.requests.store
+        while True:
+            index_offset = store.index_offset
+            reading = await self.server.read_snapshot().addErrback(snapshot_refusal)
+            if store.index_offset == index_offset:
+                break
+            # A restore has completed, and the snapshot may be from before or after it.
+            reading.close()
+        index = reading.snapshot.last_index + index_offset
+        return Backup(self.server.cluster_id or "", reading, index)
 
     def begin_restore(self, on_follower: OnFollower | None) -> RestoreUpload:
         """Prepare to replace the state of the cluster with a backup."""
@@ -112,31 +133,53 @@ class RestoreUpload:
         self._name = uuid.uuid4().hex
         self._number = 0
         self._has_leases = False
+        #: The restored keys get a higher index than this one, if indexes can jump.
+        self._jumps_to: int | None = None
+        #: The index of the latest chunk's entry, as clients see it.
+        self._uploaded_at = 0
 
-    def continue_after(self, index: int) -> None:
+    async def continue_after(self, index: int) -> None:
         """
-        Keep the indexes that clients see from going backwards after the restore.
+        Choose the index from which the cluster continues after the restore.
 
-        Call this before sending the first chunk. It sets an offset that is added to the
-        log indexes shown to clients, so that new indexes exceed any that they have
-        seen. If any server is too old to support the offset, indexes simply continue
-        from the current position in the log.
+        Call this before sending the first chunk. If any server is too old to support an
+        index offset, indexes simply continue from the current position in the log.
 
         :param index: the last index in the backup. Clients may have seen higher
             indexes, from writes made after the backup was taken.
+        :raises Refusal: if this node cannot carry out the restore now.
         """
         requests = self._backups.requests
+        requests.check_write(self._on_follower)
+        # The offset is the distance from the end of the log, which a follower may lack.
+        await requests.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
         index_offset = requests.store.index_offset
-        if index > requests.applied_index:
-            if requests.all_peers_support_user_tokens():
-                index_offset = index + MAY_BE_LOST
-            else:
-                _log.warn(
-                    "some members run an older version of hraftd, so the restore "
-                    "cannot raise the cluster's index; clients may see lower indexes "
-                    "than before"
-                )
+        if requests.all_peers_support_user_tokens():
+            known = max(index, requests.applied_index + MIN_JUMP)
+            self._jumps_to = continue_index(known, await self._time_after(known))
+            index_offset = self._jumps_to - self._backups.server.last_applied
+        else:
+            _log.warn(
+                "some members run an older version of hraftd, so the restore cannot "
+                "raise the cluster's index; clients may see lower indexes than before"
+            )
         self._name = encode_restore_name(self._name, index_offset)
+
+    async def _time_after(self, index: int) -> float:
+        """Return the time of day, after waiting briefly for it to pass an index."""
+        now = self._backups.requests.time_of_day()
+        ahead = seconds_ahead(index, now)
+        if ahead > CLOCK_WAIT_SECONDS:
+            _log.warn(
+                "this node's clock is behind the index of the cluster or the backup, "
+                "so the restore adds a billion to that index; if this backup was "
+                "restored before, clients may see the same indexes again"
+            )
+        elif ahead > -PAUSE_SECONDS:
+            wait = ahead + PAUSE_SECONDS
+            await deferLater(self._backups.clock, wait)
+            now += wait
+        return now
 
     async def put(self, piece: bytes) -> Applied:
         """
@@ -154,12 +197,26 @@ class RestoreUpload:
         if not piece and involves_leases and requests.gate.allows(ETCD_VERSION):
             # Earlier versions do not preserve etcd leases across a restore.
             await self._require(ETCD_VERSION)
+        if not piece:
+            self._check_jump()
         command = BackupPiece(self._name, self._number, piece)
         applied = await self._write(command, is_last=not piece)
+        self._uploaded_at = applied.index
         self._number += 1
         # If leadership changes from here on, forward the remaining chunks.
         self._on_follower = OnFollower.FORWARD
         return applied
+
+    def _check_jump(self) -> None:
+        """Check that no write before the last chunk can reach the keys' new index."""
+        # The store drops the upload unless the last chunk arrives by this index.
+        latest = self._uploaded_at + STALE_ENTRIES
+        if self._jumps_to is not None and latest > self._jumps_to:
+            raise Refusal(
+                409,
+                "too many other writes arrived during the upload; nothing was changed, "
+                "so try again",
+            )
 
     async def _require(self, version: int) -> None:
         """Make the cluster require a wire version; fails if a member is too old."""

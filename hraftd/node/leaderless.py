@@ -6,9 +6,10 @@ still has the old configuration and hears nothing from the others, just as if th
 failed. So after a few seconds without a leader, a node queries the other members over
 HTTP:
 
-1. If one of them has a leader and does not list this node, the node was *removed*.
-2. If one of them has a leader and lists this node, the node is *cut off*.
-3. Otherwise a majority is unreachable or cannot agree. The node may still have been
+1. If one of them has been recovered without this node, the node is *out of date*.
+2. If one of them has a leader and does not list this node, the node was *removed*.
+3. If one of them has a leader and lists this node, the node is *cut off*.
+4. Otherwise a majority is unreachable or cannot agree. The node may still have been
    removed, if all the members it knows have moved or been replaced, but only an
    operator can tell.
 
@@ -23,6 +24,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
 from twisted.logger import Logger
 
+from hraftd.server.cluster_ids import missed_recovery, rejoin_advice
 from hraftd.server.status import Leaderless, removed
 
 if TYPE_CHECKING:
@@ -119,6 +121,7 @@ class LeaderlessDiagnosis(Service):
         ]
         found: list[Any] = await DeferredList(asked, consumeErrors=True)
         answers: dict[str, Mapping[str, Any]] = {}
+        is_outdated = False
         for one, (has_answered, answer) in zip(others, found, strict=True):
             if not has_answered:
                 answer.trap(NotJoined)
@@ -127,9 +130,14 @@ class LeaderlessDiagnosis(Service):
                 known.cluster_id,
             ):
                 answers[one.id] = answer
+            elif missed_recovery(known.cluster_id or "", str(answer.get("cluster"))):
+                is_outdated = True
         if server.consensus.leader_id is not None:
             return
-        diagnosis = conclude(known.server_id, known.commit_index, members, answers)
+        if is_outdated:
+            diagnosis = Leaderless(rejoin_advice(known.server_id), others_lead=True)
+        else:
+            diagnosis = conclude(known.server_id, known.commit_index, members, answers)
         server.leaderless = diagnosis
         is_long = self._clock.seconds() - self._last_leader_at >= LONG
         if diagnosis.reason != self._logged and (is_long or diagnosis.others_lead):

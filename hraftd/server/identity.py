@@ -4,13 +4,21 @@ Which cluster a server belongs to, and therefore which peers it accepts.
 A server with a log belongs to that log's cluster permanently. A server without a log
 can be told which cluster to expect. It joins that cluster as soon as one of its members
 connects, and saves the cluster id before it responds.
+
+The one exception is a server that ``hraftd recover`` has left with a pending id
+(:mod:`hraftd.server.cluster_ids`). It joins the recovered cluster when the source of
+that recovery connects, and the source's snapshot then replaces its log.
 """
 
 from __future__ import annotations
 
-from hraftd.errors import (
-    WrongCluster,
-)
+from typing import TYPE_CHECKING
+
+from hraftd.errors import WrongCluster
+from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
+
+if TYPE_CHECKING:
+    from hraftd.raft.log import Log
 
 #: Stored in place of a cluster id while a server has been told to join a cluster but
 #: has not joined it yet.
@@ -72,19 +80,66 @@ class ClusterIdentity:
         """Whether this server has saved, or is saving, the given cluster id."""
         return cluster_id == self.cluster_id and self.unsaved is None
 
-    def join(self, cluster_id: str, *, has_log: bool) -> None:
+    @property
+    def is_pending(self) -> bool:
+        """Whether this server is waiting to learn the id of its recovered cluster."""
+        return ClusterId.parse(self.cluster_id or "").is_pending
+
+    def join(self, cluster_id: str, sender: str, log: Log) -> None:
         """
         Join the cluster of a peer that is connecting.
 
-        :raises WrongCluster: if this server already has a log, or if the cluster is
-            neither its own nor the expected one.
+        :param sender: the id of that peer.
+        :param log: this server's log.
+        :raises WrongCluster: if this server must not join that cluster. The message
+            says why and, after a recovery, what to do.
         """
-        if has_log or cluster_id not in (self.expected, self.cluster_id):
-            raise WrongCluster(
-                f"{self._server_id} belongs to cluster {self.cluster_id}, not to "
-                f"{cluster_id}"
-                if self.cluster_id
-                else f"{self._server_id} does not belong to a cluster, and is not "
-                f"trying to join cluster {cluster_id}"
+        me, ours = self._server_id, self.cluster_id
+        if self.is_pending:
+            advice = self._why_not_source(ClusterId.parse(cluster_id), sender, log)
+            may_join = not advice
+        else:
+            advice = self._recovery_advice(cluster_id, sender)
+            may_join = cluster_id == ours or (
+                cluster_id == self.expected and not log.last_index
             )
-        self.belong_to(cluster_id)
+        if may_join:
+            self.belong_to(cluster_id)
+        elif ours is None:
+            raise WrongCluster(
+                f"{me} does not belong to a cluster, and is not trying to join cluster "
+                f"{cluster_id}"
+            )
+        else:
+            reason = f"{me} belongs to cluster {ours}, not to {cluster_id}"
+            raise WrongCluster(f"{reason}: {advice}" if advice else reason)
+
+    def _recovery_advice(self, cluster_id: str, sender: str) -> str:
+        """Return what to do if either side has missed a recovery; otherwise ``""``."""
+        ours = self.cluster_id or ""
+        if missed_recovery(cluster_id, ours):
+            return rejoin_advice(sender)
+        if missed_recovery(ours, cluster_id):
+            return rejoin_advice(self._server_id)
+        return ""
+
+    def _why_not_source(self, theirs: ClusterId, sender: str, log: Log) -> str:
+        """Return why a peer may not replace this server's data, or ``""`` if it may."""
+        me, ours = self._server_id, ClusterId.parse(self.cluster_id or "")
+        assert ours.position is not None
+        # The recovery has left the source as the only voter in this server's log.
+        [source] = log.configuration.voter_ids
+        is_related = theirs.original == ours.original
+        if sender != source or not is_related or theirs.position is None:
+            return (
+                f"{me} was recovered, and waits for {source} to be recovered with the "
+                "same file and started"
+            )
+        # The second condition holds only if a clock was wrong in some recovery.
+        if theirs.position < ours.position or theirs.start <= log.last_index:
+            return (
+                f"{me} has later entries than {source} had. To keep them, stop all "
+                f"nodes and recover {me} alone; to discard them, remove {me} from the "
+                "cluster, and let it join with an empty data directory"
+            )
+        return ""

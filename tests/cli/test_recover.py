@@ -9,6 +9,7 @@ import sys
 import threading
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -94,10 +95,28 @@ def test_recover_prints_its_plan_and_proceeds_when_confirmed(
         "  node0: voter, Raft at new:12000, HTTP at new:11000\n"
         "  node1: nonvoter, Raft at new:12001\n"
     )
-    assert "indexes will rise by only a billion" in rest
-    assert rest.endswith(
+    assert rest == (
         "\nnode0 has been recovered; also recover node1, then start all nodes.\n"
     )
+
+
+def test_recover_warns_if_the_data_will_come_from_another_node(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    operator.writes(Configuration((*NEW.servers, Server("first", "new:12002"))))
+    assert operator.recovers("--yes") == DONE
+    said = capsys.readouterr().out
+    assert "first is the first voter, so its data will replace this node's" in said
+
+
+def test_recover_warns_if_the_clock_is_behind_the_data(
+    operator: _Operator,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("hraftd.cli.recover.time", SimpleNamespace(time=lambda: 60.0))
+    assert operator.recovers("--yes") == DONE
+    assert "is behind the indexes in this data" in capsys.readouterr().out
 
 
 def test_yes_option_skips_the_prompt_but_still_warns(
@@ -108,7 +127,7 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert operator.members == MEMBERS
     said, error = capsys.readouterr()
     assert WARNING in said
-    assert "only a billion" not in said
+    assert "is behind the indexes" not in said
     assert error == ""
     assert said.endswith("\nnode0 has been recovered.\n")
 

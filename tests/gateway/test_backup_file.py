@@ -56,6 +56,12 @@ def test_backup_header_is_parsed_before_any_data_arrives() -> None:
     assert not reader.is_complete
 
 
+def test_backup_with_an_impossible_index_is_refused() -> None:
+    """The checksum does not cover the header, and the cluster could not go back."""
+    with pytest.raises(BackupDamaged, match="header is corrupt"):
+        read(backup_of(b"x").replace(b'"index": 42', b'"index": 1' + b"0" * 17))
+
+
 def test_flipped_bit_is_detected_unless_it_is_in_the_metadata() -> None:
     whole = backup_of(b"some", b"pieces")
     refused = 0

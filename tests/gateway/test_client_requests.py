@@ -86,7 +86,7 @@ class ForwardTests(Scripted):
         self.server.outcome = NotLeader(LEADER)
 
     def test_write_is_forwarded_unchanged_with_its_remaining_timeout(self) -> None:
-        self.server.leaders_outcome = Applied(42, False)
+        self.server.leaders_outcome = Applied(42, False, index_offset=0)
         outcome = self.successResultOf(self.requests.write(SET))
         assert outcome == Applied(42, False)
         [(_, (request, seconds), _)] = self.server.asked
@@ -98,7 +98,7 @@ class ForwardTests(Scripted):
         command = Idempotent(
             "t", Set(tuple((str(n), "") for n in range(MANY_PARTS + 1)))
         )
-        self.server.leaders_outcome = Applied(42, None)
+        self.server.leaders_outcome = Applied(42, None, index_offset=0)
         written = self.requests.write(command)
         steps = 0
         while not self.server.asked and steps < 99:
@@ -129,7 +129,7 @@ class ForwardTests(Scripted):
         self,
     ) -> None:
         """A 0.1.0 leader only fills in a timestamp; it does not add the field."""
-        self.server.leaders_outcome = Applied(42, {"keys": 1})
+        self.server.leaders_outcome = Applied(42, {"keys": 1}, index_offset=0)
         piece = BackupPiece("r", 0, b"piece")
         for command in (piece, Timestamped(0, piece)):
             self.successResultOf(self.requests.write(command))
@@ -139,7 +139,7 @@ class ForwardTests(Scripted):
     def test_forwarded_write_succeeds_if_the_follower_stops_before_applying_it(
         self,
     ) -> None:
-        self.server.leaders_outcome = Applied(42, False)
+        self.server.leaders_outcome = Applied(42, False, index_offset=0)
         for error in (Stopped("this server is stopping"), Overloaded("too many wait")):
             seen = Deferred()
             self.server.until_applied = {42: seen}.__getitem__
@@ -147,6 +147,20 @@ class ForwardTests(Scripted):
             self.assertNoResult(outcome)
             seen.errback(error)
             assert self.successResultOf(outcome) == Applied(42, False)
+
+    def test_write_through_an_older_leader_waits_until_it_is_applied_here(self) -> None:
+        """Such a leader does not report its index offset."""
+        self.server.leaders_outcome = Applied(42, False)
+        seen, never_seen = Deferred(), Deferred()
+        waits = iter((seen, never_seen))
+        self.server.until_applied = lambda _: next(waits)
+        first, second = self.requests.write(SET), self.requests.write(SET)
+        self.clock.advance(5)
+        self.assertNoResult(first)
+        seen.callback(None)
+        assert self.successResultOf(first) == Applied(42, False)
+        self.clock.advance(5)
+        assert self.failureResultOf(second).value.is_unknown
 
     def test_time_spent_waiting_for_a_leadership_transfer_counts_toward_the_timeout(
         self,
@@ -173,7 +187,7 @@ class ForwardTests(Scripted):
             pending = self.requests.write(SET)
             self.clock.pump([0.05] * 30)
             self.assertNoResult(pending)
-            self.server.leaders_outcome = Applied(42, None)
+            self.server.leaders_outcome = Applied(42, None, index_offset=0)
             self.clock.advance(0.05)
             assert self.successResultOf(pending) == Applied(42, None)
             assert_quiet(self.clock)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 from typing import TYPE_CHECKING
 
 from hraftd.client.blocking import Client
+from hraftd.node.recovery import stopped_node
 from tests.cli import real
 from tests.nodes import leader_among, write
 from tests.ports import free_port
@@ -43,6 +45,16 @@ def recovered(node: Node, members: Path) -> None:
     """Recover a node, confirming the prompt."""
     done = recover(node, members, typed="yes\n")
     assert (done.returncode, done.stderr) == (0, "Type yes to continue: ")
+
+
+def last_entry(node: Node) -> tuple[int, int]:
+    """Return the term and the index at which the log of a stopped node ends."""
+    with stopped_node(node.data_dir) as stopped:
+        return stopped.position
+
+
+def until_logged(text: str, *nodes: Node) -> None:
+    until(lambda: all(text in node.log for node in nodes), f"they log {text!r}")
 
 
 def test_last_survivor_recovers_with_all_acknowledged_writes(
@@ -134,8 +146,8 @@ def test_cluster_recovers_after_all_addresses_change(
     processes: Processes, tmp_path: Path
 ) -> None:
     """
-    All nodes are recovered from one members file. They form a cluster again, whatever
-    each of them had stored, and keep all acknowledged writes.
+    All nodes are recovered from one members file. They form a cluster again with the
+    data of the first, which has all acknowledged writes.
     """
     nodes = processes.cluster(3)
     write(nodes, early="1")
@@ -153,7 +165,8 @@ def test_cluster_recovers_after_all_addresses_change(
         node.http_port, node.raft_port = free_port(), free_port()
         # The address that they joined through no longer exists either.
         node.join = ()
-    members = members_file(tmp_path, nodes)
+    others.sort(key=last_entry, reverse=True)
+    members = members_file(tmp_path, [*others, behind])
     for node in nodes:
         recovered(node, members)
     for node in nodes:
@@ -166,3 +179,124 @@ def test_cluster_recovers_after_all_addresses_change(
     for node in nodes:
         node.learns("after", "1")
         assert "Traceback" not in node.log
+
+
+def test_member_with_later_entries_than_the_first_keeps_them_and_says_what_to_do(
+    processes: Processes, tmp_path: Path
+) -> None:
+    nodes = processes.cluster(3)
+    behind, *others = sorted(nodes, key=lambda node: node is leader_among(nodes))
+    behind.stop()
+    write(others, late="1")
+    members = members_file(tmp_path, [behind, *others])
+    for node in others:
+        node.kill()
+    for node in nodes:
+        recovered(node, members)
+    for node in nodes:
+        node.start()
+    for node in others:
+        until_logged(f"stop all nodes and recover {node.id} alone", node, behind)
+        assert node.ask("GET", "/key/late?level=none").status == 200
+    assert behind.set(more="1").status == 503
+
+
+def until_refused(recovered_node: Node, former: Node) -> None:
+    """Wait until both sides have logged what to do with a former member."""
+    advice = f"stop {former.id}, move its data directory aside"
+    until_logged(advice, recovered_node, former)
+
+
+def former_members_cannot_interfere(
+    processes: Processes, tmp_path: Path, prefix: Sequence[str]
+) -> None:
+    """
+    Recover one node of three, and bring back the other two, one after the other.
+
+    They have a longer log and a later snapshot than the survivor.
+    """
+    nodes = processes.cluster(3, prefix=prefix)
+    survivor, *former = nodes
+    write(nodes, kept="1")
+    survivor.learns("kept", "1")
+    survivor.stop()
+    for number in range(10):
+        write(former, lost=str(number))
+    for node in former:
+        node.learns("lost", "9")
+        assert node.ask("POST", "/snapshot").status == 200
+    for node in former:
+        node.kill()
+    recovered(survivor, members_file(tmp_path, [survivor]))
+    survivor.prefix = ()
+    write([survivor.start()], since="1")
+    term = survivor.status()["term"]
+
+    for node in former:
+        until_refused(survivor, node.start())
+    write(former, lost="again")
+    status = survivor.status()
+    assert (status["role"], status["term"]) == ("leader", term)
+    assert [member["id"] for member in status["members"]] == [survivor.id]
+    assert [survivor.get(key) for key in ("kept", "since", "lost")] == ["1", "1", None]
+
+    # The advice works, also for a node that still runs its old version.
+    for node in former:
+        node.kill()
+    rejoining = former[0]
+    rejoining.data_dir.rename(tmp_path / "aside")
+    until(rejoining.start().is_voter, "it has joined")
+    rejoining.learns("since", "1")
+    index = write([survivor, rejoining], both="1").content["index"]
+    rejoining.learns("both", "1")
+    assert rejoining.ask("GET", "/key/both").headers["etag"] == f'"{index}"'
+    assert rejoining.get("lost") is None
+
+
+def test_former_members_cannot_interfere_with_the_recovered_cluster(
+    processes: Processes, tmp_path: Path
+) -> None:
+    former_members_cannot_interfere(processes, tmp_path, ())
+
+
+def test_former_members_that_run_a_released_version_cannot_interfere_either(
+    processes: Processes, tmp_path: Path, released: Path
+) -> None:
+    prefix = (sys.executable, str(released))
+    former_members_cannot_interfere(processes, tmp_path, prefix)
+
+
+def test_member_of_an_earlier_recovery_from_the_same_copies_is_refused(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """Both recoveries use the same file, with the same three members."""
+    nodes = processes.cluster(3)
+    write(nodes, kept="1")
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        shutil.copytree(node.data_dir, node.directory / "copy")
+    nodes.sort(key=last_entry, reverse=True)
+    source, other, stale = nodes
+    members = members_file(tmp_path, nodes)
+    for node in nodes:
+        recovered(node, members)
+    for node in nodes:
+        node.launch()
+    seen = write(nodes, history="first").content["index"]
+    stale.learns("history", "first")
+    for node in nodes:
+        node.kill()
+
+    for node in (source, other):
+        shutil.rmtree(node.data_dir)
+        shutil.copytree(node.directory / "copy", node.data_dir)
+        recovered(node, members)
+    # The stale member gets the first chance to claim the one that waits for the source.
+    other.start()
+    stale.start()
+    until(lambda: f"waits for {source.id} to be recovered" in stale.log, "it is told")
+    source.start()
+    assert write([source, other], history="second").content["index"] > seen
+    until_refused(source, stale)
+    assert stale.get("history") is None

@@ -86,8 +86,8 @@ def test_indexes_do_not_decrease_after_restoring_a_backup_with_higher_indexes() 
     for store in (longer.store, copy):
         assert store.get("a").index == longer.index + 500
     assert "behind the leader" in str(longer.put("s", pieces[0]))
-    copy.raise_index_offset(1000)
-    assert restored(copy.snapshot()).index_offset == 1500
+    copy.clear_index_offset()
+    assert (copy.index_offset, restored(copy.snapshot()).index_offset) == (0, 0)
 
 
 def test_ttls_keep_counting_down_during_a_restore() -> None:

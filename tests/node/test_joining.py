@@ -465,6 +465,22 @@ class NotJoinedTests(Joining):
         assert member.server.newcomers == []
         assert self.newcomer.expected == []
 
+    def test_former_member_is_told_how_to_rejoin_a_recovered_cluster(self) -> None:
+        self.newcomer.cluster_id = "cluster"
+        member = self.member()
+        member.server.cluster_id = "cluster.3.7.1000.aa"
+        assert "stop node2, move its data directory aside" in self.warned()
+        assert member.server.newcomers == []
+
+    def test_new_node_joins_the_recovered_cluster_and_not_its_former_members(
+        self,
+    ) -> None:
+        former, recovered = self.member(ME), self.member(LEADER)
+        recovered.server.cluster_id = "cluster.3.7.1000.aa"
+        self.joiner(ME.http, LEADER.http)
+        assert self.newcomer.expected == ["cluster.3.7.1000.aa"]
+        assert (len(former.server.newcomers), len(recovered.server.newcomers)) == (0, 1)
+
     def test_redirect_loop_is_not_followed_forever(self) -> None:
         members = self.member(ME), self.member(LEADER)
         members[0].server.outcome = NotLeader(LEADER)

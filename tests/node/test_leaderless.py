@@ -98,6 +98,15 @@ class DiagnosisTests(SynchronousTestCase):
         assert self.c.status().leaderless is None
         self.successResultOf(self.inquiry.stopService())
 
+    def test_former_member_learns_that_the_cluster_was_recovered_without_it(
+        self,
+    ) -> None:
+        """It must not be told to run a recovery of its own."""
+        self.group.cut(*"abc")
+        self.a._identity.cluster_id = f"{self.c.cluster_id}.1.5.1000.aa"
+        self.seconds(PATIENCE + 2)
+        assert "stop c, move its data directory aside" in self.c.status().leaderless
+
     def test_recovery_is_suggested_once_after_a_minute_without_a_majority(self) -> None:
         events = self.enterContext(capturedLogs())
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import sys
 from contextlib import closing
@@ -10,12 +11,11 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from attrs import evolve
 
 from hraftd.interfaces import StorageError
 from hraftd.kv import snapshot as kv_snapshot
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set
+from hraftd.kv.commands import BackupPiece, Delete, Set
 from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
@@ -34,15 +34,17 @@ OLD = Configuration(
 )
 #: A configuration that may never have been committed.
 UNCOMMITTED = Configuration((*OLD.servers, Server("node3", "old:12003")))
-NEW = Configuration(
-    (
-        Server(NODE, "new:12000", "new:11000"),
-        Server("copy", "new:12001", "", Suffrage.NONVOTER),
-    )
-)
+NEW = [
+    Server("copy", "new:12001", "", Suffrage.NONVOTER),
+    Server(NODE, "new:12000", "new:11000"),
+]
+ALONE = [Server(NODE, "new:12000")]
+#: The data comes from the first voter, whatever the order of the ids.
+OTHER_FIRST = [Server("other", "new:12002"), *NEW]
 
-ALONE = Configuration((Server(NODE, "new:12000"),))
+#: A time in 2027, and the index and the term that belong to it.
 NOW = 1_800_000_000
+INDEX, TERM = 3_277_440_000_000, NOW * 1000
 
 
 def put(index: int, term: int, **values: str) -> Entry:
@@ -108,7 +110,7 @@ def contents(directory: Path) -> dict[str, bytes]:
 # The members file.
 
 
-def members_of(tmp_path: Path, document: object) -> Configuration:
+def members_of(tmp_path: Path, document: object) -> list[Server]:
     file = tmp_path / "members.json"
     file.write_text(json.dumps(document), "utf-8")
     return read_members(file)
@@ -125,13 +127,11 @@ def test_members_file_is_parsed_and_members_are_voters_by_default(
             {"id": "a", "raft": "a.example:12000", "http": "[::1]:1", "voter": True},
             {"id": "ж", "raft": "10.0.0.1:12000", "voter": False},
         ],
-    ) == Configuration(
-        (
-            Server("a", "a.example:12000", "[::1]:1"),
-            Server("b", "localhost:12001"),
-            Server("ж", "10.0.0.1:12000", "", Suffrage.NONVOTER),
-        )
-    )
+    ) == [
+        Server("b", "localhost:12001"),
+        Server("a", "a.example:12000", "[::1]:1"),
+        Server("ж", "10.0.0.1:12000", "", Suffrage.NONVOTER),
+    ]
 
 
 A: dict[str, Any] = {"id": "a", "raft": "a:1"}
@@ -202,7 +202,7 @@ def test_members_file_may_use_windows_encodings(tmp_path: Path, encoding: str) -
     file = tmp_path / "members.json"
     text = '[{"id": "a\u00fc",\r\n "raft": "http://a:1/"}]\r\n'
     file.write_bytes(text.encode(encoding))
-    assert read_members(file) == Configuration((Server("a\u00fc", "a:1"),))
+    assert read_members(file) == [Server("a\u00fc", "a:1")]
 
 
 def test_unreadable_members_file_is_refused(tmp_path: Path) -> None:
@@ -246,31 +246,31 @@ def test_recovered_node_keeps_all_data_and_gets_the_new_members_and_a_higher_ter
         node.replace_members(NEW, NOW)
     stored = reload(tmp_path)
     assert stored.snapshot is not None
-    assert stored.snapshot.configuration == NEW
-    assert (stored.snapshot.last_index, stored.snapshot.last_term) == (7, 3)
+    assert stored.snapshot.configuration == Configuration(tuple(NEW))
+    assert (stored.snapshot.last_index, stored.snapshot.last_term) == (INDEX, TERM)
     assert stored.entries == ()
-    assert stored.hard_state == HardState(NOW * 1000)
-    assert stored.cluster_id == CLUSTER
+    assert stored.hard_state == HardState(TERM)
+    assert re.fullmatch(rf"{CLUSTER}\.3\.7\.{INDEX}\.[0-9a-f]{{8}}", stored.cluster_id)
     assert state_of(stored) == STATE
 
 
-def recovered(data_dir: Path, members: Configuration, now: float) -> tuple[int, int]:
+def recovered(data_dir: Path, members: list[Server], now: float) -> tuple[int, int]:
     """Recover a node, and return the index and the term that clients see next."""
     with stopped_node(data_dir) as node:
         node.replace_members(members, now)
     with stopped_node(data_dir) as node:
-        index = node.last_index + node.store.index_offset
+        index = node.client_index
     return index, reload(data_dir).hard_state.current_term
 
 
+@pytest.mark.parametrize("members", [ALONE, NEW])
 def test_later_recovery_of_a_copied_directory_gives_a_higher_index_and_term(
-    data_dir: Path, tmp_path: Path
+    data_dir: Path, tmp_path: Path, members: list[Server]
 ) -> None:
-    recovered(data_dir, ALONE, NOW)
+    recovered(data_dir, members, NOW)
     copy = shutil.copytree(data_dir, tmp_path / "copy")
-    index, term = recovered(data_dir, ALONE, NOW + 1)
-    assert recovered(copy, ALONE, NOW + 2) == (index + 10**6, term + 1000)
-    assert index < 2**53, "JavaScript and jq can still read it exactly"
+    index, term = recovered(data_dir, members, NOW + 1)
+    assert recovered(copy, members, NOW + 2) == (index + 10**5, term + 1000)
 
 
 def test_recovery_increases_the_index_and_term_even_if_the_clock_is_wrong(
@@ -281,39 +281,72 @@ def test_recovery_increases_the_index_and_term_even_if_the_clock_is_wrong(
     assert recovered(data_dir, ALONE, NOW - 3600) == (index + 10**9, term + 10**6)
 
 
-def test_recovering_identical_copies_produces_the_same_snapshot(
+def test_recovery_continues_after_the_indexes_of_a_restore(data_dir: Path) -> None:
+    """The restore is ahead of the clock, and its offset is not added a second time."""
+    [piece] = KeyValueStore().snapshot()
+    restore = [
+        Entry(8 + number, 4, encode_command(BackupPiece(f"r+{INDEX}", number, data)))
+        for number, data in enumerate((piece, b""))
+    ]
+    with closing(Database(data_dir, NODE)) as database:
+        database.open()
+        database.write(None, restore)
+    index, _ = recovered(data_dir, ALONE, NOW)
+    assert index == INDEX + 9 + 10**9
+
+
+def test_two_recoveries_of_one_copy_at_the_same_time_get_different_ids(
     data_dir: Path, tmp_path: Path
 ) -> None:
     other = shutil.copytree(data_dir, tmp_path / "other")
-    recovered(data_dir, NEW, NOW)
-    recovered(other, NEW, NOW + 60)
-    assert reload(data_dir).snapshot == reload(other).snapshot
+    for directory in (data_dir, other):
+        recovered(directory, NEW, NOW)
+    assert len({CLUSTER, reload(data_dir).cluster_id, reload(other).cluster_id}) == 3
 
 
-def test_recovery_can_be_repeated_after_a_crash_at_any_step(
+def test_member_that_is_not_the_source_keeps_its_data_and_cannot_lead(
+    data_dir: Path,
+) -> None:
+    assert recovered(data_dir, OTHER_FIRST, NOW) == (7, 4)
+    stored = reload(data_dir)
+    assert stored.cluster_id == f"{CLUSTER}.3.7"
+    assert stored.snapshot.configuration.voter_ids == {"other"}
+    assert state_of(stored) == STATE
+
+
+def test_repeated_recovery_does_not_make_the_data_look_newer(data_dir: Path) -> None:
+    """An operator who corrects the file can still tell which node to list first."""
+    for number, members in enumerate((NEW, NEW, OTHER_FIRST, OTHER_FIRST, ALONE)):
+        recovered(data_dir, members, NOW + number)
+        with stopped_node(data_dir) as node:
+            assert node.position == (3, 7)
+            index = node.last_index
+    with closing(Database(data_dir, NODE)) as database:
+        term = database.open().hard_state.current_term
+        database.write(None, [put(index + 1, term, a="new")])
+    with stopped_node(data_dir) as node:
+        assert node.position == (term, index + 1)
+
+
+def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = reload(data_dir)
     images: list[Path] = []
+    write = Database.write
 
-    def with_image(name: str) -> None:
-        original = getattr(Database, name)
+    def write_after_image(*arguments: Any, **more: Any) -> None:
+        images.append(crash_image(data_dir, tmp_path / f"image {len(images)}"))
+        write(*arguments, **more)
 
-        def wrapped(self: Database, *arguments: object) -> object:
-            images.append(crash_image(data_dir, tmp_path / f"image {len(images)}"))
-            return original(self, *arguments)
-
-        monkeypatch.setattr(Database, name, wrapped)
-
-    with_image("write_piece")
-    with_image("compact")
+    monkeypatch.setattr(Database, "write", write_after_image)
     monkeypatch.setattr(kv_snapshot, "PIECE_KEYS", 1)
     with stopped_node(data_dir) as node:
         node.replace_members(NEW, NOW)
     monkeypatch.undo()
-    assert len(images) == 4
+    assert len(images) == 3
     for image in images:
-        assert evolve(reload(image), hard_state=before.hard_state) == before
+        assert reload(image) == before
         with stopped_node(image) as node:
             node.replace_members(NEW, NOW)
         assert state_of(reload(image)) == STATE

@@ -100,6 +100,15 @@ def test_none_and_boolean_results_are_encoded_as_in_the_first_release(
     assert ClientRequest.answer.read(box) == Applied(7, result)
 
 
+@pytest.mark.parametrize("offset", [None, 0, 10**13])
+def test_response_carries_the_index_offset_unless_the_leader_is_older(
+    offset: int | None,
+) -> None:
+    box = response_box(REQUESTS[0], Applied(7, None, offset))
+    assert (b"index_offset" in box) == (offset is not None)
+    assert ClientRequest.answer.read(box).index_offset == offset
+
+
 @pytest.mark.parametrize(
     "result",
     [
@@ -117,7 +126,7 @@ def test_malformed_or_too_deeply_nested_result_raises_codec_error(
     result: bytes,
 ) -> None:
     with pytest.raises(CodecError):
-        ClientRequest.outcome(index=1, result=result)
+        ClientRequest.outcome(index=1, result=result, index_offset=0)
 
 
 @pytest.mark.parametrize(

@@ -35,6 +35,8 @@ class Cluster:
 
     group: Group = field(factory=lambda: Group(policy=POLICY))
     fast_path: bool = True
+    #: The time of day at which the cluster was created.
+    created_at: float = 1_800_000_000.0
     network: Network = field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -48,9 +50,13 @@ class Cluster:
 
     def serve(self, name: str) -> None:
         server = self.group.servers[name]
-        requests = Gateway(server, self.group.stores[name], self.group.clock)
-        site = HttpSite(requests, server, self.group.clock, fast_path=self.fast_path)
+        store, clock = self.group.stores[name], self.group.clock
+        requests = Gateway(server, store, clock, time_of_day=self.time_of_day)
+        site = HttpSite(requests, server, clock, fast_path=self.fast_path)
         self.network.sites[member(name).http] = site
+
+    def time_of_day(self) -> float:
+        return self.created_at + self.group.clock.seconds()
 
     def start(self, name: str, *request: object) -> Deferred[Answer]:
         return self.network.start(member(name).http, *request)

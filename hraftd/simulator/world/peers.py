@@ -89,7 +89,7 @@ class SimulatedPeers(PeerLinks):
             if peer.server_id != server.id:
                 back.send(0, over, NotConnected(f"it is {peer.server_id}"))
                 return
-            admitted = peer.admit(cluster_id)
+            admitted = peer.admit(cluster_id, self._server_id)
             admitted.addCallback(lambda _: back.send(0, opened, answerer, peer))
             admitted.addErrback(refused)
 

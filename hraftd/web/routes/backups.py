@@ -205,7 +205,7 @@ class Upload:
             if self._damage is None and self._pieces:
                 if not is_begun:
                     assert self._reader.header is not None
-                    self._restoring.continue_after(self._reader.header.index)
+                    await self._restoring.continue_after(self._reader.header.index)
                     is_begun = True
                 await self._restoring.put(self._pieces.popleft())
                 self._request.channel.restart_timeout(len(self._pieces) <= MAX_WAITING)

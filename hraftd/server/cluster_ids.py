@@ -1,0 +1,91 @@
+"""
+Cluster ids, and how ``hraftd recover`` changes them.
+
+Raft assumes that two entries with the same index and term have the same history before
+them. A recovery rewrites history, so a recovered node must never exchange entries with
+a former member, or with a node from another recovery of the same data. Every release
+of hraftd refuses a peer whose cluster id differs from its own, so each recovery simply
+gives the cluster a new id. There are three forms:
+
+``ORIGINAL``
+    A cluster that was never recovered has a random UUID.
+``ORIGINAL.TERM.INDEX.START.RANDOM``
+    A recovered cluster. Its data comes from one node, the *source*, whose log ended at
+    ``TERM`` and ``INDEX``. The new log begins after index ``START``.
+``ORIGINAL.TERM.INDEX``
+    A *pending* id. If a recovery names several members, each is recovered separately,
+    so only the source knows the new id. The others have a pending id, which says where
+    their own log ended, until the source connects to them.
+
+This is not in the paper.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+_RECOVERED = re.compile(
+    r"([^.]+)\.([0-9]{1,19})\.([0-9]{1,19})(?:\.([0-9]{1,19})\.([0-9a-f]+))?"
+)
+
+
+class Position(NamedTuple):
+    """The last entry of a log. The more up-to-date log is the greater (Raft 5.4.1)."""
+
+    term: int
+    last_index: int
+
+    def __str__(self) -> str:
+        return f"entry {self.last_index} of term {self.term}"
+
+
+class ClusterId(NamedTuple):
+    """The parts of a cluster id."""
+
+    original: str
+    #: Where the recovered log ended; ``None`` if the cluster was never recovered.
+    position: Position | None = None
+    #: The index from which the cluster continues, which is higher for a later recovery.
+    #: It is 0 in the other two forms.
+    start: int = 0
+    #: Distinguishes two recoveries from the same copy, even if the clock is wrong.
+    random: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> ClusterId:
+        """Split an id into its parts. Any text is a valid id."""
+        match = _RECOVERED.fullmatch(text)
+        if match is None:
+            return cls(text)
+        original, term, index, start, random = match.groups("")
+        return cls(original, Position(int(term), int(index)), int(start or 0), random)
+
+    @property
+    def is_pending(self) -> bool:
+        return self.position is not None and not self.start
+
+    def __str__(self) -> str:
+        parts: list[object] = [self.original, *(self.position or ())]
+        if self.start:
+            parts += (self.start, self.random)
+        return ".".join(map(str, parts))
+
+
+def rejoin_advice(server_id: str) -> str:
+    """Return what the operator should do with a node that missed a recovery."""
+    return (
+        f"the cluster was recovered without {server_id}, whose data is now out of "
+        f"date; unless that recovery was a mistake, stop {server_id}, move its data "
+        "directory aside, and start it with --join"
+    )
+
+
+def missed_recovery(cluster_id: str, other_id: str) -> bool:
+    """Whether ``other_id`` comes from a later recovery of the same cluster."""
+    ours, theirs = ClusterId.parse(cluster_id), ClusterId.parse(other_id)
+    return (
+        ours.original == theirs.original
+        and ours.start < theirs.start
+        and not ours.is_pending
+    )

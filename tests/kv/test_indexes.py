@@ -1,0 +1,48 @@
+"""The index from which a cluster continues after a recovery or a restore."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hraftd.kv.indexes import MAY_BE_LOST, continue_index, seconds_ahead
+
+NOW = datetime(2027, 1, 1, tzinfo=UTC).timestamp()
+
+#: An index that a recovery by 0.4.0 gave a day ago.
+SIXTEEN_DIGITS = int((NOW - 86_400) * 10**6)
+
+
+@given(
+    first=st.sampled_from([1, 5 * 10**9, SIXTEEN_DIGITS]),
+    lives=st.lists(
+        st.tuples(st.integers(1, 10**7), st.integers(0, 99_000), st.integers(0, 99)),
+        max_size=20,
+    ),
+)
+def test_no_index_is_repeated_whichever_copy_replaces_a_lost_cluster(
+    first: int, lives: list[tuple[int, int, int]]
+) -> None:
+    """Each cluster lives for some seconds at some rate, and a copy of it is kept."""
+    now, index, copies = NOW, continue_index(first, NOW), [first]
+    for seconds, entries_per_second, choice in lives:
+        now += seconds
+        seen = index + seconds * entries_per_second
+        copies.append((index + seen) // 2)
+        index = continue_index(copies[choice % len(copies)], now)
+        assert index > seen
+        assert index < 2**53, "JavaScript and jq can still read it exactly"
+
+
+def test_indexes_have_at_most_14_digits_for_decades() -> None:
+    assert continue_index(1, datetime(2057, 1, 1, tzinfo=UTC).timestamp()) < 10**14
+
+
+@given(known=st.integers(0, 10**17), now=st.floats(0, 2 * NOW))
+def test_index_rises_whatever_the_clock_says(known: int, now: float) -> None:
+    index = continue_index(known, now)
+    assert index > known
+    if seconds_ahead(known, now) > 0.001:
+        assert index == known + MAY_BE_LOST

@@ -1,0 +1,90 @@
+"""Which peers a server accepts, in particular after ``hraftd recover``."""
+
+from __future__ import annotations
+
+from itertools import permutations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hraftd.errors import WrongCluster
+from hraftd.raft.configuration import Configuration, Server, Suffrage
+from hraftd.raft.log import Log
+from hraftd.raft.messages import Snapshot
+from hraftd.server.cluster_ids import ClusterId
+from hraftd.server.identity import ClusterIdentity
+
+#: One cluster, two recoveries from the same copy, and a recovery of the first of these.
+HISTORIES = ["id", "id.3.7.1000.aa", "id.3.7.2000.bb", "id.9.1500.3000.cc"]
+PENDING = "id.3.7"
+
+MEMBERS = Configuration(
+    (Server("source", "s:1"), Server("me", "m:1", "", Suffrage.LEARNER))
+)
+LOG = Log((), Snapshot(7, 3, MEMBERS, 1, bytes(32)))
+
+
+def refusal(ours: str, theirs: str, sender: str = "source") -> str:
+    identity = ClusterIdentity("me", ours)
+    # Being told to join a cluster must make no difference to a server that has data.
+    identity.expected = theirs
+    with pytest.raises(WrongCluster) as refused:
+        identity.join(theirs, sender, LOG)
+    assert (identity.cluster_id, identity.unsaved) == (ours, None)
+    return str(refused.value)
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [*permutations(HISTORIES, 2)])
+def test_different_histories_refuse_each_other_and_name_the_outdated_node(
+    ours: str, theirs: str
+) -> None:
+    outdated = "me" if HISTORIES.index(ours) < HISTORIES.index(theirs) else "peer"
+    reason = refusal(ours, theirs, "peer")
+    assert reason.startswith(f"me belongs to cluster {ours}, not to {theirs}: ")
+    assert f"stop {outdated}, move its data directory aside" in reason
+
+
+def test_refusal_of_an_unrelated_cluster_does_not_advise_discarding_data() -> None:
+    assert refusal("id", "other.3.7.1000.aa") == (
+        "me belongs to cluster id, not to other.3.7.1000.aa"
+    )
+
+
+@pytest.mark.parametrize("theirs", ["id.3.7.1000.aa", "id.3.8.1000.aa", "id.4.2.99.a"])
+def test_pending_member_joins_one_recovery_that_is_at_least_as_up_to_date(
+    theirs: str,
+) -> None:
+    identity = ClusterIdentity("me", PENDING)
+    identity.join(theirs, "source", LOG)
+    assert (identity.cluster_id, identity.unsaved) == (theirs, theirs)
+    with pytest.raises(WrongCluster):
+        identity.join("id.9.9.5000.dd", "source", LOG)
+
+
+@pytest.mark.parametrize(
+    ("theirs", "sender", "reason"),
+    [
+        ("id", "source", "waits for source to be recovered"),
+        ("other.3.7.1000.aa", "source", "waits for source to be recovered"),
+        ("id.3.7.1000.aa", "former member", "waits for source to be recovered"),
+        ("id.3.6.1000.aa", "source", "me has later entries than source had"),
+        ("id.2.9.1000.aa", "source", "me has later entries than source had"),
+        ("id.4.2.7.aa", "source", "me has later entries than source had"),
+    ],
+)
+def test_pending_member_does_not_give_up_its_data_to_any_other_peer(
+    theirs: str, sender: str, reason: str
+) -> None:
+    assert reason in refusal(PENDING, theirs, sender)
+
+
+@given(st.text() | st.from_regex(r"id(\.[0-9a-f]{1,25}){0,5}", fullmatch=True))
+def test_any_text_from_a_peer_can_be_parsed_as_a_cluster_id(text: str) -> None:
+    assert text.startswith(ClusterId.parse(text).original)
+
+
+@pytest.mark.parametrize("text", [*HISTORIES, PENDING])
+def test_cluster_id_survives_parsing(text: str) -> None:
+    assert str(ClusterId.parse(text)) == text
+    assert ClusterId.parse(text).is_pending == (text == PENDING)

@@ -1,0 +1,237 @@
+"""The indexes that clients see before, during and after a restore."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from random import Random
+from typing import TYPE_CHECKING
+
+import pytest
+from attrs import evolve
+from twisted.internet.task import deferLater
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.gateway import backups
+from hraftd.gateway.backup_file import BackupReader
+from hraftd.gateway.backups import RestoreUpload
+from hraftd.kv import staged_backup
+from hraftd.raft.messages import AppendEntries
+from hraftd.server.raft_server import RaftServer
+from tests.seeds import SEED
+from tests.web.test_any_node import Cluster
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.defer import Deferred
+
+    from hraftd.interfaces import Applied
+    from tests.web import Answer
+
+
+def put(cluster: Cluster, key: str = "key", node: str = "a") -> int:
+    answer = cluster.ask(node, "PUT", f"/key/{key}?forward", b"value")
+    assert answer.code == 200, answer
+    return answer.json["index"]
+
+
+def restore(cluster: Cluster, backup: bytes, node: str = "a") -> Answer:
+    return cluster.ask(node, "POST", "/restore?forward", backup)
+
+
+def index_of(cluster: Cluster, key: str = "key") -> int:
+    return cluster.group.stores["a"].get(key).index
+
+
+def replacement_for(lost: Cluster) -> Cluster:
+    return Cluster(created_at=lost.time_of_day())
+
+
+@pytest.fixture(scope="module")
+def backup() -> bytes:
+    """Return a backup with several chunks."""
+    cluster = Cluster()
+    put(cluster)
+    cluster.ask("a", "PUT", "/key/large", b"x" * 300_000)
+    return cluster.ask("a", "GET", "/backup").body
+
+
+def during_upload(
+    monkeypatch: pytest.MonkeyPatch, cluster: Cluster, work: Callable[[], object]
+) -> None:
+    """Have other clients do some work between the first two chunks of a restore."""
+    put_chunk = RestoreUpload.put
+
+    async def put_slowly(upload: RestoreUpload, piece: bytes) -> Applied:
+        if upload._number == 1:
+            work()
+            await deferLater(cluster.group.clock, 0.2)
+        return await put_chunk(upload, piece)
+
+    monkeypatch.setattr(RestoreUpload, "put", put_slowly)
+
+
+def test_replacing_a_cluster_twice_from_one_backup_repeats_no_index(
+    backup: bytes,
+) -> None:
+    first = Cluster()
+    restore(first, backup)
+    seen = put(first)
+    second = replacement_for(first)
+    restore(second, backup)
+    assert seen < index_of(second) < put(second) < 10**14
+
+
+def test_restore_into_a_cluster_that_has_passed_the_backup_still_jumps(
+    backup: bytes,
+) -> None:
+    lost = Cluster()
+    restore(lost, backup)
+    seen = put(lost)
+    used = replacement_for(lost)
+    reader = BackupReader()
+    reader.feed(backup)
+    while put(used) <= reader.header.index:
+        pass
+    restore(used, backup)
+    assert index_of(used) > seen
+
+
+def test_restore_with_a_slow_clock_warns_and_still_raises_the_index(
+    backup: bytes,
+) -> None:
+    cluster = Cluster()
+    seen = restore(cluster, backup).json["index"]
+    cluster.created_at -= 3600
+    with capturedLogs() as events:
+        restore(cluster, backup)
+    assert index_of(cluster) > seen
+    assert any("clock is behind" in formatEvent(event) for event in events)
+
+
+@pytest.mark.parametrize("seed", range(SEED, SEED + 3))
+def test_indexes_only_rise_through_restores_and_replacements(seed: int) -> None:
+    """The key gets a higher index each time, and every write returns that index."""
+    rng, cluster = Random(seed), Cluster()
+    seen, kept = [put(cluster)], [cluster.ask("a", "GET", "/backup").body]
+    for _ in range(25):
+        node = rng.choice("abc")
+        match rng.choice(["write", "back up", "restore", "restore", "replace"]):
+            case "write":
+                assert put(cluster, node=node) == index_of(cluster)
+            case "back up":
+                kept.append(cluster.ask(node, "GET", "/backup").body)
+                continue
+            case action:
+                if action == "replace":
+                    cluster = replacement_for(cluster)
+                assert restore(cluster, rng.choice(kept), node).code == 200
+        seen.append(index_of(cluster))
+    assert all(before < after for before, after in pairwise(seen)), seen
+
+
+def test_key_that_is_written_during_the_upload_gets_a_higher_index_from_the_restore(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster = Cluster()
+    put(cluster)
+    own_backup = cluster.ask("a", "GET", "/backup").body
+    writes: list[Deferred[Answer]] = []
+    during_upload(
+        monkeypatch,
+        cluster,
+        lambda: writes.append(cluster.start("a", "PUT", "/key/key", b"during")),
+    )
+    assert restore(cluster, own_backup).code == 200
+    assert index_of(cluster) > cluster.wait(writes[0]).json["index"]
+
+
+def test_restore_is_refused_if_other_writes_may_overtake_its_index(
+    backup: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The limits are scaled down, so that a few writes are enough."""
+    cluster = Cluster()
+    monkeypatch.setattr(backups, "continue_index", lambda known, now: known + 1)
+    monkeypatch.setattr(backups, "MIN_JUMP", 40)
+    for module in (backups, staged_backup):
+        monkeypatch.setattr(module, "STALE_ENTRIES", 30)
+    during_upload(
+        monkeypatch,
+        cluster,
+        # Writes to one key cannot share an entry.
+        lambda: [cluster.start("a", "PUT", "/key/busy", b"1") for _ in range(20)],
+    )
+    refused = restore(cluster, backup)
+    assert refused.code == 409
+    assert "too many other writes" in refused.json["error"]
+    assert cluster.found("key") == {404}
+
+
+def hold_entries_for_b(cluster: Cluster) -> None:
+    """Let node b hear from the leader, but receive no entries."""
+    cluster.group.holds = lambda message: (
+        message.receiver == "b"
+        and isinstance(message.request, AppendEntries)
+        and bool(message.request.entries)
+    )
+
+
+def release(cluster: Cluster) -> None:
+    cluster.group.holds = lambda _: False
+    cluster.group.deliver()
+
+
+def test_follower_that_has_not_applied_a_restore_returns_the_index_of_the_key(
+    backup: bytes,
+) -> None:
+    cluster = Cluster()
+    hold_entries_for_b(cluster)
+    restore(cluster, backup)
+    assert put(cluster, node="b") == index_of(cluster)
+    assert cluster.group.stores["b"].index_offset == 0
+
+
+def test_follower_does_not_add_the_offset_of_a_later_restore(backup: bytes) -> None:
+    cluster = Cluster()
+    cluster.group.holds = lambda message: hasattr(message.response, "result")
+    write = cluster.start("b", "PUT", "/key/key?forward", b"value")
+    cluster.group.ticks(2)
+    index = index_of(cluster)
+    restore(cluster, backup)
+    release(cluster)
+    assert cluster.wait(write).json["index"] == index
+
+
+def test_write_through_an_older_leader_is_unknown_rather_than_given_a_wrong_index(
+    backup: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restore through the follower still succeeds, and so does a later write."""
+    for_follower = RaftServer._for_follower
+    monkeypatch.setattr(
+        RaftServer,
+        "_for_follower",
+        lambda *arguments: evolve(for_follower(*arguments), index_offset=None),
+    )
+    cluster = Cluster()
+    hold_entries_for_b(cluster)
+    restore(cluster, backup)
+    write = cluster.start("b", "PUT", "/key/key?forward", b"value")
+    cluster.group.ticks(2)
+    release(cluster)
+    assert cluster.wait(write).code == 504
+    assert restore(cluster, backup, "b").json["index"] > index_of(cluster)
+    assert put(cluster, node="b") == index_of(cluster)
+
+
+def test_backup_that_overlaps_a_restore_has_the_index_of_its_contents(
+    backup: bytes,
+) -> None:
+    cluster = Cluster()
+    put(cluster, "before")
+    cluster.group.disk("b").hold("snapshot")
+    download = cluster.start("b", "GET", "/backup")
+    restored_at = restore(cluster, backup).json["index"]
+    cluster.group.disk("b").release()
+    reader = BackupReader()
+    content = b"".join(reader.feed(cluster.wait(download).body))
+    assert (reader.header.index, b"before" in content) == (restored_at, False)
