@@ -139,6 +139,17 @@ class LeaseTests(WithNode):
         assert self.keys() == ["c", "d"]
         assert self.response_to("lease/leases") == {}
 
+    def test_revision_of_a_lost_cluster_cannot_be_read_after_a_restore(self) -> None:
+        self.response_to("kv/put", **kv("a", "old"))
+        backup = self.backup()
+        for _ in range(20):
+            seen = self.ask("kv/put", **kv("a", "lost")).json["header"]["revision"]
+        self.setUp()
+        self.restore(backup)
+        assert b"has been compacted" in self.ask("kv/range", key=A, revision=seen).body
+        current = self.ask("kv/range", key=A).json["header"]["revision"]
+        assert self.response_to("kv/range", key=A, revision=current)["kvs"]
+
     def test_lease_grant_generates_an_id_if_omitted_and_refuses_an_excessive_ttl(
         self,
     ) -> None:
