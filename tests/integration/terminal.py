@@ -39,11 +39,11 @@ _RANDOM = re.compile(
     r"hraftd_[\w-]{32}|\b[0-9a-f]{8}(?:(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})?\b"
 )
 _WORD = re.compile(rf"{_RANDOM.pattern}|\w+|[^\w\s]")
-#: Times, sizes, and the entries that a node has yet to apply, which stand before the
-#: time of its last contact.
+#: Times, sizes, indexes that come from the time of day, and the entries that a node has
+#: yet to apply, which stand before the time of its last contact.
 _MEASURED = re.compile(
     r"\d+(?= ms ago| bytes| +(?:-|\d+ ms ago)  )"
-    r'|(?<="last_contact_ms": )\d+|(?<="bytes": )\d+'
+    r'|(?<="last_contact_ms": )\d+|(?<="bytes": )\d+|\b\d{13,14}\b'
 )
 
 #: What curl says at the end of each request.
