@@ -37,8 +37,8 @@ class Overloaded(Exception):
     """
     A request cannot be accepted right now. Nothing was proposed.
 
-    Usually memory or disk space is short, or a member's version is too old for the
-    request.
+    Usually memory or disk space is short, a member's version is too old for the
+    request, or a new cluster is still waiting for its expected voters.
     """
 
     def __init__(

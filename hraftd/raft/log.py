@@ -135,6 +135,10 @@ class Log:
                 return since
         raise Compacted(f"the configuration at index {index} has been compacted")
 
+    def configurations_until(self, index: int) -> list[Configuration]:
+        """Return the configurations from the snapshot's last index up to ``index``."""
+        return [one for first, one in self._configurations if first <= index]
+
     def term_at(self, index: int) -> int | None:
         """
         Return the term of the entry at ``index``; ``None`` if the log is shorter.

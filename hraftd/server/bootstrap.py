@@ -10,7 +10,8 @@ expected number of nodes. Each node repeatedly asks the others which node they h
 2. A node that sees a nominee promises to follow it. If there are several nominees, it
    chooses the one with the lowest id.
 3. A nominee that has promises from the expected number of nodes, itself included,
-   *starts the cluster*. The others join it as they would join any cluster.
+   *starts the cluster*. The others join it as they would join any cluster, and it
+   accepts commands only when they have done so (:mod:`hraftd.server.formation`).
 4. A nominee that sees another nominee with a lower id withdraws, and promises to follow
    that node instead. It never nominates itself again, so the nodes that followed it
    also switch to that node.
@@ -127,7 +128,7 @@ class Bootstrap:
             return False
         promises = 1 + list(seen.values()).count(mine)
         if node_of(mine) == self._me.id and promises >= self._expected:
-            self._server.bootstrap(self._me)
+            self._server.bootstrap(self._me, expect=self._expected)
             self._server.wake()
             return True
         promise = next_promise(self._name, mine, seen, self._expected)

@@ -14,7 +14,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock, StringTransport
-from twisted.logger import LogLevel, globalLogPublisher
+from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.iweb import IAgent
 from twisted.web.resource import Resource
@@ -48,10 +48,12 @@ from tests.servers import member as member_of_group
 from tests.web import LEADER, ME, OTHER, Network, ScriptedServer
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from twisted.logger import LogEvent
     from twisted.web.server import Request
+
+    from hraftd.server.raft_server import RaftServer
 
 NEWCOMER = OTHER
 BEFORE = Configuration((ME, LEADER))
@@ -267,6 +269,62 @@ class BootstrapTests(SynchronousTestCase):
         assert len(self.clusters()) == 1
         assert self.group.leader().status().configuration.voter_ids == set("abcd")
         assert servers["c"].status().waits_for is None
+
+    def lose(self, server_id: str) -> None:
+        """Stop a node permanently, and discard its data."""
+        self.joiners[server_id].stopService()
+        self.group.machines[server_id].wipe()
+        del self.network.sites[member_of_group(server_id).http]
+
+    def until(self, condition: Callable[[], object]) -> None:
+        for _ in range(2400):
+            if condition():
+                return
+            self.network.settle(0.025)
+        raise AssertionError("the condition did not become true within a minute")
+
+    def start_founder_that_adds_nobody(self) -> RaftServer:
+        """Start a, b and c, and return a once it has received both join requests."""
+        for server_id in "abc":
+            self.start(server_id)
+        founder, asked = self.group.servers["a"], set()
+
+        def add_server(server: Server) -> Deferred[int]:
+            asked.add(server.id)
+            return Deferred()
+
+        self.patch(founder, "add_server", add_server)
+        self.until(lambda: asked == set("bc"))
+        return founder
+
+    def test_founder_that_is_lost_before_it_adds_any_node_can_be_replaced(self) -> None:
+        """The other nodes have seen its cluster, but do not belong to it yet."""
+        lost_cluster = self.start_founder_that_adds_nobody().cluster_id
+        self.lose("a")
+        c = self.group.servers["c"]
+        self.until(lambda: "restart a; " in (c.status().waits_for or ""))
+        self.start("a")
+        self.until(lambda: c.configuration.voter_ids == set("abc"))
+        assert c.cluster_id != lost_cluster
+
+    def test_node_logs_advice_if_the_founder_is_lost_after_contacting_it(self) -> None:
+        """The node has stored the cluster id, but has received no entries."""
+        events: list[LogEvent] = []
+        globalLogPublisher.addObserver(events.append)
+        self.addCleanup(globalLogPublisher.removeObserver, events.append)
+
+        def advice() -> list[str]:
+            texts = map(formatEvent, events)
+            return [text for text in texts if text.startswith("b waits for 3 voters")]
+
+        founder = self.start_founder_that_adds_nobody()
+        self.group.servers["b"].admit(str(founder.cluster_id))
+        self.lose("a")
+        self.seconds(13)
+        assert advice() == []
+        self.seconds(20)
+        [text] = advice()
+        assert "stop all nodes, empty their data directories" in text
 
 
 class JoinedTests(Joining):

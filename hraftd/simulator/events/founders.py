@@ -5,6 +5,9 @@ Each machine queries the others over the faulty network and passes the responses
 real :class:`~hraftd.server.bootstrap.Bootstrap`, just as :mod:`hraftd.node.joining`
 does over HTTP. As soon as a cluster exists, the remaining machines ask one of its
 members to add them.
+
+:class:`Founders` checks that only one cluster is created, and that it commits no
+command before it has the expected number of voters (:mod:`hraftd.server.formation`).
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from twisted.internet.task import deferLater
 
 from hraftd.errors import Stopped
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.raft.configuration import Suffrage
+from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.invariants import require
 from hraftd.server.bootstrap import Bootstrap
 from hraftd.server.refusals import Refusal
@@ -44,6 +47,8 @@ class Founders:
     expected: int
     #: The ids of the clusters whose first entry is committed.
     begun: set[str] = field(factory=set)
+    #: The index of the first committed configuration with ``expected`` voters.
+    formed_at: int | None = None
 
     def started(self, machine: Machine) -> None:
         """Run the bootstrap protocol on a newly started server that has no cluster."""
@@ -55,7 +60,7 @@ class Founders:
             part.addErrback(lambda failure: failure.trap(Stopped))
 
     def poll(self) -> None:
-        """Check that at most one cluster exists."""
+        """Check that at most one cluster exists, and that it waits for its voters."""
         for machine in self.cluster.running:
             server = machine.server
             if server.cluster_id is not None and server.status().commit_index:
@@ -64,6 +69,35 @@ class Founders:
         require(
             len(self.begun) <= 1, f"more than one cluster was created: {self.begun}"
         )
+        if self.formed_at is None:
+            self._check_no_early_command()
+        else:
+            self._check_stays_formed(self.formed_at)
+
+    def _check_no_early_command(self) -> None:
+        """Check that a configuration with all expected voters precedes any command."""
+        voters = 0
+        for index, entry in sorted(self.cluster.monitor.observer.committed.items()):
+            require(
+                not isinstance(entry.payload, bytes),
+                f"the command at entry {index} was committed when the cluster had "
+                f"only {voters} of its {self.expected} expected voters",
+            )
+            if isinstance(entry.payload, Configuration):
+                voters = len(entry.payload.voters)
+                if voters >= self.expected:
+                    self.formed_at = index
+                    return
+
+    def _check_stays_formed(self, formed_at: int) -> None:
+        """Check that no server waits for voters again, even if the cluster shrinks."""
+        for machine in self.cluster.running:
+            server = machine.server
+            require(
+                server.forming is None or server.consensus.commit_index < formed_at,
+                f"{machine.server_id} waits for more voters, although the cluster "
+                f"formed at entry {formed_at}",
+            )
 
 
 class _Participant:
