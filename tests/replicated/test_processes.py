@@ -231,6 +231,40 @@ def test_calls_run_exactly_once_despite_crashes(processes, request, is_secure):
     traffic.verify(members)
 
 
+def test_first_call_waits_for_all_expected_members_and_survives_the_founder(processes):
+    a, b, c = members = [RemoteMember(processes._directory / one, one) for one in "abc"]
+    processes.nodes += members
+    for member in members:
+        member.join = [each.http for each in members]
+        member.settings = {"expect": 3, "timeout": 1.5}
+    # It takes part in choosing the founder, but the leader cannot connect to it.
+    c.settings["radv"] = f"localhost:{free_port()}"
+    for member in members:
+        member.launch()
+    until_voters([a, b])
+
+    def is_refused(member):
+        outcome, reason = member.attempt("append", "early")
+        assert outcome != "answered"
+        return outcome == "failed" and "waits for 3 voters (so far: a, b)" in reason
+
+    until(lambda: is_refused(a), "a refuses the call")
+    until(lambda: is_refused(b), "b refuses the call")
+    for member in (a, c):
+        member.kill()
+        member.settings = {"expect": 3, "timeout": DEADLINE}
+    a.launch()
+    assert a.request("tags") == []
+    with ThreadPoolExecutor(1) as thread:
+        first_call = thread.submit(a.attempt, "append", "first")
+        c.launch()
+        outcome, position = first_call.result()
+    a.kill()
+    assert outcome == "answered"
+    assert b.request("tags")[position - 1] == "first"
+    assert c.request("append", "second") == position + 1
+
+
 def assert_stranger_is_refused(processes, refusal, **more):
     [member] = start_members(processes, "a")
     member.request("append", "before")
