@@ -51,10 +51,12 @@ class Founders:
     formed_at: int | None = None
 
     def started(self, machine: Machine) -> None:
-        """Run the bootstrap protocol on a newly started server that has no cluster."""
+        """Run the bootstrap protocol on a newly started server that has no log."""
         running = machine.running
         assert running is not None
-        if machine.server_id in self.names and running.server.cluster_id is None:
+        # It may know the cluster id already, if it stopped while it was being added.
+        has_log = running.server.consensus.log.last_index > 0
+        if machine.server_id in self.names and not has_log:
             running.server.mark_joining()
             part = Deferred.fromCoroutine(_Participant(self, machine, running).agree())
             part.addErrback(lambda failure: failure.trap(Stopped))
