@@ -488,8 +488,8 @@ MUTANTS = (
     Mutant(
         "a stopping node reports a committed write as failed",
         "hraftd.gateway.forwarding",
-        "until_applied(applied.index).addBoth(lambda _: applied)\n",
-        "until_applied(applied.index).addCallback(lambda _: applied)\n",
+        "seen.addBoth(lambda _: outcome)",
+        "seen.addCallback(lambda _: outcome)",
         "hraftd",
         ("stop", "slow disk"),
     ),
