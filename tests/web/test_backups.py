@@ -15,7 +15,7 @@ from hraftd.gateway.backups import RestoreUpload
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.web.routes.backups import STALLED_SECONDS
-from tests.web import OneNode, connect
+from tests.web import OneNode, connect, received
 from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:
@@ -211,6 +211,18 @@ class RestoreTests(SynchronousTestCase):
         assert answer.code == 400
         for name in "abc":
             assert values(self.cluster, name) == {"other": "1"}
+
+    def test_read_pipelined_after_a_restore_sees_the_restored_data(self) -> None:
+        clock = Clock()
+        channel, transport = connect(OneNode(clock).site)
+        head = b"POST /restore HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+        read = b"GET /key/a HTTP/1.1\r\nHost: x\r\n\r\n"
+        channel.dataReceived(head % len(self.backup) + self.backup + read)
+        # The body is complete, so the node reads on, to notice if the client leaves.
+        assert transport.producerState == "producing"
+        clock.pump([0.025] * 40)
+        restored, found = received(transport.value())
+        assert (restored.code, found.json) == (200, {"a": VALUE})
 
     def test_interrupted_restore_changes_nothing(self) -> None:
         clock = Clock()
