@@ -205,6 +205,21 @@ class ResumeTests(Watched):
         assert stream.changes == [("set", "a", "2")]
         assert other.events[-1].data["first"] == 111
 
+    def test_write_that_is_pipelined_behind_a_watch_does_not_run_when_it_ends(
+        self,
+    ) -> None:
+        """The node closes the connection, so the write would get no response."""
+        stream = self.watch()
+        stream.channel.dataReceived(
+            b"PUT /key/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1"
+        )
+        [watcher] = self.watchers._all
+        watcher.end()
+        self.settle(0.1)
+        self.settle(0.1)
+        assert stream.is_over
+        assert self.node.store.get("a") is None
+
     def test_compacted_index_returns_410_with_the_first_available_index(self) -> None:
         self.history._max_changes = 16
         for number in range(40):
