@@ -292,6 +292,13 @@ def test_configuration_lookup_by_index_ignores_later_configurations() -> None:
         some.configuration_at(1)
 
 
+def test_history_of_configurations_runs_from_the_snapshot_to_an_index() -> None:
+    some = Log([Entry(1, 1, ABC), Entry(2, 1, b"x"), Entry(3, 1, ABCD)])
+    assert some.configurations_until(2) == [Configuration(), ABC]
+    some.compact(snapshot(2, 1), first_index=1)
+    assert some.configurations_until(3) == [ABC, ABCD]
+
+
 def test_snapshot_configuration_overrides_those_in_entries_that_it_covers() -> None:
     """The snapshot has the members that count after a restart (PySyncObj 133)."""
     disk = [Entry(1, 1, ABC), Entry(2, 1, ABCD), Entry(3, 1, ABC), Entry(4, 1, b"x")]
