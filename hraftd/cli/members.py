@@ -38,6 +38,8 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         for member in await _query_all(client, missing, timeout, seen):
             known[member["id"]] = member
         members = [known[one["id"]] for one in leader["members"]]
+        # The first node may be a former member, from before a recovery.
+        seen = {**seen, "cluster": leader["cluster"]}
     elif not members:
         # The node itself is not a member: it was removed, or has not joined yet.
         me = {"id": seen["me"]["id"], "http": "", "suffrage": ""}

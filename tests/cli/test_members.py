@@ -55,6 +55,14 @@ def test_status_lists_all_members_and_identifies_the_leader() -> None:
     assert all(row[-2:] == ["1", "key"] for row in rows.values())
 
 
+def test_status_shows_the_cluster_id_of_the_leader() -> None:
+    """The node that is asked first may be a former member of a recovered cluster."""
+    shell = Shell()
+    shell.group.servers["node2"]._identity.cluster_id = "former"
+    document = json.loads(shell.run("status --json --endpoint localhost:11002").out)
+    assert document["cluster"] == shell.group.servers["node0"].cluster_id
+
+
 def test_status_shows_an_unreachable_member_and_its_lag() -> None:
     shell = Shell()
     shell.lose(2)
