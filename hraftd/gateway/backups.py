@@ -171,7 +171,7 @@ class RestoreUpload:
         ahead = seconds_ahead(index, now)
         if ahead > CLOCK_WAIT_SECONDS:
             _log.warn(
-                "this node's clock is behind the index of the cluster or the backup, "
+                "the index of the cluster or the backup is ahead of this node's clock, "
                 "so the restore adds a billion to that index; if this backup was "
                 "restored before, clients may see the same indexes again"
             )

@@ -24,7 +24,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
 from twisted.logger import Logger
 
-from hraftd.server.cluster_ids import missed_recovery, rejoin_advice
+from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
 from hraftd.server.status import Leaderless, removed
 
 if TYPE_CHECKING:
@@ -134,7 +134,10 @@ class LeaderlessDiagnosis(Service):
                 is_outdated = True
         if server.consensus.leader_id is not None:
             return
-        if is_outdated:
+        if ClusterId.parse(server.cluster_id or "").is_pending and server.leaderless:
+            # The server knows the reason itself.
+            diagnosis = server.leaderless
+        elif is_outdated:
             diagnosis = Leaderless(rejoin_advice(known.server_id), others_lead=True)
         else:
             diagnosis = conclude(known.server_id, known.commit_index, members, answers)

@@ -76,8 +76,9 @@ def rejoin_advice(server_id: str) -> str:
     """Return what the operator should do with a node that missed a recovery."""
     return (
         f"the cluster was recovered without {server_id}, whose data is now out of "
-        f"date; unless that recovery was a mistake, stop {server_id}, move its data "
-        "directory aside, and start it with --join"
+        f"date. Unless that recovery was a mistake, stop {server_id}, move its data "
+        "directory aside, and start it with --join; or, if the members file of that "
+        f"recovery lists {server_id}, recover it with that file instead"
     )
 
 

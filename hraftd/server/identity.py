@@ -5,9 +5,8 @@ A server with a log belongs to that log's cluster permanently. A server without 
 can be told which cluster to expect. It joins that cluster as soon as one of its members
 connects, and saves the cluster id before it responds.
 
-The one exception is a server that ``hraftd recover`` has left with a pending id
-(:mod:`hraftd.server.cluster_ids`). It joins the recovered cluster when the source of
-that recovery connects, and the source's snapshot then replaces its log.
+The one exception is a server that ``hraftd recover`` has left with a pending id; see
+:mod:`hraftd.server.pending_recovery`.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.errors import WrongCluster
 from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
+from hraftd.server.pending_recovery import PendingRecovery
 
 if TYPE_CHECKING:
     from hraftd.raft.log import Log
@@ -41,12 +41,17 @@ class ClusterIdentity:
     :ivar is_joining: whether the server was told to join a cluster and has not done so
         yet.
     :ivar expected: the id of the cluster that the server is allowed to join.
+    :ivar pending: set while this server waits to learn the id of its recovered cluster.
     :ivar promised: the founder that this server has promised to follow, as saved on
         disk, or an empty string. See :mod:`hraftd.server.bootstrap`.
     """
 
-    def __init__(self, server_id: str, cluster_id: str | None) -> None:
+    def __init__(self, server_id: str, cluster_id: str | None, log: Log) -> None:
         self._server_id = server_id
+        parts = ClusterId.parse(cluster_id or "")
+        self.pending = (
+            PendingRecovery(server_id, parts, log) if parts.is_pending else None
+        )
         self.promised = ""
         if cluster_id is not None and cluster_id.startswith(_FOUNDED_BY):
             self.promised = cluster_id.removeprefix(_FOUNDED_BY)
@@ -74,35 +79,30 @@ class ClusterIdentity:
     def belong_to(self, cluster_id: str) -> None:
         """Join a cluster. Its id is stored with the next write to disk."""
         self.is_joining = False
+        self.pending = None
         self.cluster_id = self.unsaved = cluster_id
 
     def is_known(self, cluster_id: str) -> bool:
         """Whether this server has saved, or is saving, the given cluster id."""
         return cluster_id == self.cluster_id and self.unsaved is None
 
-    @property
-    def is_pending(self) -> bool:
-        """Whether this server is waiting to learn the id of its recovered cluster."""
-        return ClusterId.parse(self.cluster_id or "").is_pending
-
-    def join(self, cluster_id: str, sender: str, log: Log) -> None:
+    def join(self, cluster_id: str, sender: str, *, has_log: bool) -> None:
         """
         Join the cluster of a peer that is connecting.
 
         :param sender: the id of that peer.
-        :param log: this server's log.
         :raises WrongCluster: if this server must not join that cluster. The message
             says why and, after a recovery, what to do.
         """
         me, ours = self._server_id, self.cluster_id
-        if self.is_pending:
-            advice = self._why_not_source(ClusterId.parse(cluster_id), sender, log)
-            may_join = not advice
+        if self.pending is not None:
+            may_join = self.pending.accepts(cluster_id, sender)
+            advice = self.pending.reason
         else:
-            advice = self._recovery_advice(cluster_id, sender)
             may_join = cluster_id == ours or (
-                cluster_id == self.expected and not log.last_index
+                cluster_id == self.expected and not has_log
             )
+            advice = self._recovery_advice(cluster_id, sender)
         if may_join:
             self.belong_to(cluster_id)
         elif ours is None:
@@ -121,25 +121,4 @@ class ClusterIdentity:
             return rejoin_advice(sender)
         if missed_recovery(ours, cluster_id):
             return rejoin_advice(self._server_id)
-        return ""
-
-    def _why_not_source(self, theirs: ClusterId, sender: str, log: Log) -> str:
-        """Return why a peer may not replace this server's data, or ``""`` if it may."""
-        me, ours = self._server_id, ClusterId.parse(self.cluster_id or "")
-        assert ours.position is not None
-        # The recovery has left the source as the only voter in this server's log.
-        [source] = log.configuration.voter_ids
-        is_related = theirs.original == ours.original
-        if sender != source or not is_related or theirs.position is None:
-            return (
-                f"{me} was recovered, and waits for {source} to be recovered with the "
-                "same file and started"
-            )
-        # The second condition holds only if a clock was wrong in some recovery.
-        if theirs.position < ours.position or theirs.start <= log.last_index:
-            return (
-                f"{me} has later entries than {source} had. To keep them, stop all "
-                f"nodes and recover {me} alone; to discard them, remove {me} from the "
-                "cluster, and let it join with an empty data directory"
-            )
         return ""

@@ -196,9 +196,22 @@ def test_member_with_later_entries_than_the_first_keeps_them_and_says_what_to_do
     for node in nodes:
         node.start()
     for node in others:
-        until_logged(f"stop all nodes and recover {node.id} alone", node, behind)
+        reason = f"{node.id} has later entries than {behind.id} had"
+        until_logged(reason, node, behind)
+        assert reason in node.status()["leaderless"]
         assert node.ask("GET", "/key/late?level=none").status == 200
     assert behind.set(more="1").status == 503
+
+    # The advice works.
+    for node in nodes:
+        node.stop()
+    members = members_file(tmp_path, sorted(nodes, key=last_entry, reverse=True))
+    for node in nodes:
+        recovered(node, members)
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        node.learns("late", "1")
 
 
 def until_refused(recovered_node: Node, former: Node) -> None:
@@ -287,6 +300,7 @@ def test_member_of_an_earlier_recovery_from_the_same_copies_is_refused(
     stale.learns("history", "first")
     for node in nodes:
         node.kill()
+    shutil.copytree(source.data_dir, source.directory / "first")
 
     for node in (source, other):
         shutil.rmtree(node.data_dir)
@@ -295,8 +309,22 @@ def test_member_of_an_earlier_recovery_from_the_same_copies_is_refused(
     # The stale member gets the first chance to claim the one that waits for the source.
     other.start()
     stale.start()
-    until(lambda: f"waits for {source.id} to be recovered" in stale.log, "it is told")
+    until_logged(f"waits for its data from {source.id}", stale)
     source.start()
     assert write([source, other], history="second").content["index"] > seen
     until_refused(source, stale)
     assert stale.get("history") is None
+
+    # The source of the first recovery comes back, and the last member starts only now.
+    for node in (source, stale):
+        node.kill()
+        shutil.rmtree(node.data_dir)
+    shutil.copytree(source.directory / "first", source.data_dir)
+    shutil.copytree(stale.directory / "copy", stale.data_dir)
+    recovered(stale, members)
+    waits = f"{stale.id} was recovered, and waits for its data"
+    stale.start()
+    until_logged(waits, other)
+    source.start()
+    until_logged(waits, source)
+    assert stale.status()["cluster"] != source.status()["cluster"]

@@ -386,7 +386,7 @@ class JoinedTests(Joining):
         assert self.warnings == []
 
     def test_join_list_may_include_the_node_itself_and_dead_members(self) -> None:
-        """If a member is down, the next target is tried immediately."""
+        """A member that is down is tried last."""
         self.member(LEADER).server.outcome = 42
         self.take_in()
         self.newcomer.configuration = Configuration()
@@ -396,7 +396,7 @@ class JoinedTests(Joining):
         assert self.joined == [
             "joined cluster cluster through localhost:11001 as node2"
         ]
-        assert len(self.warnings) == 1
+        assert self.warnings == []
 
     def test_join_is_retried_soon_after_a_temporary_failure(self) -> None:
         member = self.member()

@@ -7,13 +7,20 @@ from itertools import permutations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from twisted.internet.task import Clock
 
 from hraftd.errors import WrongCluster
+from hraftd.kv.store import KeyValueStore
+from hraftd.peers.link import LONGEST_PAUSE
+from hraftd.peers.links import PeerLinks
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.log import Log
-from hraftd.raft.messages import Snapshot
+from hraftd.raft.messages import HardState, Piece, Snapshot
+from hraftd.raft.snapshot_digest import SnapshotDigest
 from hraftd.server.cluster_ids import ClusterId
 from hraftd.server.identity import ClusterIdentity
+from hraftd.server.raft_server import RaftServer
+from hraftd.storage.memory_storage import MemoryStorage
 
 #: One cluster, two recoveries from the same copy, and a recovery of the first of these.
 HISTORIES = ["id", "id.3.7.1000.aa", "id.3.7.2000.bb", "id.9.1500.3000.cc"]
@@ -26,11 +33,11 @@ LOG = Log((), Snapshot(7, 3, MEMBERS, 1, bytes(32)))
 
 
 def refusal(ours: str, theirs: str, sender: str = "source") -> str:
-    identity = ClusterIdentity("me", ours)
+    identity = ClusterIdentity("me", ours, LOG)
     # Being told to join a cluster must make no difference to a server that has data.
     identity.expected = theirs
     with pytest.raises(WrongCluster) as refused:
-        identity.join(theirs, sender, LOG)
+        identity.join(theirs, sender, has_log=True)
     assert (identity.cluster_id, identity.unsaved) == (ours, None)
     return str(refused.value)
 
@@ -55,28 +62,53 @@ def test_refusal_of_an_unrelated_cluster_does_not_advise_discarding_data() -> No
 def test_pending_member_joins_one_recovery_that_is_at_least_as_up_to_date(
     theirs: str,
 ) -> None:
-    identity = ClusterIdentity("me", PENDING)
-    identity.join(theirs, "source", LOG)
+    identity = ClusterIdentity("me", PENDING, LOG)
+    identity.join(theirs, "source", has_log=True)
     assert (identity.cluster_id, identity.unsaved) == (theirs, theirs)
     with pytest.raises(WrongCluster):
-        identity.join("id.9.9.5000.dd", "source", LOG)
+        identity.join("id.9.9.5000.dd", "source", has_log=True)
 
 
 @pytest.mark.parametrize(
     ("theirs", "sender", "reason"),
     [
-        ("id", "source", "waits for source to be recovered"),
-        ("other.3.7.1000.aa", "source", "waits for source to be recovered"),
-        ("id.3.7.1000.aa", "former member", "waits for source to be recovered"),
+        ("id", "source", "waits for its data from source"),
+        ("other.3.7.1000.aa", "source", "waits for its data from source"),
+        ("id.3.7.1000.aa", "former member", "waits for its data from source"),
         ("id.3.6.1000.aa", "source", "me has later entries than source had"),
         ("id.2.9.1000.aa", "source", "me has later entries than source had"),
-        ("id.4.2.7.aa", "source", "me has later entries than source had"),
+        # The source was not recovered this time, and has its id from an earlier time.
+        ("id.1.2.7.aa", "source", "waits for its data from source"),
     ],
 )
 def test_pending_member_does_not_give_up_its_data_to_any_other_peer(
     theirs: str, sender: str, reason: str
 ) -> None:
     assert reason in refusal(PENDING, theirs, sender)
+
+
+def test_pending_member_waits_briefly_and_prefers_the_latest_recovery() -> None:
+    """The source of the first recovery has come back, and connects first."""
+    clock, storage, content = Clock(), MemoryStorage(), SnapshotDigest()
+    [data] = KeyValueStore().snapshot()
+    content.update(data)
+    snapshot = Snapshot(7, 3, MEMBERS, content.size, content.digest)
+    storage.load()
+    storage.save(HardState(3), [], PENDING, pieces=[Piece(0, data)], snapshot=snapshot)
+    server = RaftServer("me", storage, KeyValueStore(), PeerLinks("me", clock), clock)
+    server.startService()
+    first, second = HISTORIES[1:3]
+    refusals = []
+    server.admit(first, "source").addErrback(refusals.append)
+    clock.advance(LONGEST_PAUSE)
+    for cluster_id in (second, "other.3.7.9000.aa"):
+        server.admit(cluster_id, "another member").addErrback(refusals.append)
+    clock.pump([0.025] * 100)
+    assert [refusal.type for refusal in refusals] == [WrongCluster] * 3
+    assert "waits for its data from source" in server.status().leaderless
+    admitted = server.admit(second, "source")
+    clock.pump([0.025] * 60)
+    assert (admitted.result, storage.load().cluster_id) == (None, second)
 
 
 @given(st.text() | st.from_regex(r"id(\.[0-9a-f]{1,25}){0,5}", fullmatch=True))

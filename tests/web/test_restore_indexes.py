@@ -106,7 +106,7 @@ def test_restore_with_a_slow_clock_warns_and_still_raises_the_index(
     with capturedLogs() as events:
         restore(cluster, backup)
     assert index_of(cluster) > seen
-    assert any("clock is behind" in formatEvent(event) for event in events)
+    assert any("ahead of this node's clock" in formatEvent(event) for event in events)
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
