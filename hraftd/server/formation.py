@@ -19,7 +19,8 @@ Any leader can tell whether the cluster has formed, whatever its own options are
   written by a recovery, knows that the cluster has formed.
 
 The dissertation has no such rule. A leader that runs a release before 0.5 does not
-follow it.
+follow it. If such a leader has accepted a command, the cluster has data to keep, and
+counts as formed.
 """
 
 from __future__ import annotations
@@ -75,9 +76,9 @@ class Forming:
             return "start the missing nodes, or add other nodes with --join"
         return (
             "start the missing nodes, or repair the network. If they are permanently "
-            "lost and every remaining node still waits, there is no data to keep: "
-            "stop all nodes, empty their data directories, and bootstrap the cluster "
-            "again"
+            "lost and every remaining node still waits or has not joined, there is no "
+            "data to keep: stop all nodes, empty their data directories, and "
+            "bootstrap the cluster again"
         )
 
 
@@ -99,5 +100,8 @@ class Formation:
         expected = int(suffix[1])
         history = log.configurations_until(index)
         if any(len(configuration.voters) >= expected for configuration in history):
+            return None
+        entries = log.between(log.memory_index + 1, index)
+        if any(isinstance(entry.payload, bytes) for entry in entries):
             return None
         return Forming(expected, tuple(voter.id for voter in history[-1].voters))

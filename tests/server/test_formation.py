@@ -203,3 +203,17 @@ def test_cluster_that_expects_one_voter_does_not_wait() -> None:
     group = Group()
     found(group, 1)
     assert isinstance(write(group), Applied)
+
+
+def test_cluster_in_which_an_older_leader_accepted_a_write_counts_as_formed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise it would refuse backups, and say that there is no data to keep."""
+    group = Group()
+    founder = found(group, 3)
+    other = group.join("b")
+    with monkeypatch.context() as older_release:
+        older_release.setattr(type(founder), "forming", None)
+        assert isinstance(write(group), Applied)
+    assert (founder.forming, other.forming) == (None, None)
+    assert not isinstance(outcome(group, founder.take_snapshot()), Exception)
