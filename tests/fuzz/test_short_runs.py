@@ -25,6 +25,13 @@ from .requests import Requests, routes
 from .watching import quiet
 
 
+@pytest.fixture(autouse=True)
+def _no_captured_logs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep pytest from collecting log records, which would look like a leak."""
+    # Once an earlier test has started a Member, all of hraftd's log goes there.
+    monkeypatch.setattr("hraftd.replicated.hosting.logger.disabled", True)
+
+
 def test_fuzzed_peer_frames_cause_no_unexpected_errors_or_leaks() -> None:
     frames = Frames(SEED)
     frames.send(2_000)
