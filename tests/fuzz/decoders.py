@@ -137,7 +137,7 @@ READERS = [
             _result(Applied(7, KeyValueStore().apply(1, encode_command(command))))
             for command in COMMANDS
         ],
-        lambda data: ClientRequest.outcome(index=7, result=data),
+        lambda data: ClientRequest.outcome(index=7, result=data, index_offset=0),
         _result,
     ),
     Reader("declined", [_encoded_refusal(NotLeader(_LEADER.servers[0]))], _declined),
