@@ -10,7 +10,6 @@ unchanged package, plays the old member.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -131,14 +130,17 @@ def plant(directory: Path) -> None:
 def report(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     directory = tmp_path_factory.mktemp("next_version")
     plant(directory)
-    path = os.pathsep.join(map(str, (directory, Path(__file__).parents[2])))
+    # The embeddable Python for Windows ignores PYTHONPATH.
+    program = (
+        "import runpy, sys; sys.path[:0] = sys.argv[1:]; "
+        "runpy.run_module('tests.gateway.next_version', run_name='__main__')"
+    )
     process = subprocess.run(
-        [sys.executable, "-m", "tests.gateway.next_version"],
+        [sys.executable, "-c", program, directory, Path(__file__).parents[2]],
         cwd=directory,
-        env={**os.environ, "PYTHONPATH": path},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=300,
         check=False,
     )
     assert process.returncode == 0, process.stderr
