@@ -31,7 +31,11 @@ assert windows.GenerateConsoleCtrlEvent(0, 0), ctypes.GetLastError()
 def ctrl_c(pid: int) -> None:
     """Send Ctrl-C to a process that was started with :data:`OWN_CONSOLE`."""
     if sys.platform == "win32":
-        subprocess.run([sys.executable, "-c", _AT_CONSOLE, str(pid)], check=True)
+        line = [sys.executable, "-c", _AT_CONSOLE, str(pid)]
+        # Under Wine, attaching to the console occasionally fails with "invalid handle".
+        # Nothing has been sent then, so it is safe to try again.
+        attempts = (subprocess.run(line, check=False) for _ in range(5))
+        assert any(attempt.returncode == 0 for attempt in attempts), "no Ctrl-C sent"
     else:
         os.kill(pid, signal.SIGINT)
 
