@@ -37,7 +37,17 @@ __all__ = [
 
 
 class HraftdError(Exception):
-    """The base class of all client errors. The message is meant for humans."""
+    """
+    The base class of all client errors. The message is meant for humans.
+
+    :ivar code: the ``code`` of the error that a node responded with, such as
+        ``no_leader``. It is ``None`` if the error did not come from a node, or if the
+        node is older than 0.5.0.
+    """
+
+    def __init__(self, *args: object, code: str | None = None) -> None:
+        super().__init__(*args)
+        self.code = code
 
     def __reduce__(self) -> tuple[Any, ...]:
         """
@@ -63,8 +73,10 @@ class PreconditionFailed(Failed):
     :ivar found: the current value of the key; ``None`` if there is no such key.
     """
 
-    def __init__(self, text: str, found: VersionedValue | None) -> None:
-        super().__init__(text)
+    def __init__(
+        self, text: str, found: VersionedValue | None, *, code: str | None = None
+    ) -> None:
+        super().__init__(text, code=code)
         self.found = found
 
 
@@ -75,8 +87,8 @@ class Refused(Failed):
     :ivar status: the HTTP status code.
     """
 
-    def __init__(self, text: str, status: int) -> None:
-        super().__init__(text)
+    def __init__(self, text: str, status: int, *, code: str | None = None) -> None:
+        super().__init__(text, code=code)
         self.status = status
 
 
@@ -88,10 +100,10 @@ class NotAllowed(Refused):
     """The user does not have permission for this request."""
 
 
-def refusal(text: str, status: int) -> Refused:
+def refusal(text: str, status: int, *, code: str | None = None) -> Refused:
     """Return the error for a 4xx status code."""
     kinds = {401: NotAuthenticated, 403: NotAllowed}
-    return kinds.get(status, Refused)(text, status)
+    return kinds.get(status, Refused)(text, status, code=code)
 
 
 class Unavailable(Failed):
@@ -104,8 +116,10 @@ class Unavailable(Failed):
         ``None``.
     """
 
-    def __init__(self, text: str, retry_after: float | None = None) -> None:
-        super().__init__(text)
+    def __init__(
+        self, text: str, retry_after: float | None = None, *, code: str | None = None
+    ) -> None:
+        super().__init__(text, code=code)
         self.retry_after = retry_after
 
 
@@ -120,8 +134,10 @@ class Compacted(Failed):
         ``None`` if the node did not report it.
     """
 
-    def __init__(self, text: str, first: int | None) -> None:
-        super().__init__(text)
+    def __init__(
+        self, text: str, first: int | None, *, code: str | None = None
+    ) -> None:
+        super().__init__(text, code=code)
         self.first = first
 
 

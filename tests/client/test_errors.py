@@ -1,0 +1,33 @@
+"""The client's exceptions, and the error codes that they carry."""
+
+from __future__ import annotations
+
+import pickle
+
+import pytest
+
+from hraftd.client import errors
+
+#: What some classes need besides the message.
+ARGUMENTS = {
+    errors.PreconditionFailed: (None,),
+    errors.Refused: (400,),
+    errors.NotAuthenticated: (401,),
+    errors.NotAllowed: (403,),
+    errors.Compacted: (7,),
+}
+
+
+@pytest.mark.parametrize("name", errors.__all__)
+def test_every_error_takes_a_code_and_keeps_it_when_pickled(name: str) -> None:
+    kind = getattr(errors, name)
+    arguments = ("text", *ARGUMENTS.get(kind, ()))
+    assert kind(*arguments).code is None
+    copy = pickle.loads(pickle.dumps(kind(*arguments, code="no_leader")))
+    assert (type(copy), str(copy), copy.code) == (kind, "text", "no_leader")
+
+
+@pytest.mark.parametrize("status", [400, 401, 403])
+def test_refusal_takes_a_code(status: int) -> None:
+    assert errors.refusal("text", status).code is None
+    assert errors.refusal("text", status, code="forbidden").code == "forbidden"
