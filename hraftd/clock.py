@@ -43,10 +43,13 @@ def steady_seconds(reactor: IReactorTime) -> Callable[[], float]:
     Return a clock that keeps counting while the machine is suspended.
 
     Client code uses this instead of :func:`use_monotonic_time`, which would patch a
-    reactor that belongs to the application. If ``reactor`` is a test clock rather than
-    a real reactor, the returned clock reports the test clock's time.
+    reactor that belongs to the application. If ``reactor`` has a clock of its own, as
+    a test clock and a simulated reactor do, the returned clock reports that time.
     """
-    if isinstance(reactor, ReactorBase):
+    if (
+        isinstance(reactor, ReactorBase)
+        and type(reactor).seconds is ReactorBase.seconds
+    ):
         return boottime_clock()
     seconds: Callable[[], float] = reactor.seconds
     return seconds

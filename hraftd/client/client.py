@@ -7,6 +7,7 @@ retry logic is in :mod:`hraftd.client.retry`.
 
 from __future__ import annotations
 
+from random import SystemRandom
 from typing import TYPE_CHECKING, Any, cast
 
 from hraftd.client.auth import choose_access
@@ -24,6 +25,7 @@ from hraftd.client.retry import Session
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
+    from random import Random
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
@@ -71,6 +73,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         ca: str | Path | None = None,
         user: str | None = None,
         secure: str | Path | Latest | None = None,
+        rng: Random | None = None,
     ) -> None:
         """
         Create a client. Nothing is sent until the first request.
@@ -96,6 +99,9 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param user: the credentials for a secure cluster, as ``NAME:PASSWORD``.
         :param secure: the cluster's security directory, as an alternative to ``ca`` and
             ``user``. The client then authenticates as the administrator.
+        :param rng: the source of jitter and idempotency keys; by default the operating
+            system's. Pass one only in a simulation, and never the same seed to two
+            clients, because the cluster would take their writes for repetitions.
         :raises ValueError: if an argument is invalid.
         """
         if reactor is None:
@@ -111,6 +117,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             timeout=timeout,
             level=level,
             wait_for_nodes=wait_for_nodes,
+            rng=rng or SystemRandom(),
         )
 
     def close(self) -> Deferred[None]:

@@ -13,7 +13,6 @@ a free lock.
 
 from __future__ import annotations
 
-from secrets import token_hex
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
@@ -69,7 +68,8 @@ class QueueEntry:
             same index or a smaller one.
         """
         # Several requests may share a log entry, so a random suffix breaks ties.
-        self.key = f"{self._queue_prefix}{index:016x}-{token_hex(8)}"
+        suffix = self._client._session.random_hex(8)
+        self.key = f"{self._queue_prefix}{index:016x}-{suffix}"
 
     def renewed(self) -> list[Set]:
         """Return the operations that create or renew the entry (none if not queued)."""

@@ -26,7 +26,6 @@ from functools import partial
 from logging import getLogger
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-from uuid import uuid4
 
 from twisted.internet.defer import (
     CancelledError,
@@ -307,7 +306,7 @@ class Lock:
 
     async def _acquire(self) -> None:
         """Acquire the lock if it is free, and otherwise queue for it."""
-        self._value = f"{uuid4().hex} {self._holder}"
+        self._value = f"{self._client._session.random_hex(16)} {self._holder}"
         deadline = self._seconds() + self._wait
         entry = self._queue_entry
         condition: Condition = Absent(self.name)

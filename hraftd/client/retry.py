@@ -30,9 +30,8 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 from math import inf
-from random import uniform
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from attrs import define, frozen
 from twisted.internet.defer import Deferred, fail
@@ -61,6 +60,7 @@ from hraftd.clock import steady_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
+    from random import Random
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -138,14 +138,14 @@ class _RetryLater(Exception):
     seconds: float | None = None
 
 
-def backoff(rounds: int) -> float:
+def backoff(rounds: int, rng: Random) -> float:
     """
     Return how many seconds to wait after ``rounds`` failed rounds, with jitter.
 
     In a round, the client tries each node in turn.
     """
     longest = min(LONGEST_PAUSE, SHORTEST_PAUSE * 2.0 ** min(rounds, 16))
-    return uniform(longest / 2, longest)
+    return rng.uniform(longest / 2, longest)
 
 
 class RetryingRequest(Generic[_T]):
@@ -211,7 +211,8 @@ class RetryingRequest(Generic[_T]):
             left = self._deadline - self._session.seconds()
             if left / 2 < _SHORTEST_ATTEMPT:
                 self._give_up("timed out")
-            delay = min(max(backoff(rounds), requested_delay), left / 2)
+            delay = max(backoff(rounds, self._session.rng), requested_delay)
+            delay = min(delay, left / 2)
             sleep = partial(deferLater, self._session.reactor, delay)
             await self._waiter.run_in_reactor(sleep)
 
@@ -402,6 +403,7 @@ class Session:
         timeout: Duration,
         level: str | None,
         wait_for_nodes: bool,
+        rng: Random,
     ) -> None:
         """
         Create a session for the nodes in ``endpoints``.
@@ -409,8 +411,10 @@ class Session:
         :param level: the default read consistency level.
         :param wait_for_nodes: whether to keep retrying even if no node is running at
             any of the addresses.
+        :param rng: the source of jitter and of unique names.
         """
         self.reactor = reactor
+        self.rng = rng
         self.seconds = steady_seconds(reactor)
         self.waiter = ReactorWaiter(reactor)
         self.connections = connections
@@ -418,8 +422,9 @@ class Session:
         self.wait_for_nodes = wait_for_nodes
         self.timeout = checked_timeout(timeout)
         self._level = checked_level(level)
-        self._in_flight: set[Deferred[Any]] = set()
-        self.watches: WeakSet[Any] = WeakSet()
+        # Dictionaries instead of sets, so that closing happens in a repeatable order.
+        self._in_flight: dict[Deferred[Any], None] = {}
+        self.watches: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
         self.is_closed = False
         self._reactor_runs = False
 
@@ -449,6 +454,10 @@ class Session:
         """Record that a node failed, so that other nodes are tried first."""
         self.endpoints.has_failed(address, error)
         self.connections.discard_connections(address)
+
+    def random_hex(self, size: int) -> str:
+        """Return ``size`` random bytes in hexadecimal."""
+        return self.rng.randbytes(size).hex()
 
     def level_of(self, level: str | None) -> str | None:
         """Return the given read level, or the client's default."""
@@ -489,10 +498,10 @@ class Session:
             return pending
         if not self._reactor_runs:
             warn_if_never_sent(self.reactor, pending)
-        self._in_flight.add(pending)
+        self._in_flight[pending] = None
 
         def ended(result: _T) -> _T:
-            self._in_flight.discard(pending)
+            del self._in_flight[pending]
             return result
 
         return pending.addBoth(ended)

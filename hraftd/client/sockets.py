@@ -9,7 +9,6 @@ only one of them at a time.
 
 from __future__ import annotations
 
-import socket
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.protocol import Factory, Protocol
@@ -18,6 +17,7 @@ from hraftd.client.transport_errors import DeadlinePassed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from socket import socket
 
     from twisted.internet.interfaces import IStreamClientEndpoint
 
@@ -34,7 +34,7 @@ MAX_BYTES_PER_WAIT = 1 << 20
 _LONGEST_WAIT = 60.0
 
 
-async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
+async def open_socket(endpoint: IStreamClientEndpoint) -> socket:
     """Connect to a TCP endpoint, and return the socket, detached from the reactor."""
     protocol: Any = await endpoint.connect(Factory.forProtocol(Protocol))
     transport = protocol.transport
@@ -42,7 +42,9 @@ async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
     transport.stopWriting()
     try:
         transport.setTcpNoDelay(True)
-        sock = socket.socket(fileno=transport.getHandle().detach())
+        handle: socket = transport.getHandle()
+        # The reactor decides what kind of socket this is; the simulator has its own.
+        sock = type(handle)(fileno=handle.detach())
     finally:
         # Once the descriptor is detached, this only ends Twisted's bookkeeping.
         transport.abortConnection()
@@ -58,9 +60,7 @@ class Connection:
     :ivar is_reused: whether it has carried a request before.
     """
 
-    def __init__(
-        self, sock: socket.socket, host: str, seconds: Callable[[], float]
-    ) -> None:
+    def __init__(self, sock: socket, host: str, seconds: Callable[[], float]) -> None:
         """
         Take ownership of a socket.
 

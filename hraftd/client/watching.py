@@ -230,7 +230,7 @@ class Watch:
         if self._pending is not None:
             work.close()
             raise RuntimeError("another task is already waiting on this watch")
-        self._session.watches.add(self)
+        self._session.watches[self] = None
         pending = self._session.start(work)
         if not pending.called:
             self._pending = pending
@@ -409,7 +409,7 @@ class Watch:
         if self._failing_since is None:
             self._failing_since = now
         self._rounds += 1
-        delay = backoff(self._rounds)
+        delay = backoff(self._rounds, self._session.rng)
         if self._reconnect_timeout is not None:
             left = self._failing_since + self._reconnect_timeout - now
             if left <= 0:

@@ -22,7 +22,6 @@ and a comparison with an index from before the restore could succeed.
 
 from __future__ import annotations
 
-import uuid
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -130,7 +129,7 @@ class RestoreUpload:
         """Give the upload a unique name, to distinguish it from concurrent uploads."""
         self._backups = backups
         self._on_follower = on_follower
-        self._name = uuid.uuid4().hex
+        self._name = backups.requests.rng.randbytes(16).hex()
         self._number = 0
         self._has_leases = False
         #: The restored keys get a higher index than this one, if indexes can jump.

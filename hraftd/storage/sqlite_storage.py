@@ -19,7 +19,15 @@ from functools import partial, wraps
 from queue import SimpleQueue
 from threading import Thread
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeAlias, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    ParamSpec,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+)
 
 from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, fail, succeed
@@ -47,6 +55,18 @@ _P = ParamSpec("_P")
 
 #: A function, and the Deferred for its result.
 _Job: TypeAlias = "tuple[Callable[[], Any], Deferred[Any]]"
+
+
+class Worker(Protocol):
+    """Runs a storage's jobs; see :class:`DiskThread`."""
+
+    def run(
+        self, work: Callable[[], _T], *, is_urgent: bool = False
+    ) -> Deferred[_T]: ...
+
+    def run_last(self, work: Callable[[], _T]) -> Deferred[_T]: ...
+
+    def stop(self) -> None: ...
 
 
 def _on_thread(
@@ -81,7 +101,11 @@ class SqliteStorage:
     """
 
     def __init__(
-        self, data_dir: Path, node_id: str, reactor: IReactorFromThreads
+        self,
+        data_dir: Path,
+        node_id: str,
+        reactor: IReactorFromThreads,
+        new_thread: Callable[[Callable[[], bool]], Worker] | None = None,
     ) -> None:
         """
         Store the data directory and node id; :meth:`load` opens the database.
@@ -91,9 +115,12 @@ class SqliteStorage:
             rejected.
         :param reactor: the reactor whose thread calls this object and receives the
             results.
+        :param new_thread: creates a substitute for the :class:`DiskThread`, given the
+            function that does the idle work.
         """
         self._database = Database(data_dir, node_id)
-        self._thread = DiskThread(reactor, self._database.sweep)
+        new_thread = new_thread or partial(DiskThread, reactor)
+        self._thread = new_thread(self._database.sweep)
         self._is_loaded = False
         self._has_jobs = False
         self._is_closed = False

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from attrs import define, evolve, field
+from twisted.internet._resolver import GAIResolver
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -965,19 +966,19 @@ ADDRESSES = {
 }
 
 
-def test_each_ip_address_of_a_host_name_becomes_a_join_target(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_each_ip_address_of_a_host_name_becomes_a_join_target() -> None:
     """The name itself also remains a target."""
 
-    def look_up(host: str, port: int, type: int) -> list[tuple[object, ...]]:
+    def look_up(host: str, port: int, *_: object) -> list[tuple[object, ...]]:
         if host not in ADDRESSES:
             raise socket.gaierror
-        return [(0, type, 0, "", (address, port)) for address in ADDRESSES[host]]
+        kind = socket.AF_INET, socket.SOCK_STREAM, 0, ""
+        return [(*kind, (address, port)) for address in ADDRESSES[host]]
 
-    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    reactor = Reactor()
+    reactor.nameResolver = GAIResolver(reactor, getaddrinfo=look_up)
     targets = ["one:1", "gone:1", "localhost:1", "hraftd:1"]
-    assert Deferred.fromCoroutine(resolve_targets(Reactor(), targets)).result == (
+    assert Deferred.fromCoroutine(resolve_targets(reactor, targets)).result == (
         *targets,
         *("10.0.0.1:1", "10.0.0.2:1", "[fd00::3]:1"),
     )

@@ -1,0 +1,36 @@
+"""
+What a node takes from the operating system other than through its reactor.
+
+The reactor supplies timers, sockets and name lookups. Everything else that could differ
+between two runs is here, so that the simulator can run a real node deterministically.
+"""
+
+from __future__ import annotations
+
+import time
+from random import Random, SystemRandom
+from typing import TYPE_CHECKING, Any
+
+from attrs import field, frozen
+
+from hraftd.storage.sqlite_storage import SqliteStorage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+
+@frozen
+class System:
+    """Randomness, the calendar and the disk. The defaults are the real ones."""
+
+    #: The source of unique names, such as lease ids.
+    rng: Random = field(factory=SystemRandom)
+    #: Returns the seconds since the Unix epoch.
+    time_of_day: Callable[[], float] = time.time
+    #: Creates the storage, given the data directory, the node's id and its reactor.
+    new_storage: Callable[[Path, str, Any], SqliteStorage] = SqliteStorage
+
+    def fast_rng(self) -> Random:
+        """Return a generator for jitter, which needs no system call for each number."""
+        return Random(self.rng.getrandbits(256))
