@@ -26,9 +26,16 @@ class Retrier:
     Retries an operation for a few seconds if it fails because there is no leader.
 
     Use it only for errors which guarantee that the failed attempt had no effect.
+
+    :param count_attempts: whether the duration of the attempts counts towards
+        ``seconds``. If not, only the pauses between attempts count, so an attempt that
+        fails late is still retried. The caller then needs a timeout of its own.
     """
 
-    def __init__(self, clock: IReactorTime, seconds: float) -> None:
+    def __init__(
+        self, clock: IReactorTime, seconds: float, *, count_attempts: bool = True
+    ) -> None:
+        self._count_attempts = count_attempts
         self._clock = clock
         self._seconds = seconds
         self._ended = False
@@ -59,7 +66,7 @@ class Retrier:
         return self.call(attempt, *worth_another)
 
     # These are methods because two closures that call each other would leave a
-    # reference cycle behind forevery request.
+    # reference cycle behind for every request.
 
     def _attempt(
         self,
@@ -68,7 +75,8 @@ class Retrier:
         last: float,
     ) -> Deferred[_T]:
         # If the first attempt succeeds, this errback is the only overhead.
-        return attempt().addErrback(self._retry, attempt, retry_on, last)
+        began = self._clock.seconds()
+        return attempt().addErrback(self._retry, attempt, retry_on, last, began)
 
     def _retry(
         self,
@@ -76,8 +84,11 @@ class Retrier:
         attempt: Callable[[], Deferred[_T]],
         retry_on: tuple[type[Exception], ...],
         last: float,
+        began: float,
     ) -> Deferred[_T]:
         failure.trap(*retry_on)
+        if not self._count_attempts:
+            last += self._clock.seconds() - began
         if self._ended or self._clock.seconds() > last:
             failure.raiseException()
         return deferLater(self._clock, RETRY_SECONDS).addCallback(

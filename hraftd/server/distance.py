@@ -18,6 +18,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 from attrs import define, field
 
+from hraftd.raft.ready import RESPONSE_TICKS
+from hraftd.server.timers import TICK
+
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
@@ -75,6 +78,10 @@ class Distances:
             self._current.get(server_id, inf), self._previous.get(server_id, inf)
         )
         return None if seconds == inf else seconds
+
+    def response_ticks(self, server_id: str | None) -> int:
+        """Return how many ticks to wait for a response that needs no disk write."""
+        return RESPONSE_TICKS + int((self.round_trip(server_id or "") or 0.0) / TICK)
 
     def poll(self) -> None:
         """Decide which servers have high latency. Call this about twice a second."""

@@ -208,6 +208,30 @@ class ForwardTests(Scripted):
         assert self.refusal(pending).code == 503
         assert_quiet(self.clock)
 
+    def test_write_that_a_former_leader_declines_late_is_retried(self) -> None:
+        self.server.leaders_outcome = LeaderUnreachable("no link")
+        pending = self.requests.write(SET)
+        self.server.leaders_outcome = None
+        self.clock.pump([0.05, 3])
+        self.server.leaders_outcome = Applied(42, None, index_offset=0)
+        self.server.asked[-1][-1].errback(NotLeader(OTHER))
+        self.clock.advance(0.05)
+        assert self.successResultOf(pending) == Applied(42, None)
+
+    def test_forwarded_request_is_never_refused_as_misdirected(self) -> None:
+        self.server.leaders_outcome = NotLeader(OTHER)
+        pending = [self.requests.write(SET), self.requests.remove("x")]
+        self.clock.pump([0.05] * 41)
+        assert [self.refusal(each).code for each in pending] == [503, 503]
+
+    def test_remaining_timeout_is_never_negative(self) -> None:
+        """After a stall, the retry is due before the timeout, and both are late."""
+        self.server.leaders_outcome = LeaderUnreachable("no link")
+        pending = self.requests.write(SET)
+        self.clock.advance(11)
+        self.refusal(pending)
+        assert [seconds for _, (_, seconds), _ in self.server.asked] == [10, 0]
+
     def test_follower_that_becomes_leader_serves_the_write_itself(self) -> None:
         self.server.leaders_outcome = LeaderUnreachable("no leader")
         pending = self.requests.write(SET)

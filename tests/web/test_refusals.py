@@ -154,6 +154,9 @@ def test_error_response_is_the_same_whether_or_not_the_request_was_forwarded(
     check(ask(ScriptedServer(outcome=error), sent), code, sentence)
     follower = ScriptedServer(outcome=NotLeader(LEADER), leaders_outcome=error)
     method, path, body = sent
+    if code == 421:
+        # The client asked the follower to find the leader.
+        code, sentence = 503, _NO_LEADER
     check(ask(follower, (method, f"{path}?forward", body)), code, sentence)
     asked = [request for _, (request, *_), _ in follower.asked if request == wanted]
     assert (len(asked) > 1) == isinstance(error, _ASKED_AGAIN)

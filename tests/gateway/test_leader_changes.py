@@ -1,0 +1,166 @@
+"""Requests that are in progress while a leader or its successor freezes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.python.failure import Failure
+
+from hraftd.gateway.client_requests import Gateway
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.interfaces import Applied, ClientRequest
+from hraftd.kv.commands import Set
+from hraftd.raft.messages import TimeoutNow
+from hraftd.raft.ready import RESPONSE_TICKS, Timing
+from tests.servers import Group
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+SET = Set((("foo", "bar"),))
+
+#: An election timeout of five seconds.
+LONG = 200
+
+#: Enough ticks to notice that a server does not respond.
+SOON = RESPONSE_TICKS + 3
+
+
+def cluster(election_timeout: int = 20) -> Group:
+    """Return the leader ``a`` and the followers ``b`` and ``c``."""
+    group = Group(timing=Timing(election_timeout=election_timeout))
+    group.first("a")
+    for server_id in "bc":
+        group.join(server_id)
+    group.ticks(8)
+    return group
+
+
+def gateway(group: Group, server_id: str) -> Gateway:
+    return Gateway(
+        group.servers[server_id],
+        group.stores[server_id],
+        group.clock,
+        on_follower=OnFollower.FORWARD,
+    )
+
+
+def freeze(group: Group, server_id: str) -> None:
+    group.world.pause(group.machines[server_id].running.process)
+
+
+def wake(group: Group, server_id: str) -> None:
+    group.world.resume(group.machines[server_id].running.process, timers_first=True)
+
+
+def outcome(group: Group, pending: Deferred[Any], ticks: int) -> Any:
+    """Return the result or the error, which must arrive within ``ticks``."""
+    outcomes: list[Any] = []
+    pending.addBoth(outcomes.append)
+    group.until(lambda: bool(outcomes), ticks)
+    [result] = outcomes
+    return result.value if isinstance(result, Failure) else result
+
+
+def until_replaced(group: Group) -> None:
+    followers = [group.servers[server_id].consensus for server_id in "bc"]
+    group.until(lambda: all(core.leader_id in ("b", "c") for core in followers))
+
+
+def test_requests_to_a_frozen_leader_end_soon_after_it_is_replaced() -> None:
+    group = cluster()
+    gateways = [gateway(group, server_id) for server_id in "bc"]
+    freeze(group, "a")
+    changes = [each.write(SET) for each in gateways]
+    changes += [each.remove("nobody") for each in gateways]
+    level = Consistency(ReadLevel.LINEARIZABLE)
+    reads = [each.read("foo", level) for each in gateways]
+    until_replaced(group)
+    group.ticks(SOON + 2)
+    assert all(outcome(group, change, 1).is_unknown for change in changes)
+    assert [outcome(group, read, 1) for read in reads] == [None, None]
+    assert [each.count_forwarded() for each in gateways] == [0, 0]
+    # The former leader may have replicated the writes, so they are not sent again.
+    assert [len(group.sent_by(each, ClientRequest)) for each in "bc"] == [1, 1]
+    assert group.stores["b"].get("foo") is None
+    wake(group, "a")
+    group.ticks(SOON)
+    assert not group.failures
+
+
+def test_write_gets_a_definite_outcome_from_a_former_leader_that_responds() -> None:
+    group = cluster()
+    group.holds = lambda message: isinstance(message.request, ClientRequest)
+    written = gateway(group, "b").write(SET)
+    assert outcome(group, group.servers["a"].transfer_leadership("c"), 5) == 3
+    group.ticks(RESPONSE_TICKS - 2)
+    group.holds = lambda _: False
+    group.deliver()
+    assert isinstance(outcome(group, written, 5), Applied)
+
+
+def test_write_waits_for_a_slow_leader_that_is_not_replaced() -> None:
+    group = cluster()
+    group.holds = lambda message: isinstance(message.request, ClientRequest)
+    # This request is in flight when the requests to earlier leaders are abandoned.
+    assert outcome(group, group.servers["a"].transfer_leadership("c"), 5) == 3
+    written = gateway(group, "b").write(SET)
+    group.ticks(3 * RESPONSE_TICKS)
+    group.holds = lambda _: False
+    group.deliver()
+    assert isinstance(outcome(group, written, 5), Applied)
+
+
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_transfer_to_a_frozen_node_ends_soon_despite_a_long_election_timeout(
+    is_behind: bool,
+) -> None:
+    group = cluster(LONG)
+    leader = gateway(group, "a")
+    freeze(group, "c")
+    if is_behind:
+        outcome(group, leader.write(SET), 5)
+    transferred, written = leader.transfer("c"), leader.write(SET)
+    assert isinstance(outcome(group, written, SOON), Applied)
+    refusal = outcome(group, transferred, 1)
+    assert refusal.message == "cannot transfer leadership to c: it is not responding"
+    assert not refusal.is_unknown
+    # It does not disrupt the leader when it wakes up.
+    assert not group.sent_by("a", TimeoutNow)
+
+
+def test_responding_target_has_a_whole_election_timeout_to_catch_up() -> None:
+    group = cluster(LONG)
+    leader = gateway(group, "a")
+    group.disk("c").hold()
+    outcome(group, leader.write(SET), 5)
+    transferred = leader.transfer("c")
+    group.ticks(3 * RESPONSE_TICKS)
+    group.disk("c").release()
+    assert outcome(group, transferred, 5)[1].id == "c"
+
+
+def test_distant_target_has_time_to_answer_the_heartbeat() -> None:
+    group = cluster(LONG)
+    group.network.fastest = group.network.slowest = 0.35
+    group.ticks(LONG)
+    assert outcome(group, gateway(group, "a").transfer("c"), LONG)[1].id == "c"
+
+
+def test_transfer_ends_if_its_target_is_removed_before_it_responds() -> None:
+    group = cluster(LONG)
+    leader = gateway(group, "a")
+    freeze(group, "c")
+    transferred = leader.transfer("c")
+    assert outcome(group, leader.remove("c"), 5) > 0
+    assert outcome(group, transferred, 1).code == 409
+    assert isinstance(outcome(group, leader.write(SET), 5), Applied)
+
+
+def test_chosen_successor_is_not_a_node_that_has_recently_frozen() -> None:
+    group = cluster(LONG)
+    freeze(group, "c")
+    group.ticks(SOON)
+    assert outcome(group, gateway(group, "a").transfer(None), 5)[1].id == "b"
