@@ -75,9 +75,6 @@ _log = getLogger("hraftd.client")
 #: Seconds between a failed renewal and the next.
 PAUSE = 0.05
 
-#: Seconds allowed for an attempt to acquire a lock, even if ``wait`` is shorter.
-SHORTEST_ATTEMPT = 1.0
-
 _TOO_LATE = "it was not renewed in time, and may have expired"
 
 
@@ -147,9 +144,10 @@ class Lock:
 
         :raises NotAcquired: if another program still holds the lock when the wait times
             out.
-        :raises HraftdError: if the cluster does not respond. After
-            :exc:`~hraftd.client.errors.OutcomeUnknown` or a cancellation, the lock may
-            stay unavailable to everyone until its TTL runs out.
+        :raises HraftdError: if the cluster does not respond within the client's
+            timeout. After :exc:`~hraftd.client.errors.OutcomeUnknown` or a
+            cancellation, the lock may stay unavailable to everyone until its TTL runs
+            out.
         """
         if self._is_in_use:
             raise RuntimeError(
@@ -308,6 +306,9 @@ class Lock:
         """Acquire the lock if it is free, and otherwise queue for it."""
         self._value = f"{self._client._session.random_hex(16)} {self._holder}"
         deadline = self._seconds() + self._wait
+        # The wait limits only the time in the queue, not the time for the cluster to
+        # say whether the lock is free.
+        response_deadline = self._seconds() + max(self._wait, self._timeout)
         entry = self._queue_entry
         condition: Condition = Absent(self.name)
         #: The other holder's value at the last attempt, and that attempt's index.
@@ -319,7 +320,7 @@ class Lock:
                 began = self._seconds()
                 left = deadline - began
                 if other is None:
-                    left = max(left, SHORTEST_ATTEMPT)
+                    left = self._timeout
                 elif left <= 0:
                     holder = parse_holder(other.value) or "another program"
                     raise NotAcquired(f"the lock {self.name!r} is held by {holder}")
@@ -346,6 +347,11 @@ class Lock:
                     if self.is_held:
                         break
                     # The response took so long that the key may have expired.
+                    if self._seconds() >= response_deadline:
+                        raise Unavailable(
+                            f"the cluster responds too slowly to hold the lock "
+                            f"{self.name!r} with a TTL of {self._ttl:g} s"
+                        )
                     condition = self.condition
                     continue
                 [found, *_] = cast("tuple[VersionedValue | None]", outcome.results)

@@ -3,10 +3,11 @@ Watches keys, failing over between nodes.
 
 A :class:`Watch` connects to a node and reads only while the program is awaiting a
 change. If the connection is lost or idle for too long, it asks the next node for the
-changes after the last one received. Those changes may no longer be available on any
-node, because too much has changed in the meantime or because the nodes belong to
-another cluster. The watch then fails with :exc:`~hraftd.client.errors.Compacted` or,
-with ``resync``, lists all current keys and continues from there.
+changes after the last one received. A node may no longer have those changes, because
+too much has changed in the meantime, or it has restarted, or it belongs to another
+cluster. Each of the other nodes then gets one chance to deliver them. If none does, the
+watch fails with :exc:`~hraftd.client.errors.Compacted` or, with ``resync``, lists all
+current keys and continues from there.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from hraftd.client.sse import Event, EventStreamParser
 from hraftd.client.validation import checked_timeout, query, utf8
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
+    from collections.abc import Callable, Coroutine, Iterable, Sequence
 
     from hraftd.client.responses import Page, Reply
     from hraftd.client.retry import Session
@@ -134,6 +135,10 @@ class Watch:
         self._address = ""
         #: The node whose stream has most recently been lost.
         self._failed_at: str | None = None
+        #: A node's report that it lacks the next changes, and the nodes that have had
+        #: their chance to deliver them. Both are reset when the watch makes progress.
+        self._compacted: Compacted | None = None
+        self._asked: set[str] = set()
         #: Whether to begin with a list of all keys.
         self.lists_first = False
         #: The latest such list, until the stream has passed its last page's index.
@@ -270,6 +275,7 @@ class Watch:
                 await self._read(self._parser)
         except Compacted:
             self._disconnect()
+            self._compacted = None
             if not self._resync:
                 raise
             self.lists_first = True
@@ -278,17 +284,15 @@ class Watch:
         """Read more of the stream, or disconnect if it has ended."""
         connections = self._session.connections
         arrived: list[tuple[tuple[Event, ...], int]] = []
+        compacted = None
         try:
             piece = await connections.next_piece(self._body, SILENT_SECONDS)
             if not piece:
                 raise InvalidResponse("the event stream ended unexpectedly")
             arrived.extend(changes.receive(piece))
-        except Compacted:
-            if not arrived:
-                raise
-            # Deliver these changes first; the next connection reports the compaction
-            # again.
+        except Compacted as error:
             self._disconnect()
+            compacted = error
         except (InvalidResponse, ResponseLost) as error:
             self._disconnect()
             self._failed_at = self._address
@@ -296,6 +300,7 @@ class Watch:
         for events, index in arrived:
             if events or index != self._reached.index:
                 self._reset_backoff()
+                self._compacted = None
                 self._session.endpoints.record_success(self._address)
             if (listing := self._listing) is not None:
                 # The listing already reflects some of these changes, and neither a key
@@ -305,6 +310,13 @@ class Watch:
                     self._listing = None
                 index = max(index, listing.indexes[0])
             self._buffer(events, index)
+        if compacted is not None:
+            self._record_compaction(compacted, [self._address])
+
+    def _record_compaction(self, error: Compacted, asked: Iterable[str]) -> None:
+        """Record that a node lacks the next changes, and which nodes to skip."""
+        if self._compacted is None:
+            self._compacted, self._asked = error, set(asked)
 
     def _buffer(self, events: Sequence[Event], index: int) -> None:
         """Buffer changes, and record that all changes up to ``index`` have arrived."""
@@ -360,27 +372,36 @@ class Watch:
         """
         Connect to a node that can stream the changes made since the given cursor.
 
-        :raises Compacted: if those changes are no longer available.
+        :raises Compacted: if a node no longer has those changes, and all other nodes
+            have been asked for them too.
         """
         self._disconnect()
         reasons = {"": "the connection was lost again"} if self._rounds else {}
         while True:
-            if reasons:
+            if reasons and self._compacted is None:
                 texts = (f"{name}: {text}" for name, text in reasons.items())
                 await self._wait("; ".join(texts).removeprefix(": "))
                 reasons.clear()
             for address in self._route():
+                if self._compacted is not None and address in self._asked:
+                    continue
                 try:
                     self._parser = await self._connect(address, after)
+                except Compacted as error:
+                    self._record_compaction(error, reasons)
                 except (NotSent, ResponseLost, InvalidResponse, Unavailable) as error:
                     self._session.has_failed(address, error)
                     reasons[address] = str(error)
                 else:
                     self._address = address
+                    self._asked.add(address)
                     # This counts as a success only when the node has sent something.
                     self._rounds += 1
                     self._reconnect_timeout = self._later_reconnect_timeout
                     return
+                self._asked.add(address)
+            if self._compacted is not None:
+                raise self._compacted
 
     def _route(self) -> list[str]:
         """
@@ -442,11 +463,14 @@ class Watch:
 
 def _raise_for_status(reply: Reply) -> NoReturn:
     """Raise the appropriate error for a response that is not an event stream."""
+    code = reply.content.get("code")
+    if not isinstance(code, str):
+        code = None
     if reply.status == 410 and reply.is_error:
         first = None
         if "first" in reply.content:
             first = index_in(reply.content, "first")
-        raise Compacted(reply.message, first)
+        raise Compacted(reply.message, first, code=code)
     if 400 <= reply.status < 500 and reply.is_error:
-        raise refusal(reply.message, reply.status)
-    raise Unavailable(reply.message)
+        raise refusal(reply.message, reply.status, code=code)
+    raise Unavailable(reply.message, code=code)

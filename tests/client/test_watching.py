@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError
 from hraftd.client import Compacted, Event, Refused, Unavailable
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.sse import EventStreamParser
-from tests.client import HEAD, A, B, FakeResponse, World, busy, chunk
+from tests.client import HEAD, SILENT, A, B, FakeResponse, World, busy, chunk
 
 if TYPE_CHECKING:
     from tests.client import FakeNode
@@ -149,6 +149,56 @@ def test_watch_raises_compacted_when_its_history_is_gone() -> None:
     assert seen[0] == Event("set", "p/a", "1", 6)
     assert seen[1].check(Compacted)
     assert seen[1].value.first == 90
+
+
+GONE = {"error": "not known here any more", "first": 90, "code": "compacted"}
+
+
+@pytest.mark.parametrize("resync", [False, True])
+@pytest.mark.parametrize(
+    "response",
+    [
+        FakeResponse(410, GONE),
+        HEAD + chunk(f"event: compacted\ndata: {json.dumps(GONE)}\n\n".encode()),
+    ],
+    ids=["status", "event"],
+)
+def test_watch_gets_compacted_changes_from_another_node(
+    response: Any, resync: bool
+) -> None:
+    world = World(A, B)
+    world[A].script.append(response)
+    world[A].otherwise = world[B].otherwise = HEAD
+    _, seen = watched(world, after=3, resync=resync)
+    world.pass_time(1)
+    assert world[B].asked[0].target.endswith("after=3")
+    tell(world[B], event("set", "p/a", "1", 95))
+    world.pass_time()
+    # From this index on, the first node is useful again.
+    world[B].open[-1].say("lost")
+    world.pass_time(1)
+    tell(world[A], event("set", "p/a", "2", 96))
+    world.pass_time()
+    assert [change.value for change in seen] == ["1", "2"]
+
+
+@pytest.mark.parametrize("nodes", [(A, B), (B, A)])
+@pytest.mark.parametrize(
+    "other",
+    [FakeResponse(410, GONE), busy(), SILENT, HEAD + chunk(b"id: 3\n\n") + chunk(b"")],
+    ids=["compacted", "busy", "silent", "cut off"],
+)
+def test_watch_raises_compacted_after_asking_each_node_once(
+    other: Any, nodes: tuple[str, str]
+) -> None:
+    """A node that is down or cut off must not keep the watch waiting forever."""
+    world = World(*nodes)
+    world[A].otherwise, world[B].otherwise = FakeResponse(410, GONE), other
+    with pytest.raises(Compacted) as raised:
+        world.result_of(world.client.watch("p/", after=3).__anext__())
+    assert (raised.value.first, raised.value.code) == (90, "compacted")
+    assert len(world[A].asked) == 1
+    assert 1 <= len(world[B].asked) <= (1 if other == SILENT else 2)
 
 
 def test_resync_lists_all_keys_and_then_continues_with_changes() -> None:
