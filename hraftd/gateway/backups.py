@@ -39,6 +39,7 @@ from hraftd.kv.indexes import continue_index, seconds_ahead
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot_header import version_of_snapshot
 from hraftd.kv.staged_backup import STALE_ENTRIES, encode_restore_name
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable, unknown
 
 if TYPE_CHECKING:
@@ -212,7 +213,7 @@ class RestoreUpload:
         latest = self._uploaded_at + STALE_ENTRIES
         if self._jumps_to is not None and latest > self._jumps_to:
             raise Refusal(
-                409,
+                ErrorCode.RESTORE_CONFLICT,
                 "too many other writes arrived during the upload; nothing was changed, "
                 "so try again",
             )
@@ -236,7 +237,7 @@ class RestoreUpload:
                 may_have_happened |= refusal.is_unknown
             else:
                 if isinstance(applied.result, BackupRejected):
-                    raise Refusal(409, applied.result.reason)
+                    raise Refusal(ErrorCode.RESTORE_CONFLICT, applied.result.reason)
                 return applied
             if clock.seconds() >= until:
                 break
@@ -247,7 +248,8 @@ class RestoreUpload:
                 "have taken effect"
             )
         raise unavailable(
+            ErrorCode.NO_LEADER,
             f"the restore timed out after waiting {LEADER_WAIT_SECONDS:g} seconds "
             "for a "
-            "leader; nothing was changed, so try again"
+            "leader; nothing was changed, so try again",
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from hraftd.encoding.entries import CodecError
 from hraftd.interfaces import Applied
 from hraftd.kv.results import RecordedResult, TokenReused, TooLarge, result_of
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unknown
 
 
@@ -28,13 +29,13 @@ def outcome_of(index: int, plain: object) -> Applied:
         # A 409 would mean that the first request is not done yet
         # (draft-ietf-httpapi-idempotency-key-header, 2.7).
         raise Refusal(
-            422,
+            ErrorCode.IDEMPOTENCY_KEY_REUSED,
             "the idempotency key was already used for a different request, applied "
             f"at index {result.index}",
         )
     if isinstance(result, TooLarge):
         raise Refusal(
-            413,
+            ErrorCode.RESULT_TOO_LARGE,
             f"the values read by the transaction exceed {result.limit} bytes",
         )
     return Applied(index, result)

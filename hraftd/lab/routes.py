@@ -34,6 +34,8 @@ from hraftd.client.request import Request as NodeRequest
 from hraftd.client.request import RequestKind
 from hraftd.lab.laboratory import LabError
 from hraftd.lab.stage_files import FILES, as_one_file
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import invalid
 from hraftd.web.app import new_app
 from hraftd.web.page_files import KINDS
 from hraftd.web.responses import Refusal, answer, begin_events, raw_answer, refuse
@@ -91,14 +93,18 @@ class Guard(Resource):
         host = request.getHeader(b"host")
         origin = request.getHeader(b"origin")
         if host not in self._hosts or origin not in (None, b"http://" + host):
-            return refuse(request, 403, "requests from other sites are not allowed")
+            return refuse(
+                request,
+                ErrorCode.ORIGIN_NOT_ALLOWED,
+                "requests from other sites are not allowed",
+            )
         secret, *request.postpath = request.postpath
         if not compare_digest(secret, self._secret):
             reason = (
                 "missing or invalid access token; open the full URL that hraftd dev "
                 "printed"
             )
-            return refuse(request, 403, reason)
+            return refuse(request, ErrorCode.NOT_ALLOWED, reason)
         request.prepath.append(secret)
         for name, value in (
             (b"Content-Security-Policy", POLICY),
@@ -181,7 +187,7 @@ class Routes:
     def file(self, request: Request, name: str) -> bytes:
         if path := FILES.get(name):
             return raw_answer(request, 200, KINDS[path.suffix], path.read_bytes())
-        raise Refusal(404, "there is no such file")
+        raise Refusal(ErrorCode.PATH_NOT_FOUND, "there is no such file")
 
     @app.route("/events", methods=["GET"])
     def events(self, request: Request) -> Deferred[None]:
@@ -233,7 +239,7 @@ class Routes:
     def change(self, request: Request, what: str) -> bytes:
         """Apply the cluster change described by the JSON request body."""
         if not self.is_ready:
-            raise Refusal(503, "the cluster is not ready yet")
+            raise Refusal(ErrorCode.NOT_READY, "the cluster is not ready yet")
         change = getattr(self._laboratory, f"change_{what}")
         names = list(signature(change).parameters)
         try:
@@ -241,15 +247,14 @@ class Routes:
         except (RecursionError, ValueError):
             arguments = None
         if not isinstance(arguments, dict) or set(arguments) != set(names):
-            raise Refusal(
-                400,
+            raise invalid(
                 "the request body must be a JSON object with the fields "
-                f"{', '.join(names)}",
+                f"{', '.join(names)}"
             )
         try:
             change(**arguments)
         except LabError as error:
-            raise Refusal(409, str(error)) from error
+            raise Refusal(ErrorCode.INVALID_REQUEST, str(error), status=409) from error
         return answer(request, 200, {})
 
     # Writes, which are forwarded to the nodes.
@@ -266,7 +271,7 @@ class Routes:
         try:
             place = self._laboratory.place(name)
         except LabError as error:
-            raise Refusal(404, str(error)) from error
+            raise Refusal(ErrorCode.MEMBER_NOT_FOUND, str(error)) from error
         reply = await self._forward(request, place)
         return answer(request, 200, {"status": reply.status, "answer": reply.content})
 
@@ -276,7 +281,7 @@ class Routes:
         try:
             place = self._laboratory.any_node()
         except LabError as error:
-            raise Refusal(503, str(error)) from error
+            raise Refusal(ErrorCode.NOT_READY, str(error)) from error
         reply = await self._forward(request, place)
         return answer(request, reply.status, reply.content)
 
@@ -289,11 +294,15 @@ class Routes:
         try:
             return await self._connections.ask(place.http, ask, _TIMEOUT)
         except (NotSent, ResponseLost) as error:
-            raise Refusal(502, f"{place.id}: {error}") from error
+            raise Refusal(
+                ErrorCode.OUTCOME_UNKNOWN, f"{place.id}: {error}", status=502
+            ) from error
 
 
 def _body(request: Request) -> bytes:
     read: bytes = request.content.read(_BODY_BYTES + 1)
     if len(read) > _BODY_BYTES:
-        raise Refusal(413, f"the request body must not exceed {_BODY_BYTES} bytes")
+        raise Refusal(
+            ErrorCode.TOO_LARGE, f"the request body must not exceed {_BODY_BYTES} bytes"
+        )
     return read

@@ -3,7 +3,7 @@ How a server's errors are reported to other servers and to clients.
 
 A server refuses requests with the errors in :mod:`hraftd.errors` and
 :mod:`hraftd.raft.errors`. An error reaches the client in up to two steps. If a follower
-forwarded the request, the leader first sends that follower an error code
+forwarded the request, the leader first sends that follower a wire code
 (:mod:`hraftd.peers.client_commands`). Then the server that the client contacted raises
 a :exc:`Refusal`. :data:`ERROR_MAPPINGS` defines both steps, so a new error needs only a
 class and an entry in that table.
@@ -34,6 +34,7 @@ from hraftd.raft.errors import (
     NotLeader,
     TransferInProgress,
 )
+from hraftd.server.error_codes import ErrorCode
 
 if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
@@ -43,11 +44,11 @@ class Refusal(Exception):
     """
     Raised when a client's request has failed, or its outcome is unknown.
 
-    A refusal created by :func:`unknown` means that the request may have taken effect,
-    may do so later, or may never do so. Any other refusal means that nothing has
-    changed.
+    A refusal with status 504 means that the request may have taken effect, may do so
+    later, or may never do so. Any other refusal means that nothing has changed.
 
-    :ivar code: the HTTP status.
+    :ivar code: what went wrong, for programs.
+    :ivar status: the HTTP status; by default, the usual one for the code.
     :ivar message: the error message.
     :ivar leader: the leader to send the request to instead, or ``None`` if the client
         is not being sent to the leader.
@@ -58,84 +59,112 @@ class Refusal(Exception):
 
     def __init__(
         self,
-        code: int,
+        code: ErrorCode,
         message: str,
         *,
+        status: int | None = None,
         leader: Server | None = None,
         retry_after: int | None = None,
         **more: object,
     ) -> None:
         super().__init__(message)
         self.code = code
+        self.status = status or code.statuses[0]
         self.message = message
         self.leader = leader
         self.retry_after = retry_after
-        self.more = more
+        self.more = {"outcome": "unknown", **more} if self.is_unknown else more
 
     @property
     def is_unknown(self) -> bool:
         """Whether the request may have taken effect."""
-        return "outcome" in self.more
+        return self.status == 504
 
 
-def unavailable(message: str) -> Refusal:
+def invalid(message: str) -> Refusal:
+    """Return a 400 refusal: the request is malformed."""
+    return Refusal(ErrorCode.INVALID_REQUEST, message)
+
+
+def unavailable(code: ErrorCode, message: str) -> Refusal:
     """Return a 503 refusal: nothing was done, and the client should retry."""
-    return Refusal(503, message, retry_after=1)
+    assert code.statuses[0] == 503
+    return Refusal(code, message, retry_after=1)
 
 
 def unknown(message: str) -> Refusal:
     """Return a 504 refusal: the request may or may not take effect."""
-    return Refusal(504, message, outcome="unknown")
+    return Refusal(ErrorCode.OUTCOME_UNKNOWN, message)
 
 
 class ErrorMapping(msgspec.Struct, frozen=True):
     """How an error is reported to other servers and to clients."""
 
     #: The code sent between servers, or ``None`` if a leader never sends this error.
-    code: bytes | None
-    #: The HTTP status for the client.
-    status: int
+    wire_code: bytes | None
+    #: The code for the client, which implies the HTTP status.
+    code: ErrorCode
     #: The message for the client, or ``None`` to use the error's own message.
     message: str | None = None
 
 
-#: The mapping for each error class. The codes are part of the protocol between servers,
-#: so they must never change.
+#: The mapping for each error class. The wire codes are part of the protocol between
+#: servers, so they must never change.
 ERROR_MAPPINGS: dict[type[Exception], ErrorMapping] = {
     # Clients see this only if no leader is known; otherwise they are sent to the
     # leader.
     NotLeader: ErrorMapping(
-        b"NOT_LEADER", 503, "there is no leader at the moment; try again"
+        b"NOT_LEADER",
+        ErrorCode.NO_LEADER,
+        "there is no leader at the moment; try again",
     ),
-    DiskStalled: ErrorMapping(None, 503),
+    DiskStalled: ErrorMapping(None, ErrorCode.DISK_STALLED),
     LeadershipLost: ErrorMapping(
         b"LEADERSHIP_LOST",
-        504,
+        ErrorCode.LEADERSHIP_LOST,
         "the leader lost its leadership before the request was committed; the "
         "request may or may not take effect",
     ),
-    Overloaded: ErrorMapping(b"OVERLOADED", 503),
+    # Most of these have a more specific code; see _OVERLOAD_CAUSES.
+    Overloaded: ErrorMapping(b"OVERLOADED", ErrorCode.NOT_READY),
     Stopped: ErrorMapping(
-        b"STOPPED", 503, "this node or the leader is stopping; try again"
+        b"STOPPED", ErrorCode.STOPPING, "this node or the leader is stopping; try again"
     ),
-    MembershipConflict: ErrorMapping(b"MEMBERSHIP_CONFLICT", 409),
-    ChangeInProgress: ErrorMapping(b"CHANGE_IN_PROGRESS", 503),
-    UnreachableServer: ErrorMapping(b"UNREACHABLE_SERVER", 503),
-    NoSuchServer: ErrorMapping(b"NO_SUCH_SERVER", 404),
-    CannotTransfer: ErrorMapping(b"CANNOT_TRANSFER", 409),
-    TransferFailed: ErrorMapping(b"TRANSFER_FAILED", 503),
+    MembershipConflict: ErrorMapping(
+        b"MEMBERSHIP_CONFLICT", ErrorCode.MEMBERSHIP_CONFLICT
+    ),
+    ChangeInProgress: ErrorMapping(b"CHANGE_IN_PROGRESS", ErrorCode.NOT_READY),
+    UnreachableServer: ErrorMapping(
+        b"UNREACHABLE_SERVER", ErrorCode.MEMBER_UNAVAILABLE
+    ),
+    NoSuchServer: ErrorMapping(b"NO_SUCH_SERVER", ErrorCode.MEMBER_NOT_FOUND),
+    CannotTransfer: ErrorMapping(b"CANNOT_TRANSFER", ErrorCode.MEMBERSHIP_CONFLICT),
+    TransferFailed: ErrorMapping(b"TRANSFER_FAILED", ErrorCode.MEMBER_UNAVAILABLE),
     TransferInProgress: ErrorMapping(
         b"TRANSFER_IN_PROGRESS",
-        503,
+        ErrorCode.NOT_READY,
         "a leadership transfer is in progress; try again",
     ),
     LeaderUnreachable: ErrorMapping(
-        None, 503, "this node cannot reach a leader at the moment; try again"
+        None,
+        ErrorCode.NO_LEADER,
+        "this node cannot reach a leader at the moment; try again",
     ),
     NoResponse: ErrorMapping(
-        None, 504, "the leader did not respond; the request may or may not take effect"
+        None,
+        ErrorCode.OUTCOME_UNKNOWN,
+        "the leader did not respond; the request may or may not take effect",
     ),
-    SnapshotImpossible: ErrorMapping(None, 503),
+    SnapshotImpossible: ErrorMapping(None, ErrorCode.NOT_READY),
+}
+
+#: A leader sends the same wire code for all of these causes, and followers of earlier
+#: releases know no others. So only the message tells them apart. Each phrase occurs in
+#: the messages of every release that has the cause.
+_OVERLOAD_CAUSES = {
+    "too many ": ErrorCode.OVERLOADED,
+    ", is full": ErrorCode.DISK_FULL,
+    "requires every member to support": ErrorCode.MEMBER_OUTDATED,
 }
 
 
@@ -144,12 +173,14 @@ def refusal_of(error: BaseException | None) -> Refusal | None:
     for kind in type(error).__mro__:
         mapping = ERROR_MAPPINGS.get(kind)
         if mapping is not None:
-            message = mapping.message or str(error)
-            match mapping.status:
-                case 503:
-                    return unavailable(message)
-                case 504:
-                    return unknown(message)
-                case status:
-                    return Refusal(status, message)
+            code, message = mapping.code, mapping.message or str(error)
+            if kind is LeadershipLost:
+                # Programs may compare the documented message, so it stays the same.
+                return Refusal(code, message, reason=str(error))
+            if kind is Overloaded:
+                causes = _OVERLOAD_CAUSES.items()
+                code = next((each for text, each in causes if text in message), code)
+            if code.statuses[0] == 503:
+                return unavailable(code, message)
+            return Refusal(code, message)
     return None

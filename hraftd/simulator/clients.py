@@ -250,7 +250,7 @@ class Clients:
         except Refusal as refusal:
             response = refusal
             require(
-                refusal.code != 422,
+                refusal.status != 422,
                 lambda: (
                     f"the retry of {operation} was rejected as a different request "
                     "with the same idempotency key"
@@ -281,7 +281,9 @@ class Clients:
     ) -> None:
         transcript, kind = self.cluster.transcript, type(response).__name__
         if isinstance(response, Refusal):
-            kind = "Unknown" if response.is_unknown else f"Refused with {response.code}"
+            kind = (
+                "Unknown" if response.is_unknown else f"Refused with {response.status}"
+            )
         transcript.seen[kind] += 1
         if transcript.is_open:
             transcript.say(

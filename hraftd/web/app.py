@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from klein import Klein
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
+from hraftd.server.error_codes import ErrorCode
 from hraftd.web.responses import PendingResponse, failed, refuse
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ def new_app() -> App:
 
     @app.handle_errors(NotFound)
     def not_found(self: object, request: Any, failure: Failure) -> bytes:
-        return refuse(request, 404, "no route matches this path")
+        return refuse(request, ErrorCode.PATH_NOT_FOUND, "no route matches this path")
 
     @app.handle_errors(MethodNotAllowed)
     def not_allowed(self: object, request: Any, failure: Failure) -> bytes:
@@ -47,7 +48,9 @@ def new_app() -> App:
         request.setHeader(b"Allow", allowed.encode("ascii"))
         method = request.method.decode("ascii")
         return refuse(
-            request, 405, f"{method} is not allowed here; use {' or '.join(methods)}"
+            request,
+            ErrorCode.METHOD_NOT_ALLOWED,
+            f"{method} is not allowed here; use {' or '.join(methods)}",
         )
 
     @app.handle_errors(Exception)

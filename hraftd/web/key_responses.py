@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.kv.records import index_and_value, versioned
 from hraftd.kv.results import Removed, TransactionResult
+from hraftd.server.error_codes import ErrorCode
 from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_satisfied
 from hraftd.web.parsing.transactions import value_and_index
 from hraftd.web.responses import (
@@ -58,7 +59,7 @@ def value_of(
             tag(reply, found.index)
             return not_modified(reply)
     if record is None:
-        return refuse(reply, 404, _NO_KEY)
+        return refuse(reply, ErrorCode.KEY_NOT_FOUND, _NO_KEY)
     index, value = index_and_value(record)
     tag(reply, index)
     if is_raw:
@@ -127,11 +128,20 @@ def ttl_changed(reply: Reply, outcome: Applied) -> bytes:
     """Respond to a TTL change, with a 404 if the key does not exist."""
     assert isinstance(outcome.result, TransactionResult)
     [exists] = outcome.result.results
-    return keys_written(reply, outcome) if exists else refuse(reply, 404, _NO_KEY)
+    return (
+        keys_written(reply, outcome)
+        if exists
+        else refuse(reply, ErrorCode.KEY_NOT_FOUND, _NO_KEY)
+    )
 
 
 def precondition_failed(reply: Reply, found: Versioned | None) -> bytes:
     """Respond to a failed precondition with the key's current value."""
     if found is not None:
         tag(reply, found.index)
-    return refuse(reply, 412, "precondition failed", **value_and_index(found))
+    return refuse(
+        reply,
+        ErrorCode.PRECONDITION_FAILED,
+        "precondition failed",
+        **value_and_index(found),
+    )

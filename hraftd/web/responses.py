@@ -4,7 +4,7 @@ HTTP responses, which are JSON even when something goes wrong.
 Every response is ``application/json`` with a Content-Length, and ends with a newline so
 that a shell prompt starts on its own line. Any code that a route calls can raise a
 :exc:`~hraftd.server.refusals.Refusal`. :func:`failed` turns it, and any other error,
-into ``{"error": "a message"}``.
+into ``{"error": "a message", "code": "a_code"}``.
 
 Caches between the client and the node must revalidate every time (:data:`REVALIDATE`).
 Otherwise a cache would choose its own freshness lifetime (RFC 9111, 4.2.2), and a
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 import msgspec
 from twisted.logger import Logger
 
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ __all__ = [
     "as_stream",
     "attach",
     "begin_events",
+    "error_content",
     "failed",
     "json_answer",
     "named",
@@ -65,6 +67,11 @@ PHRASES = {
     429: b"Too Many Requests",
 }
 
+#: The gRPC code for each HTTP status. etcd's clients check the message first and then
+#: this code. Code 14 makes them try another node.
+_GRPC_CODES = {400: 3, 401: 16, 403: 7, 404: 5, 412: 9, 413: 8, 429: 8, 501: 12}
+_GRPC_CODES |= {421: 14, 503: 14, 504: 14}
+
 #: Reusing one encoder is faster than calling msgspec.json.encode.
 _encoder = msgspec.json.Encoder()
 
@@ -86,6 +93,9 @@ class Reply(Protocol):
     It is implemented by twisted.web requests, and by the lighter requests of the fast
     path, which bypasses twisted.web.
     """
+
+    #: The ``code`` in the response if it is an error, for the audit log.
+    error_code: ErrorCode | None
 
     @property
     def method(self) -> bytes:
@@ -214,27 +224,46 @@ def send(request: Request, body: bytes) -> None:
     request.finish()
 
 
-def refuse(request: Reply, code: int, message: str, **more: object) -> bytes:
+def error_content(refusal: Refusal) -> dict[str, object]:
+    """Return the JSON object of an error, in a response or in an event."""
+    content: dict[str, object] = {"error": refusal.message, "code": refusal.code.value}
+    if refusal.leader is not None:
+        content["leader"] = named(refusal.leader)
+    return content | refusal.more
+
+
+def _etcd_error_content(refusal: Refusal) -> dict[str, object]:
+    """Return the JSON object of an error in etcd's API, whose ``code`` is gRPC's."""
+    # This message makes Patroni authenticate again.
+    is_unauthenticated = refusal.status == 401
+    message = (
+        "etcdserver: invalid auth token" if is_unauthenticated else refusal.message
+    )
+    code = refusal.more.get("grpc") or _GRPC_CODES.get(refusal.status, 2)
+    return {"error": message, "message": message, "code": code}
+
+
+def refuse(request: Reply, code: ErrorCode, message: str, **more: Any) -> bytes:
     """
     Set the status and headers of an error response, and return its JSON body.
 
     :param more: additional fields for the body.
     """
-    return answer(request, code, {"error": message, **more})
+    return refused(request, Refusal(code, message, **more))
 
 
 def refused(request: Reply, refusal: Refusal) -> bytes:
     """Respond to a request that was refused, or whose outcome is unknown."""
-    more = refusal.more
-    if refusal.leader is not None:
-        if refusal.code == 307:
-            scheme = b"https://" if request.isSecure() else b"http://"
-            location = scheme + refusal.leader.http.encode("ascii") + request.uri
-            request.setHeader(b"Location", location)
-        more = {"leader": named(refusal.leader), **more}
+    if refusal.leader is not None and refusal.status == 307:
+        scheme = b"https://" if request.isSecure() else b"http://"
+        location = scheme + refusal.leader.http.encode("ascii") + request.uri
+        request.setHeader(b"Location", location)
     if refusal.retry_after is not None:
         request.setHeader(b"Retry-After", b"%d" % refusal.retry_after)
-    return refuse(request, refusal.code, refusal.message, **more)
+    if request.uri.startswith(b"/v3/"):
+        return answer(request, refusal.status, _etcd_error_content(refusal))
+    request.error_code = refusal.code
+    return answer(request, refusal.status, error_content(refusal))
 
 
 def failed(request: Reply, failure: Failure) -> bytes:
@@ -251,7 +280,11 @@ def failed(request: Reply, failure: Failure) -> bytes:
         method=request.method.decode("ascii", "replace"),
         uri=request.uri.decode("ascii", "replace"),
     )
-    return refuse(request, 500, "internal error; see this node's log for details")
+    return refuse(
+        request,
+        ErrorCode.INTERNAL_ERROR,
+        "internal error; see this node's log for details",
+    )
 
 
 def named(server: Server) -> dict[str, str]:

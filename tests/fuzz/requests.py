@@ -17,6 +17,7 @@ from twisted.python.failure import Failure
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.limits import Limits
 from hraftd.kv.store import KeyValueStore
+from hraftd.server.error_codes import ErrorCode
 from hraftd.web.routes.cluster import ClusterAPI
 from hraftd.web.routes.keys import KeyAPI
 from hraftd.web.site import HttpSite
@@ -133,5 +134,9 @@ def _read(data: bytes) -> Iterator[int]:
             length = int(headers[b"Content-Length"])
             body, data = data[:length], data[length:]
             content = json.loads(body)
-            assert code < 300 or isinstance(content["error"], str)
+            if code >= 300:
+                assert isinstance(content["error"], str)
+                # Only the errors of etcd's API have a "message", and gRPC's code.
+                is_etcd = "message" in content
+                assert is_etcd or code in ErrorCode(content["code"]).statuses
         yield code

@@ -64,8 +64,8 @@ def write_concurrently(at: str, know_of_old_member: str) -> dict[str, Any]:
     group = cluster.group
     group.ticks(8)
     return {
-        "statuses": [getattr(each, "code", 200) for each in outcomes],
-        "messages": [*{each.message for each in outcomes if hasattr(each, "code")}],
+        "statuses": [getattr(each, "status", 200) for each in outcomes],
+        "messages": [*{each.message for each in outcomes if hasattr(each, "status")}],
         "forwarded": [
             version_of(each.command) for each in group.sent_by(at, ClientRequest)
         ],

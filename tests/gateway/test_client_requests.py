@@ -205,7 +205,7 @@ class ForwardTests(Scripted):
         self.server.leaders_outcome = LeaderUnreachable("no link")
         pending = self.requests.write(SET)
         self.clock.pump([0.05] * 41)
-        assert self.refusal(pending).code == 503
+        assert self.refusal(pending).status == 503
         assert_quiet(self.clock)
 
     def test_write_that_a_former_leader_declines_late_is_retried(self) -> None:
@@ -222,7 +222,7 @@ class ForwardTests(Scripted):
         self.server.leaders_outcome = NotLeader(OTHER)
         pending = [self.requests.write(SET), self.requests.remove("x")]
         self.clock.pump([0.05] * 41)
-        assert [self.refusal(each).code for each in pending] == [503, 503]
+        assert [self.refusal(each).status for each in pending] == [503, 503]
 
     def test_remaining_timeout_is_never_negative(self) -> None:
         """After a stall, the retry is due before the timeout, and both are late."""
@@ -262,7 +262,7 @@ class ForwardTests(Scripted):
         written = self.requests.write(SET)
         drained = self.requests.drain(1.0)
         self.assertNoResult(drained)
-        assert self.refusal(self.requests.write(SET)).code == 503
+        assert self.refusal(self.requests.write(SET)).status == 503
         [(_, _, asked)] = self.server.asked
         asked.callback(Applied(7, None))
         assert self.successResultOf(written) == Applied(7, None)
@@ -276,7 +276,7 @@ class ForwardTests(Scripted):
         pending = self.requests.write(SET)
         self.successResultOf(self.requests.drain(1.0))
         self.clock.advance(0.05)
-        assert self.refusal(pending).code == 503
+        assert self.refusal(pending).status == 503
         assert_quiet(self.clock)
 
 
@@ -360,9 +360,9 @@ class ClusterTests(SynchronousTestCase):
         self.group.until(lambda: bool(pending.called))
         return self.successResultOf(pending)
 
-    def code(self, pending: Deferred) -> int:
+    def status(self, pending: Deferred) -> int:
         self.group.until(lambda: bool(pending.called))
-        return self.failureResultOf(pending, Refusal).value.code
+        return self.failureResultOf(pending, Refusal).value.status
 
     def test_forwarded_write_is_readable_on_the_follower_at_every_level(self) -> None:
         new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)
@@ -377,7 +377,7 @@ class ClusterTests(SynchronousTestCase):
             assert read.value == "bar"
         deleted = self.outcome(new_gateway.write(Delete("foo")))
         assert deleted.result is True
-        assert self.code(self.new_gateway("b").write(SET)) == 421
+        assert self.status(self.new_gateway("b").write(SET)) == 421
 
     def test_membership_can_be_changed_through_a_follower(self) -> None:
         new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)
@@ -385,21 +385,21 @@ class ClusterTests(SynchronousTestCase):
         reader = evolve(member("d"), suffrage=Suffrage.NONVOTER)
         assert self.outcome(new_gateway.join(reader)) > 0
         self.group.until(lambda: newcomer.status().role == "nonvoter")
-        assert self.code(new_gateway.transfer("d")) == 409
+        assert self.status(new_gateway.transfer("d")) == 409
         assert self.outcome(new_gateway.join(member("d"))) > 0
         assert self.leader.status().configuration.is_voter("d")
         ghost = Server("e", "e:1")
-        assert self.code(new_gateway.join(ghost)) == 503
-        assert self.code(new_gateway.join(Server("e", "c:12000"))) == 409
+        assert self.status(new_gateway.join(ghost)) == 503
+        assert self.status(new_gateway.join(Server("e", "c:12000"))) == 409
         # Joining with the ID of the leader or of this node changes no address.
         for server_id in "ab":
-            assert self.code(new_gateway.join(Server(server_id, "nowhere:1"))) == 409
+            assert self.status(new_gateway.join(Server(server_id, "nowhere:1"))) == 409
             assert self.leader.status().configuration.get(server_id) == member(
                 server_id
             )
         assert self.outcome(new_gateway.remove("d")) > 0
-        assert self.code(new_gateway.remove("d")) == 404
-        assert self.code(new_gateway.transfer("d")) == 404
+        assert self.status(new_gateway.remove("d")) == 404
+        assert self.status(new_gateway.transfer("d")) == 404
 
     def test_write_during_a_leader_change_waits_and_is_applied_once(self) -> None:
         new_gateway = self.new_gateway("b", on_follower=OnFollower.FORWARD)

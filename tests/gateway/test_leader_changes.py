@@ -155,7 +155,7 @@ def test_transfer_ends_if_its_target_is_removed_before_it_responds() -> None:
     freeze(group, "c")
     transferred = leader.transfer("c")
     assert outcome(group, leader.remove("c"), 5) > 0
-    assert outcome(group, transferred, 1).code == 409
+    assert outcome(group, transferred, 1).status == 409
     assert isinstance(outcome(group, leader.write(SET), 5), Applied)
 
 

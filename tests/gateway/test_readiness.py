@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.readiness import READY_SECONDS, Readiness
 from hraftd.interfaces import ReadIndex, StorageError
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from tests.servers import Group, member, set_command
 
@@ -84,6 +85,8 @@ class ReadinessTests(SynchronousTestCase):
         self.group.until(lambda: bool(removed.called))
         self.group.until(lambda: follower.status().role == "removed")
         assert "this node was removed from the cluster" in self.ask(follower)
+        refusal = self.failureResultOf(self.begin(follower), Refusal).value
+        assert refusal.code is ErrorCode.NOT_MEMBER
         assert not self.dead(follower)
 
     def test_voter_without_a_leader_is_alive_but_not_ready(self) -> None:

@@ -16,6 +16,7 @@ from hraftd.gateway.reads import (
     ReadLevel,
 )
 from hraftd.interfaces import ReadIndex
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from tests.servers import Group
 
@@ -46,7 +47,7 @@ class ReadBatcherTests(SynchronousTestCase):
             self.turns,
             self.clock,
             TimeoutQueue(self.clock, 10.0),
-            lambda: Refusal(503, "too late"),
+            lambda: Refusal(ErrorCode.NO_LEADER, "too late"),
             self.ask,
             lambda: False,
         )
@@ -170,4 +171,4 @@ class FollowerTests(SynchronousTestCase):
         group.cut("a")
         read = requests.read("k", Consistency(ReadLevel.LINEARIZABLE))
         group.until(lambda: bool(read.called))
-        assert self.failureResultOf(read, Refusal).value.code == 503
+        assert self.failureResultOf(read, Refusal).value.status == 503

@@ -12,6 +12,7 @@ from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupPiece, Delet
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import RELEASES, WIRE_VERSION
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from tests.gateway.test_batching import Cluster, put
 from tests.kv.test_batches import batch
@@ -129,8 +130,9 @@ class GateTests(GatedCluster):
         """Old members would reject its chunks while the others accepted them."""
         self.seen["a"]["c"] = 3
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
-        assert (refusal.code, refusal.message) == (
+        assert (refusal.status, refusal.code, refusal.message) == (
             503,
+            ErrorCode.MEMBER_OUTDATED,
             "this request requires every member to support wire protocol version "
             "4; upgrade or start c",
         )

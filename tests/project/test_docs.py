@@ -14,6 +14,7 @@ from functools import cache
 import pytest
 
 from hraftd.cli.tap import Options
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.web.root import APIS
 from hraftd.web.routes.page import PageAPI
@@ -94,6 +95,13 @@ def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> Non
         if sentence not in said():
             for piece in sentence.split("{}"):
                 assert piece.strip() in said(), f"nothing says {sentence!r}"
+
+
+def test_documented_error_codes_and_their_statuses_match_the_source() -> None:
+    rows = table_after(text_of("docs/errors.rst"), "codes")
+    assert [(name, statuses) for name, statuses, _ in rows] == [
+        (f"``{code.value}``", ", ".join(map(str, code.statuses))) for code in ErrorCode
+    ]
 
 
 def test_documented_options_exist_and_help_shows_the_real_defaults() -> None:

@@ -14,6 +14,7 @@ from hraftd.gateway.readiness import Readiness
 from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.kv.commands import Set
 from hraftd.raft.configuration import Server, Suffrage
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.status import Leaderless
@@ -110,7 +111,8 @@ class FormingTests(SynchronousTestCase):
     def test_forwarded_write_gets_a_503_with_the_reason(self) -> None:
         refusal = self.forwarded_write()
         assert isinstance(refusal, Refusal)
-        assert (refusal.code, refusal.retry_after) == (503, 1)
+        assert (refusal.status, refusal.retry_after) == (503, 1)
+        assert refusal.code is ErrorCode.NOT_READY
         assert WAITING.format("a, b") in refusal.message
         self.group.join("c")
         assert isinstance(self.forwarded_write(), Applied)

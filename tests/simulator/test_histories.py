@@ -14,6 +14,7 @@ from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.raft.messages import Entry, NoOp
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable, unknown
 from hraftd.simulator.checks.histories import Operation, Read, check_history
 from tests.simulator.linearizable import must_be_linearizable
@@ -59,7 +60,7 @@ RIGHT = [
     done(ReadLevel.STRONG, Read(None), 9, 10),
     done(ReadLevel.NONE, Read(Versioned("2", 3)), 11, 12),
     done(write(3), Applied(5, None), 13, 14),
-    done(write(4), unavailable("no"), 15, 16),
+    done(write(4), unavailable(ErrorCode.NO_LEADER, "no"), 15, 16),
     done(write(5), None, 17, None),
 ]
 
@@ -92,8 +93,8 @@ def test_read_concurrent_with_a_write_may_see_either_value() -> None:
         (done(ReadLevel.NONE, Read(Versioned("3", 4)), 20, 21), "never written"),
         (done(write(4), Applied(6, None), 20, 21), "not in the log"),
         (done(write(1), Applied(2, None), 20, 21), "took effect before entry"),
-        (done(write(3), unavailable("no"), 20, 21), "was refused"),
-        (done(write(3), Refusal(421, "no"), 20, 21), "was refused"),
+        (done(write(3), unavailable(ErrorCode.NO_LEADER, "no"), 20, 21), "was refused"),
+        (done(write(3), Refusal(ErrorCode.NOT_LEADER, "no"), 20, 21), "was refused"),
         (done(Delete("k"), Applied(4, False), 1, 21), "wrong result"),
     ],
 )
@@ -138,7 +139,12 @@ REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
         (AGAIN.command, "token", Applied(4, DONE), "skipped it as a duplicate"),
         (AGAIN.command, "token", Applied(3, REFUSED), "returned the wrong result"),
         (cas("1", "9"), None, Applied(5, DONE), "returned the wrong result"),
-        (AGAIN.command, "token", unavailable("no"), "refused but is in the log"),
+        (
+            AGAIN.command,
+            "token",
+            unavailable(ErrorCode.NO_LEADER, "no"),
+            "refused but is in the log",
+        ),
         (AGAIN.command, "other", Applied(3, DONE), "not in the log"),
     ],
 )

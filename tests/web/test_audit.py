@@ -64,7 +64,27 @@ def test_write_is_logged_with_all_fields(plain: Audited) -> None:
         "keys": ["a/b"],
         "outcome": "done",
         "status": 200,
+        "code": None,
     }
+
+
+@pytest.mark.parametrize("header", ["Accept: */*", "X-Not-For-The-Fast-Path: 1"])
+@pytest.mark.parametrize(
+    ("line", "user", "code"),
+    [
+        ("PATCH /key/app/missing?ttl=5", "app", "key_not_found"),
+        ("PUT /key/app/a?ttl=soon", "app", "invalid_request"),
+        ("PUT /key/other", "app", "not_allowed"),
+        ("GET /key/other", None, "not_authenticated"),
+        ("POST /v3/kv/put", None, None),
+    ],
+)
+def test_error_code_is_logged(
+    secure: Audited, line: str, user: str | None, code: str | None, header: str
+) -> None:
+    found = secure.ask(line, user, "", header)
+    assert found["status"] >= 400
+    assert found["code"] == code
 
 
 def test_write_through_a_trusted_proxy_logs_the_client_address() -> None:

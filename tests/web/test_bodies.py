@@ -85,7 +85,7 @@ def test_invalid_body_is_refused_with_400_and_a_reason(case: str) -> None:
     body, part = REFUSED[case]
     with pytest.raises(Refusal) as refused:
         pairs(body, LIMITS)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
     assert part in refused.value.message
     assert "\n" not in refused.value.message
 
@@ -94,10 +94,10 @@ def test_invalid_body_is_refused_with_400_and_a_reason(case: str) -> None:
 def test_deeply_nested_body_is_refused_without_crashing(opening: bytes) -> None:
     with pytest.raises(Refusal, match=r"nested|not one JSON") as refused:
         pairs(opening * (LARGE_BYTES // len(opening)), LIMITS)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
     with pytest.raises(Refusal, match=r"must be strings") as refused:
         pairs(opening * 1_000_000, LIMITS)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 def test_huge_number_is_refused_without_being_converted() -> None:
@@ -131,7 +131,7 @@ def test_invalid_body_is_also_refused_by_the_large_body_parser(
         monkeypatch.setattr(module, "LARGE_BYTES", 0)
     with pytest.raises(Refusal) as refused:
         pairs(REFUSED[case][0], LIMITS)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
     assert "\n" not in refused.value.message
 
 
@@ -177,7 +177,7 @@ def test_pathological_body_is_refused_without_blocking_other_requests(
         if longest[-1] < 0.1:
             break
     assert longest[-1] < 0.1, longest
-    assert refused.value.code in (code, 400, 413)
+    assert refused.value.status in (code, 400, 413)
 
 
 @settings(deadline=None)
@@ -225,7 +225,7 @@ def test_raw_value_must_be_utf8() -> None:
     """The body of a ``PUT`` may be any text."""
     with pytest.raises(Refusal, match="the value is not valid UTF-8") as refused:
         raw_value(b"\xff", "a", LIMITS)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 def test_body_with_too_many_pairs_is_refused() -> None:
@@ -234,7 +234,7 @@ def test_body_with_too_many_pairs_is_refused() -> None:
     assert len(pairs(body, Limits(max_pairs=4))) == 4
     with pytest.raises(Refusal, match="at most 3 keys, not 4") as refused:
         pairs(body, Limits(max_pairs=3))
-    assert refused.value.code == 413
+    assert refused.value.status == 413
 
 
 @pytest.mark.parametrize(
@@ -254,7 +254,7 @@ def test_node_joins_as_a_voter_by_default(voter: bytes, suffrage: Suffrage) -> N
 def test_voter_field_must_be_a_boolean(voter: bytes) -> None:
     with pytest.raises(Refusal, match="'voter' must be true or false") as refused:
         newcomer(b'{"id": "a", "addr": "x:1", "voter": %b}' % voter)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 def test_duplicate_voter_field_is_refused() -> None:
@@ -283,7 +283,7 @@ def test_transfer_request_may_name_the_next_leader(
 def test_invalid_transfer_body_is_refused(body: bytes) -> None:
     with pytest.raises(Refusal) as refused:
         successor(body)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 def test_route_that_takes_no_body_accepts_only_an_empty_body_or_empty_object() -> None:
@@ -292,7 +292,7 @@ def test_route_that_takes_no_body_accepts_only_an_empty_body_or_empty_object() -
     for body in (b'{"a": "b"}', b"[]", b"x"):
         with pytest.raises(Refusal) as refused:
             nothing(body)
-        assert refused.value.code == 400
+        assert refused.value.status == 400
 
 
 #: Fragments from which valid and invalid bodies are built.
@@ -339,7 +339,7 @@ def test_fast_json_parser_gives_the_same_pairs_or_error_as_the_full_parser(
         try:
             return pairs(text.encode(), limits)
         except Refusal as refusal:
-            return refusal.code, refusal.message
+            return refusal.status, refusal.message
 
     quick = outcome()
     with pytest.MonkeyPatch.context() as patch:

@@ -44,6 +44,7 @@ class PutTests(OneNodeTestCase):
         assert answer.headers["ETag"] == newer
         assert answer.json == {
             "error": "precondition failed",
+            "code": "precondition_failed",
             "value": "2",
             "index": int(newer.strip('"')),
         }

@@ -66,7 +66,7 @@ def test_if_match_with_only_weak_tags_is_refused() -> None:
     for tags in (b'W/"47"', b'W/"1", W/"2"'):
         with pytest.raises(Refusal, match=r'send "42" instead of W/"42"') as refused:
             preconditions(with_header("If-Match", tags), "k")
-        assert refused.value.code == 400
+        assert refused.value.status == 400
 
 
 @pytest.mark.parametrize("name", ["If-Match", "If-None-Match"])
@@ -75,7 +75,7 @@ def test_quoted_wildcard_etag_is_refused(name: str, tags: bytes) -> None:
     """As a tag, ``"*"`` would match nothing, so a lock could be overwritten."""
     with pytest.raises(Refusal, match=r"send \* without quotes") as refused:
         preconditions(with_header(name, tags), "k")
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 def test_wildcard_etag_is_parsed_as_a_key_existence_condition() -> None:
@@ -97,7 +97,7 @@ def test_wildcard_etag_is_parsed_as_a_key_existence_condition() -> None:
 def test_malformed_entity_tags_are_refused(name: str, value: bytes) -> None:
     with pytest.raises(Refusal, match=f"{name} must be") as refused:
         preconditions(with_header(name, value), "k")
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 @given(st.binary(max_size=30))
@@ -157,7 +157,7 @@ def test_invalid_idempotency_key_is_refused(values: list[bytes]) -> None:
     """If it were ignored instead, a retry would be applied a second time."""
     with pytest.raises(Refusal, match="Idempotency-Key") as refused:
         idempotency_key(with_header("Idempotency-Key", *values))
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 def test_preconditions_are_refused_where_they_are_not_supported() -> None:

@@ -37,7 +37,7 @@ def outcome_of(body: bytes) -> tuple[object, int]:
         except StopIteration as end:
             return end.value, count
         except Refusal as refusal:
-            return (refusal.code, refusal.message), count
+            return (refusal.status, refusal.message), count
         count += 1
 
 
@@ -77,7 +77,7 @@ def test_parsing_in_steps_gives_the_same_result_as_parsing_at_once(
         try:
             expected = pairs(body, LIMITS)
         except Refusal as refusal:
-            expected = refusal.code, refusal.message
+            expected = refusal.status, refusal.message
         assert outcome_of(body)[0] == expected
 
 
@@ -177,7 +177,8 @@ class RouteTests(SynchronousTestCase):
         assert answer.code == 503
         assert answer.headers["Retry-After"] == "1"
         assert answer.json == {
-            "error": "too many requests are already waiting; try again"
+            "error": "too many requests are already waiting; try again",
+            "code": "overloaded",
         }
 
     def test_long_body_is_discarded_when_the_client_disconnects(self) -> None:

@@ -78,7 +78,10 @@ class OperationsTests(SynchronousTestCase):
         self.node.server.drain(1.0)
         assert self.ask("GET", "/healthz").code == 200
         answer = self.ask("GET", "/readyz")
-        assert (answer.code, answer.json) == (503, {"error": "this node is stopping"})
+        assert (answer.code, answer.json) == (
+            503,
+            {"error": "this node is stopping", "code": "stopping"},
+        )
         assert "Retry-After" in answer.headers
         assert answer.headers["Cache-Control"] == "no-cache"
 

@@ -154,7 +154,10 @@ def test_denial_message_explains_the_login_failure_or_names_the_user_and_key(
         ("reader:app_password", "wrong user name or password"),
     ):
         answer = nodes.ask("GET /key/app/x", user)
-        assert (answer.code, answer.json) == (401, {"error": sentence})
+        assert (answer.code, answer.json) == (
+            401,
+            {"error": sentence, "code": "not_authenticated"},
+        )
     for line, body, sentence in (
         ("GET /key/other/x", "", "app is not allowed to read 'other/x'"),
         ("GET /key/other/none", "", "app is not allowed to read 'other/none'"),
@@ -173,7 +176,10 @@ def test_denial_message_explains_the_login_failure_or_names_the_user_and_key(
         ),
     ):
         answer = nodes.ask(line, "app", body)
-        assert (answer.code, answer.json) == (403, {"error": sentence})
+        assert (answer.code, answer.json) == (
+            403,
+            {"error": sentence, "code": "not_allowed"},
+        )
         assert "WWW-Authenticate" not in answer.headers
 
 

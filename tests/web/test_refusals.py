@@ -88,28 +88,75 @@ REQUESTS = [
 _NO_LEADER = "there is no leader at the moment; try again"
 _NOT_REACHED = "this node cannot reach a leader at the moment; try again"
 
-#: Each error that a server can raise, with the client's status and message.
+#: What the leaders of earlier releases send as ``Overloaded``, and the code for each.
+OVERLOADS = {
+    # 0.1.0 and 0.2.0
+    "too many writes wait to be committed; try again later": "overloaded",
+    "too many reads wait already; try again later": "overloaded",
+    # 0.3.0
+    "too many requests wait already; try again": "overloaded",
+    "the disk of a, which leads, is full; until it has room, keys can only be "
+    "deleted": "disk_full",
+    # 0.4.0
+    "too many requests are already waiting; try again": "overloaded",
+    "the disk of the leader, a, is full; until space is freed, keys can only be "
+    "deleted": "disk_full",
+    "the disk of the leader, a, is full, and there is not enough space to log this "
+    "many deletes; enlarge the disk, or delete keys with large values one at a "
+    "time": "disk_full",
+    "this request requires every member to support wire protocol version 4; upgrade "
+    "or start b": "member_outdated",
+}
+
+#: Each error that a server can raise, with the client's status, code and message.
 REFUSED = [
-    (NotLeader(None), 503, _NO_LEADER),
+    (NotLeader(None), 503, "no_leader", _NO_LEADER),
     # A client that followed a redirect to this node would loop forever.
-    (NotLeader(ME), 503, _NO_LEADER),
-    (NotLeader(LEADER), 421, "not the leader"),
+    (NotLeader(ME), 503, "no_leader", _NO_LEADER),
+    (NotLeader(LEADER), 421, "not_leader", "not the leader"),
     (
         LeadershipLost("x"),
         504,
+        "leadership_lost",
         "the leader lost its leadership before the request was committed; the"
         " request may or may not take effect",
     ),
-    (Overloaded("x"), 503, "x"),
-    (Stopped("x"), 503, "this node or the leader is stopping; try again"),
-    (LeaderUnreachable("x"), 503, _NOT_REACHED),
-    (MembershipConflict("node2 is the only voter"), 409, "node2 is the only voter"),
-    (ChangeInProgress("another change"), 503, "another change"),
-    (UnreachableServer("nobody is there"), 503, "nobody is there"),
-    (NoSuchServer("no such member"), 404, "no such member"),
-    (CannotTransfer("node2 has no vote"), 409, "node2 has no vote"),
-    (TransferFailed("node1 did not take over"), 503, "node1 did not take over"),
-    (TransferInProgress(), 503, "a leadership transfer is in progress; try again"),
+    (Overloaded("x"), 503, "not_ready", "x"),
+    *((Overloaded(text), 503, code, text) for text, code in OVERLOADS.items()),
+    (Stopped("x"), 503, "stopping", "this node or the leader is stopping; try again"),
+    (LeaderUnreachable("x"), 503, "no_leader", _NOT_REACHED),
+    (
+        MembershipConflict("node2 is the only voter"),
+        409,
+        "membership_conflict",
+        "node2 is the only voter",
+    ),
+    (ChangeInProgress("another change"), 503, "not_ready", "another change"),
+    (
+        UnreachableServer("nobody is there"),
+        503,
+        "member_unavailable",
+        "nobody is there",
+    ),
+    (NoSuchServer("no such member"), 404, "member_not_found", "no such member"),
+    (
+        CannotTransfer("node2 has no vote"),
+        409,
+        "membership_conflict",
+        "node2 has no vote",
+    ),
+    (
+        TransferFailed("node1 did not take over"),
+        503,
+        "member_unavailable",
+        "node1 did not take over",
+    ),
+    (
+        TransferInProgress(),
+        503,
+        "not_ready",
+        "a leadership transfer is in progress; try again",
+    ),
 ]
 
 #: A follower retries after these errors: nothing happened, and a leader will emerge.
@@ -120,44 +167,50 @@ _ASKED_AGAIN = (NotLeader, LeaderUnreachable, Stopped)
 UNANSWERED = [ConnectionLost(), TimeoutError(), RuntimeError("of any kind")]
 
 
-def check(answer: Answer, code: int, sentence: str) -> None:
-    content: dict[str, object] = {"error": sentence}
-    if code == 504:
+def check(answer: Answer, status: int, code: str, sentence: str) -> None:
+    content: dict[str, object] = {"error": sentence, "code": code}
+    if "lost its leadership" in sentence:
+        # These tests raise LeadershipLost("x").
+        content["reason"] = "x"
+    if status == 504:
         content["outcome"] = "unknown"
-    if code in (307, 421):
+    if status in (307, 421):
         content["leader"] = {
             "id": "node1",
             "http": "localhost:11001",
             "raft": "localhost:12001",
         }
-    assert (answer.code, answer.json) == (code, content)
-    assert answer.headers.get("Retry-After") == ("1" if code == 503 else None)
+    assert (answer.code, answer.json) == (status, content)
+    assert answer.headers.get("Retry-After") == ("1" if status == 503 else None)
 
 
 def test_these_tests_cover_every_error_that_maps_to_an_http_status() -> None:
     sent = {
-        error for error, meaning in ERROR_MAPPINGS.items() if meaning.code is not None
+        error
+        for error, meaning in ERROR_MAPPINGS.items()
+        if meaning.wire_code is not None
     }
-    assert sent <= {type(error) for error, _, _ in REFUSED}
+    assert sent <= {type(error) for error, *_ in REFUSED}
 
 
-@pytest.mark.parametrize(("error", "code", "sentence"), REFUSED)
+@pytest.mark.parametrize(("error", "status", "code", "sentence"), REFUSED)
 @pytest.mark.parametrize(("sent", "wanted", "_"), REQUESTS)
 def test_error_response_is_the_same_whether_or_not_the_request_was_forwarded(
     sent: tuple[str, str, bytes | None],
     wanted: object,
     _: str,
     error: Exception,
-    code: int,
+    status: int,
+    code: str,
     sentence: str,
 ) -> None:
-    check(ask(ScriptedServer(outcome=error), sent), code, sentence)
+    check(ask(ScriptedServer(outcome=error), sent), status, code, sentence)
     follower = ScriptedServer(outcome=NotLeader(LEADER), leaders_outcome=error)
     method, path, body = sent
-    if code == 421:
+    if status == 421:
         # The client asked the follower to find the leader.
-        code, sentence = 503, _NO_LEADER
-    check(ask(follower, (method, f"{path}?forward", body)), code, sentence)
+        status, code, sentence = 503, "no_leader", _NO_LEADER
+    check(ask(follower, (method, f"{path}?forward", body)), status, code, sentence)
     asked = [request for _, (request, *_), _ in follower.asked if request == wanted]
     assert (len(asked) > 1) == isinstance(error, _ASKED_AGAIN)
 
@@ -167,12 +220,17 @@ def test_outcome_is_unknown_if_the_leader_does_not_respond(
     sent: tuple[str, str, bytes | None], wanted: object, too_late: str
 ) -> None:
     method, path, body = sent
-    check(ask(ScriptedServer(), sent), 504, too_late)
+    check(ask(ScriptedServer(), sent), 504, "outcome_unknown", too_late)
     forwarded = method, f"{path}?forward", body
     for error in (None, *UNANSWERED):
         follower = ScriptedServer(outcome=NotLeader(LEADER), leaders_outcome=error)
         sentence = "the leader did not respond; the request may or may not take effect"
-        check(ask(follower, forwarded), 504, too_late if error is None else sentence)
+        check(
+            ask(follower, forwarded),
+            504,
+            "outcome_unknown",
+            too_late if error is None else sentence,
+        )
         asked = [request for _, (request, *_), _ in follower.asked if request == wanted]
         assert len(asked) == 1
 
@@ -189,6 +247,7 @@ def test_non_member_refuses_requests_without_forwarding_them(
         check(
             answer,
             503,
+            "not_member",
             "this node is not a member of the cluster (it may have been removed); try "
             "another node",
         )
@@ -239,7 +298,7 @@ def test_redirect_and_forward_parameters_override_the_followers_default(
         if code == 200:
             assert (answer.code, answer.json["index"]) == (200, 7)
             continue
-        check(answer, code, "not the leader")
+        check(answer, code, "not_leader", "not the leader")
         location = f"http://localhost:11001{path}{query}" if code == 307 else None
         assert answer.headers.get("Location") == location
 
@@ -255,23 +314,26 @@ def test_follower_does_not_redirect_to_a_leader_without_an_http_address(
 
 
 @pytest.mark.parametrize(
-    ("result", "code", "sentence"),
+    ("result", "status", "code", "sentence"),
     [
         (
             {"reused": 7},
             422,
+            "idempotency_key_reused",
             "the idempotency key was already used for a different request, "
             "applied at index 7",
         ),
         (
             {"too_large": 1000},
             413,
+            "result_too_large",
             "the values read by the transaction exceed 1000 bytes",
         ),
         *(
             (
                 unknown,
                 504,
+                "outcome_unknown",
                 "cannot decode the leader's response (the leader may be running a "
                 "different version); the request may have been carried out",
             )
@@ -280,56 +342,62 @@ def test_follower_does_not_redirect_to_a_leader_without_an_http_address(
     ],
 )
 def test_state_machine_rejection_or_unknown_result_becomes_an_http_error(
-    result: object, code: int, sentence: str
+    result: object, status: int, code: str, sentence: str
 ) -> None:
     """Either the state machine refused, or the result is from another version."""
     server = ScriptedServer(outcome=Applied(42, result))
-    check(ask(server, ("POST", "/key", b'{"foo": "bar"}')), code, sentence)
+    check(ask(server, ("POST", "/key", b'{"foo": "bar"}')), status, code, sentence)
 
 
 @pytest.mark.parametrize("level", ["weak", "lease", "linearizable", "strong", "auto"])
 @pytest.mark.parametrize(
-    ("error", "sentence"),
+    ("error", "code", "sentence"),
     [
-        (NotLeader(None), _NOT_REACHED),
-        (NotLeader(LEADER), _NOT_REACHED),
-        (LeaderUnreachable("no link"), _NOT_REACHED),
-        (LeadershipLost("x"), "the leader lost its leadership; try again"),
-        (Overloaded("x"), "x"),
-        (Stopped("x"), "this node or the leader is stopping; try again"),
-        (ConnectionLost(), "the leader did not respond; try again"),
+        (NotLeader(None), "no_leader", _NOT_REACHED),
+        (NotLeader(LEADER), "no_leader", _NOT_REACHED),
+        (LeaderUnreachable("no link"), "no_leader", _NOT_REACHED),
+        (LeadershipLost("x"), "no_leader", "the leader lost its leadership; try again"),
+        (Overloaded("too many reads"), "overloaded", "too many reads"),
+        (Stopped("x"), "stopping", "this node or the leader is stopping; try again"),
+        (ConnectionLost(), "no_leader", "the leader did not respond; try again"),
         (
             None,
+            "no_leader",
             "timed out after 10 seconds waiting for a leader to confirm that this "
             "node is up to date",
         ),
     ],
 )
 def test_failed_read_gets_503_instead_of_an_unknown_outcome_error(
-    level: str, error: Exception | None, sentence: str
+    level: str, error: Exception | None, code: str, sentence: str
 ) -> None:
     """A read changes nothing, so its outcome is always known."""
     server = ScriptedServer(outcome=error, leads=False)
-    check(ask(server, ("GET", f"/key/foo?level={level}", None)), 503, sentence)
+    check(ask(server, ("GET", f"/key/foo?level={level}", None)), 503, code, sentence)
 
 
 @pytest.mark.parametrize(
-    ("error", "sentence"),
+    ("error", "code", "sentence"),
     [
-        (SnapshotImpossible("nothing is applied yet"), "nothing is applied yet"),
-        (Stopped("x"), "this node is stopping"),
+        (
+            SnapshotImpossible("nothing is applied yet"),
+            "not_ready",
+            "nothing is applied yet",
+        ),
+        (Stopped("x"), "stopping", "this node is stopping"),
         (
             None,
+            "not_ready",
             ("the snapshot is still in progress after 9 seconds; try again"),
         ),
     ],
 )
 def test_snapshot_that_cannot_be_taken_now_is_a_retryable_error(
-    error: Exception | None, sentence: str
+    error: Exception | None, code: str, sentence: str
 ) -> None:
     server = ScriptedServer(outcome=error)
     answer = ask(server, ("POST", "/snapshot", None), snapshot_timeout=9.0)
-    check(answer, 503, sentence)
+    check(answer, 503, code, sentence)
 
 
 @pytest.mark.parametrize(
@@ -346,6 +414,8 @@ def test_traceback_of_a_bug_is_logged_but_not_sent_to_the_client(
         answer = ask(server, (method, path, body))
     finally:
         globalLogPublisher.removeObserver(logged.append)
-    check(answer, 500, "internal error; see this node's log for details")
+    check(
+        answer, 500, "internal_error", "internal error; see this node's log for details"
+    )
     [failure] = [event["log_failure"] for event in logged if "log_failure" in event]
     assert str(failure.value) == "secret"

@@ -59,7 +59,7 @@ def test_path_is_split_into_canonically_encoded_segments(
 def test_malformed_path_is_refused(path: bytes) -> None:
     with pytest.raises(Refusal) as refused:
         segments(path)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 @pytest.mark.parametrize(
@@ -83,7 +83,7 @@ def test_overlong_or_non_utf8_key_in_path_is_refused(segment: str) -> None:
         Refusal, match=r"not valid UTF-8|longer than 1024 bytes"
     ) as refused:
         key_in_path(segment, Limits())
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 @pytest.mark.parametrize("server_id", ["node1", "10.0.0.1:12000", "[::1]:1", "ünï"])
@@ -96,7 +96,7 @@ def test_valid_node_id_in_path_is_accepted(server_id: str) -> None:
 def test_invalid_node_id_in_path_is_refused(segment: str) -> None:
     with pytest.raises(Refusal, match="not a valid node id") as refused:
         id_in_path(segment)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ def test_conflicting_or_invalid_redirect_and_forward_parameters_are_refused(
 ) -> None:
     with pytest.raises(Refusal) as refused:
         on_follower(parameters(query, *ELSEWHERE))
-    assert refused.value.code == 400
+    assert refused.value.status == 400
     assert part in refused.value.message
 
 
@@ -185,7 +185,7 @@ def test_invalid_freshness_parameter_is_refused(duration: str) -> None:
         consistency(
             parameters(f"level=none&freshness={duration}", *FRESH), ReadLevel.NONE
         )
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 @pytest.mark.parametrize(
@@ -210,7 +210,7 @@ def test_invalid_or_conflicting_level_and_freshness_parameters_are_refused(
 ) -> None:
     with pytest.raises(Refusal) as refused:
         freshness(query, default)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
     assert part in refused.value.message
 
 
@@ -241,7 +241,7 @@ def test_pagination_parameters_are_parsed(text: str, expected: Page) -> None:
 def test_invalid_pagination_parameters_are_refused(text: str) -> None:
     with pytest.raises(Refusal) as refused:
         page(parameters(text, *PAGE))
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 @pytest.mark.parametrize(
@@ -268,5 +268,5 @@ def test_invalid_ttl_is_refused(text: str) -> None:
     """The message says what is accepted, and quotes at most a line of the input."""
     with pytest.raises(Refusal, match="invalid ttl") as refused:
         milliseconds(text)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
     assert len(refused.value.message) < 300

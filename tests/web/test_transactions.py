@@ -169,7 +169,7 @@ def do(*operations: str) -> str:
 def test_malformed_transaction_is_refused_with_a_reason(body: str, why: str) -> None:
     with pytest.raises(Refusal, match=why) as refused:
         transaction(body.encode(), LIMITS)
-    assert refused.value.code == 400
+    assert refused.value.status == 400
 
 
 @pytest.mark.parametrize(
@@ -193,7 +193,7 @@ def test_transactions_enforce_key_size_value_size_and_operation_count_limits(
     transaction(body.encode(), LIMITS)
     with pytest.raises(Refusal) as refused:
         transaction(body.encode(), SMALL)
-    assert refused.value.code == code
+    assert refused.value.status == code
 
 
 def test_response_has_a_result_for_each_operation() -> None:

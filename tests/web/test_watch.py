@@ -234,6 +234,7 @@ class ResumeTests(Watched):
             assert stream.json == {
                 "error": "changes after that index are no longer available; list the "
                 "keys again",
+                "code": "compacted",
                 "first": first,
             }
             assert not stream.transport.disconnecting
@@ -253,6 +254,7 @@ class ResumeTests(Watched):
         index = self.successResultOf(restored).json["index"]
         last = stream.events[-1]
         assert (last.kind, last.data["first"]) == ("compacted", index + 1)
+        assert last.data["code"] == "compacted"
         assert stream.is_over
         assert self.watch(f"/watch?after={place}").code == 410
         again = self.watch(f"/watch?after={index}")

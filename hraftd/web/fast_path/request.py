@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.security.users import User
+    from hraftd.server.error_codes import ErrorCode
     from hraftd.web.channel import Channel
     from hraftd.web.fast_path.reading import Headers
     from hraftd.web.http_metrics import RouteStats
@@ -91,6 +92,7 @@ class LightRequest(msgspec.Struct, eq=False):
     answer_begins: bytes = b""
     outcome: tuple[int, bool] | None = None
     only_reads: bool = False
+    error_code: ErrorCode | None = None
     #: Set by a route whose response may be cached.
     depends_on: Dependency | None = None
     #: The status and headers of the response.

@@ -301,7 +301,7 @@ def _etcd_operation(name: str) -> Json:
         "requestBody": _json_body("Etcd"),
         "responses": {
             "200": _success("Etcd"),
-            "default": _response("An error.", "Error"),
+            "default": _response("An error.", "EtcdError"),
         },
     }
 
@@ -576,8 +576,8 @@ DESCRIPTION: Json = {
         "version": "1",
         "description": (
             "A replicated key-value store. Every response is JSON unless stated "
-            "otherwise, and every error includes a message. HEAD is supported "
-            "wherever GET is. Unknown parameters are refused."
+            "otherwise, and every error includes a message and a code. HEAD is "
+            "supported wherever GET is. Unknown parameters are refused."
         ),
         "license": {"name": "MIT", "identifier": "MIT"},
     },

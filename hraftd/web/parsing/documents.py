@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import invalid
 from hraftd.web.parsing.target import quote_briefly, size_of
 from hraftd.web.responses import Refusal
 
@@ -86,11 +88,9 @@ def small_document(body: bytes) -> Members:
     body = body.removeprefix(BOM_UTF8)
     text = text_of(body)
     if not text.strip(" \t\r\n"):
-        raise Refusal(400, "the body is empty; expected a JSON object")
+        raise invalid("the body is empty; expected a JSON object")
     if is_nested_too_deeply(text):
-        raise Refusal(
-            400, f"the body is nested too deeply: more than {MAX_NESTING} levels"
-        )
+        raise invalid(f"the body is nested too deeply: more than {MAX_NESTING} levels")
     try:
         members = _DECODER.decode(text)
     except json.JSONDecodeError as error:
@@ -100,7 +100,7 @@ def small_document(body: bytes) -> Members:
         )
         raise _invalid_json(body, reason) from None
     if not isinstance(members, dict):
-        raise Refusal(400, "the body must be a JSON object")
+        raise invalid("the body must be a JSON object")
     return members
 
 
@@ -113,24 +113,24 @@ def _large_document(
         # Most invalid bodies go wrong near the start, which is quick to check.
         shape.decoder.decode(body[:LARGE_BYTES])
     except msgspec.ValidationError:
-        raise Refusal(400, shape.expected) from None
+        raise invalid(shape.expected) from None
     except msgspec.DecodeError:
         # The slice is truncated or is not JSON. Either way, the rest must be parsed.
         pass
     strings = (yield from count_quotes(body)) // 2
     if strings > most_strings:
-        raise Refusal(413, too_many)
+        raise Refusal(ErrorCode.TOO_LARGE, too_many)
     yield
     try:
         members = shape.decoder.decode(body)
     except msgspec.ValidationError:
-        raise Refusal(400, shape.expected) from None
+        raise invalid(shape.expected) from None
     except msgspec.DecodeError as error:
         text_of(body)
         raise _invalid_json(body, str(error)) from None
     yield
     if shape.count_strings(members) != strings:
-        raise Refusal(400, "a JSON object in the body has a duplicate name")
+        raise invalid("a JSON object in the body has a duplicate name")
     return members
 
 
@@ -162,7 +162,7 @@ def text_of(body: bytes, what: str = "the body") -> str:
         reason = f"{what} is not valid UTF-8 (at byte {error.start})"
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             reason = f"{what} is UTF-16; save it as UTF-8"
-        raise Refusal(400, reason) from None
+        raise invalid(reason) from None
 
 
 def _invalid_json(body: bytes, reason: str) -> Refusal:
@@ -174,7 +174,7 @@ def _invalid_json(body: bytes, reason: str) -> Refusal:
             "; the shell removed the double quotes, as cmd.exe and PowerShell do: "
             "put the JSON into a file, and send it with -d @FILE"
         )
-    return Refusal(400, message)
+    return invalid(message)
 
 
 def _number(digits: str) -> float:
@@ -193,7 +193,7 @@ def _object(members: list[tuple[str, object]]) -> dict[str, object]:
         for name, _ in members:
             size_of(name, "a name in the body")
             if name in names:
-                raise Refusal(400, f"duplicate name {quote_briefly(name)} in the body")
+                raise invalid(f"duplicate name {quote_briefly(name)} in the body")
             names.add(name)
     return found
 

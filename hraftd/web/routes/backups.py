@@ -23,7 +23,7 @@ from hraftd.errors import SnapshotImpossible
 from hraftd.gateway.backup_file import BackupDamaged, BackupReader
 from hraftd.interfaces import StorageError
 from hraftd.kv.results import PieceStaged
-from hraftd.server.refusals import Refusal
+from hraftd.server.refusals import Refusal, invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
 from hraftd.web.parsing.target import ELSEWHERE, FRESH, consistency, on_follower, query
@@ -241,7 +241,7 @@ class Upload:
                 "the backup's line breaks are missing (curl -d strips them); send it "
                 "with --data-binary @FILE"
             )
-        return Refusal(400, message)
+        return invalid(message)
 
     def _answered(self, body: bytes) -> bytes:
         if not self._has_ended:

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 
 from hraftd.common.parsing import ReadLevel, parse_whole_number
 from hraftd.gateway.reads import Consistency, check_caught_up, not_a_member
-from hraftd.server.refusals import Refusal
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal, invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.target import query, quote_briefly, size_of
 from hraftd.web.responses import begin_events
@@ -64,7 +65,7 @@ class WatchAPI:
         prefix = parameters.get("prefix", "")
         if size_of(prefix, "the prefix") > self._limits.max_key_bytes:
             most = self._limits.max_key_bytes
-            raise Refusal(400, f"the prefix is longer than {most} bytes")
+            raise invalid(f"the prefix is longer than {most} bytes")
         after = _last_event_id(request)
         if "after" in parameters:
             from_query = _index("after", parameters["after"])
@@ -73,7 +74,7 @@ class WatchAPI:
             raise not_a_member(self._server)
         self.watchers.check_capacity()
         if request.getHeader(_CLUSTER) not in (None, self._cluster):
-            raise self._gone(_UNKNOWN_INDEX)
+            raise self._gone(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
         if after is None:
             # Otherwise old changes that this node has yet to apply would look new.
             check_caught_up(self._server)
@@ -89,9 +90,9 @@ class WatchAPI:
         self, request: Request, prefix: str, after: int
     ) -> Deferred[bytes] | bytes:
         if after < self.watchers.complete_after():
-            raise self._gone(MISSED)
+            raise self._gone(ErrorCode.COMPACTED, MISSED)
         if after > self.watchers.applied:
-            raise self._gone(_UNKNOWN_INDEX)
+            raise self._gone(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
         begin_events(request)
         request.responseHeaders.setRawHeaders(_CLUSTER, [self._cluster])
         if request.method == b"HEAD":
@@ -102,8 +103,8 @@ class WatchAPI:
     def _cluster(self) -> bytes:
         return (self._server.cluster_id or "").encode()
 
-    def _gone(self, reason: str) -> Refusal:
-        return Refusal(410, reason, first=self.watchers.complete_after() + 1)
+    def _gone(self, code: ErrorCode, reason: str) -> Refusal:
+        return Refusal(code, reason, first=self.watchers.complete_after() + 1)
 
 
 def _last_event_id(request: Request) -> int | None:
@@ -116,7 +117,7 @@ def _last_event_id(request: Request) -> int | None:
     if not found:
         return None
     if len(found) > 1:
-        raise Refusal(400, "duplicate Last-Event-ID header")
+        raise invalid("duplicate Last-Event-ID header")
     return _index("Last-Event-ID", found[0].decode("utf-8", "replace"))
 
 
@@ -127,5 +128,5 @@ def _index(name: str, number: str) -> int:
     except ValueError:
         index = _MAX_INDEX
     if index >= _MAX_INDEX:
-        raise Refusal(400, f"{name} must be a log index, not {quote_briefly(number)}")
+        raise invalid(f"{name} must be a log index, not {quote_briefly(number)}")
     return index

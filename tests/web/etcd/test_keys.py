@@ -12,6 +12,7 @@ from hraftd.etcd.view import STEP
 from hraftd.gateway.version_gate import VersionGate
 from hraftd.kv.codec import allowed_when_full, encode_command
 from hraftd.kv.commands import Delete, Set
+from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import unavailable, unknown
 from hraftd.web.parsing.long_bodies import PAUSE_SECONDS
 from tests.web.etcd import WithNode, b64, kv
@@ -322,7 +323,11 @@ class OutcomeTests(WithNode):
         """The outcome stays unknown even if the node cannot confirm its state."""
         requests = self.node.requests
         self.patch(requests, "write", lambda *_: fail(unknown("no answer")))
-        self.patch(requests, "until_fresh", lambda _: fail(unavailable("no leader")))
+        self.patch(
+            requests,
+            "until_fresh",
+            lambda _: fail(unavailable(ErrorCode.NO_LEADER, "no leader")),
+        )
         answer = self.begin("kv/put", **kv("a"))
         self.browser.network.settle(*[0.1] * 100)
         assert self.successResultOf(answer).code == 504
