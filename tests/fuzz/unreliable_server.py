@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from hraftd.interfaces import ReadConfirmation
     from hraftd.raft.configuration import Server
 
-_ERRORS = [error for error, _, _ in REFUSED]
+_ERRORS = [error for error, *_ in REFUSED]
 #: The errors with which a read or write of keys may fail.
 _OF_KEYS = _ERRORS[:7]
 

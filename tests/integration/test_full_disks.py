@@ -157,6 +157,7 @@ def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
                 (answer := write()) is not None
                 and answer.status == 503
                 and "can only be deleted" in answer.content["error"]
+                and answer.content["code"] == "disk_full"
             ),
             "it says that the disk is full",
         )
