@@ -75,11 +75,16 @@ class ConnectionPool:
 
     def clear(self) -> None:
         """Close all idle connections."""
-        for idle in self._idle.copy().values():
-            with suppress(IndexError):
-                while True:
-                    connection, _ = idle.pop()
-                    connection.close()
+        for address in list(self._idle):
+            self.discard(address)
+
+    def discard(self, address: str) -> None:
+        """Close the idle connections to one node."""
+        idle = self._idle.get(address)
+        with suppress(IndexError):
+            while idle:
+                connection, _ = idle.pop()
+                connection.close()
 
     def close(self) -> None:
         """

@@ -4,7 +4,8 @@ A client's session, and the retry logic for each of its requests.
 A request should not fail because one node is down, partitioned or not the leader, as
 long as another node can respond. The client therefore tries the nodes in turn, the
 leader first if it is known, then backs off and starts another round, until the request
-times out.
+times out. A round leaves out the nodes that are known to hang, unless no other node
+responds (:mod:`hraftd.client.suspects`).
 
 :class:`RetryingRequest` decides what is retried:
 
@@ -30,10 +31,10 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
 
-from attrs import define, frozen
+from attrs import define, field, frozen
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
@@ -46,6 +47,7 @@ from hraftd.client.errors import (
     Unavailable,
     refusal,
 )
+from hraftd.client.probes import RELAXED_INTERVAL, URGENT_INTERVAL, Prober
 from hraftd.client.reactor_check import is_running, warn_if_never_sent
 from hraftd.client.request import RequestKind
 from hraftd.client.responses import (
@@ -138,6 +140,26 @@ class _RetryLater(Exception):
     seconds: float | None = None
 
 
+#: A node's address, and whether that node should forward the request because the client
+#: cannot reach the leader.
+_Target: TypeAlias = tuple[str, bool]
+
+
+@define
+class _Round:
+    """The state of one pass over the nodes."""
+
+    #: What remains to be tried, in order.
+    targets: deque[_Target]
+    asked: list[_Target] = field(factory=list)
+    #: For each leader that the client was redirected to, the node that named it.
+    named_by: dict[str, str] = field(factory=dict)
+    #: Whether any node has responded.
+    has_response: bool = False
+    #: The seconds that a node has asked the client to wait before the next round.
+    requested_delay: float = 0.0
+
+
 def backoff(rounds: int, rng: Random) -> float:
     """
     Return how many seconds to wait after ``rounds`` failed rounds, with jitter.
@@ -178,43 +200,93 @@ class RetryingRequest(Generic[_T]):
 
         :raises HraftdError: any of the errors in :mod:`hraftd.client.errors`.
         """
-        by_leader = self._request.kind is not RequestKind.LOCAL
+        session = self._session
         rounds = 0
         while True:
-            requested_delay = 0.0
-            route = self._session.endpoints.route(by_leader=by_leader)
-            # Each address is paired with whether that node should forward the request,
-            # because the client cannot reach the leader.
-            targets = deque((address, False) for address in route)
-            asked: set[tuple[str, bool]] = set()
-            while targets:
-                target = targets.popleft()
-                if target in asked:
-                    continue
-                asked.add(target)
+            round_ = _Round(deque((address, False) for address in self._route()))
+            while (target := self._next_target(round_)) is not None:
+                address, forward = target
+                follower = round_.named_by.get(address)
+                others_left = bool(round_.targets) or follower is not None
                 try:
-                    return await self._attempt(*target, others_left=bool(targets))
+                    return await self._attempt(address, forward, others_left)
                 except _RedirectToLeader as redirect:
-                    if redirect.leader in self._unreached:
-                        targets.appendleft((target[0], True))
-                    elif redirect.leader is not None:
-                        targets.appendleft((redirect.leader, False))
+                    if redirect.leader is not None:
+                        await self._follow(round_, address, redirect.leader)
                 except _RetryLater as outcome:
                     if outcome.seconds is not None:
-                        self._retry_after = requested_delay = outcome.seconds
+                        self._retry_after = round_.requested_delay = outcome.seconds
+                if address not in self._unreached:
+                    round_.has_response = True
+                elif follower is not None:
+                    round_.targets.append((follower, True))
             rounds += 1
             if rounds >= _ROUNDS_WITHOUT_NODES and all(
-                self._is_permanent_failure(address) for address, _ in asked
+                self._is_permanent_failure(address) for address, _ in round_.asked
             ):
                 self._give_up()
-            # Back off for at most half of the remaining time.
-            left = self._deadline - self._session.seconds()
-            if left / 2 < _SHORTEST_ATTEMPT:
-                self._give_up("timed out")
-            delay = max(backoff(rounds, self._session.rng), requested_delay)
-            delay = min(delay, left / 2)
-            sleep = partial(deferLater, self._session.reactor, delay)
-            await self._waiter.run_in_reactor(sleep)
+            await session.prober.probe(self._waiter, self._route(), URGENT_INTERVAL)
+            await self._back_off(rounds, round_.requested_delay)
+
+    def _route(self) -> list[str]:
+        by_leader = self._request.kind is not RequestKind.LOCAL
+        return self._session.endpoints.route(by_leader=by_leader)
+
+    def _next_target(self, round_: _Round) -> _Target | None:
+        """Return the round's next target that is worth trying, if any."""
+        while round_.targets:
+            address, forward = round_.targets.popleft()
+            target = address, forward or self._should_forward(address)
+            if target not in round_.asked and not (
+                round_.has_response and self._skip_if_hanging(address)
+            ):
+                round_.asked.append(target)
+                return target
+        return None
+
+    async def _back_off(self, rounds: int, requested_delay: float) -> None:
+        """Wait before the next round, for at most half of the remaining time."""
+        session = self._session
+        left = self._deadline - session.seconds()
+        if left / 2 < _SHORTEST_ATTEMPT:
+            self._give_up("timed out")
+        delay = min(max(backoff(rounds, session.rng), requested_delay), left / 2)
+        await self._waiter.run_in_reactor(partial(deferLater, session.reactor, delay))
+
+    def _should_forward(self, address: str) -> bool:
+        """
+        Return whether to ask a node to forward a write without first being redirected.
+
+        This stops whenever the unreachable leader is due for a probe. The redirect then
+        shows whether that node is still the leader.
+        """
+        endpoints = self._session.endpoints
+        leader = endpoints.leader
+        if leader is None or leader == address:
+            return False
+        suspect = endpoints.suspects.get(leader)
+        return (
+            suspect is not None
+            and self._request.kind is RequestKind.WRITE
+            and suspect.was_probed(self._session.seconds(), RELAXED_INTERVAL)
+        )
+
+    async def _follow(self, round_: _Round, follower: str, leader: str) -> None:
+        """Go to the leader next or, if it is unreachable, have the follower forward."""
+        if leader in self._unreached or leader in self._session.endpoints.suspects:
+            round_.targets.appendleft((follower, True))
+            await self._session.prober.probe(self._waiter, [leader], RELAXED_INTERVAL)
+        else:
+            round_.targets.appendleft((leader, False))
+            round_.named_by[leader] = follower
+
+    def _skip_if_hanging(self, address: str) -> bool:
+        """Return whether a node is known to hang, and if so record why."""
+        suspect = self._session.endpoints.suspects.get(address)
+        if suspect is None or not suspect.may_hang:
+            return False
+        self._record(address, self._reasons.get(address, suspect.reason))
+        return True
 
     def _is_permanent_failure(self, address: str) -> bool:
         """Return whether it is pointless to retry a node."""
@@ -289,7 +361,8 @@ class RetryingRequest(Generic[_T]):
             self._record(address, reason)
             raise _RetryLater from None
         self._unreached.pop(address, None)
-        if reply.status == 503 and reply.is_error and not others_left:
+        session.endpoints.record_response(address)
+        if reply.status >= 500 and not others_left:
             session.connections.discard_connections(address)
         try:
             result = self._result(address, reply)
@@ -323,7 +396,7 @@ class RetryingRequest(Generic[_T]):
                 self._record(
                     address, f"not the leader (the leader is {leader or 'unknown'})"
                 )
-                if leader is not None and leader not in self._unreached:
+                if leader is not None:
                     endpoints.leads(leader)
                 raise _RedirectToLeader(leader)
             case 503:
@@ -419,6 +492,7 @@ class Session:
         self.waiter = ReactorWaiter(reactor)
         self.connections = connections
         self.endpoints = endpoints
+        self.prober = Prober(endpoints, connections, self.seconds, self.start)
         self.wait_for_nodes = wait_for_nodes
         self.timeout = checked_timeout(timeout)
         self._level = checked_level(level)

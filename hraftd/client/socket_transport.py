@@ -22,6 +22,8 @@ from hraftd.client.transport_errors import (
     DeadlinePassed,
     NoResponse,
     NotHttp,
+    NotSent,
+    ResponseLost,
     TruncatedResponse,
     classify,
     timed_out,
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from hraftd.client.http1 import Response
     from hraftd.client.request import Request
     from hraftd.client.sockets import Connection
+    from hraftd.client.suspects import Peer
     from hraftd.client.waiters import Waiter
     from hraftd.security.access import Latest
 
@@ -56,7 +59,8 @@ class SocketTransport:
     def __init__(
         self,
         reactor: IReactorTime,
-        connect: Callable[[str], Coroutine[Any, Any, Connection]],
+        connect: Callable[[str, Peer], Coroutine[Any, Any, Connection]],
+        new_peer: Callable[[str], Peer],
         access: Latest | None,
         max_answer_bytes: int,
     ) -> None:
@@ -64,11 +68,13 @@ class SocketTransport:
         Initialize with no open connections.
 
         :param connect: opens a connection to an address, in the reactor's thread.
+        :param new_peer: returns the peer for a new connection to an address.
         :param access: the TLS settings and credentials for a secure cluster.
         """
         self._reactor = reactor
         self._seconds = steady_seconds(reactor)
         self._connect = connect
+        self._new_peer = new_peer
         self._access = access
         self._max_answer_bytes = max_answer_bytes
         self.pool = ConnectionPool(reactor)
@@ -84,16 +90,22 @@ class SocketTransport:
         """See :meth:`hraftd.client.connections.Connections.exchange`."""
         began = self._seconds()
         connection = self.pool.take(address) if request.is_idempotent else None
-        if connection is None:
-            opening = partial(self._open, address, request, head_timeout)
-            connection = await waiter.run_in_reactor(opening)
+        peer = self._new_peer(address) if connection is None else connection.peer
         try:
+            if connection is None:
+                opening = partial(self._open, address, peer, request, head_timeout)
+                connection = await waiter.run_in_reactor(opening)
+                connection.peer = peer
             response = await self._request(
                 connection, request, began, seconds, head_timeout, waiter
             )
-        except BaseException:
-            connection.close()
+        except BaseException as error:
+            if connection is not None:
+                connection.close()
+            if isinstance(error, NotSent | ResponseLost):
+                peer.record_failure()
             raise
+        peer.record_response(response.status)
         if response.keep_alive and request.is_idempotent:
             self.pool.put(address, connection)
         else:
@@ -101,7 +113,7 @@ class SocketTransport:
         return Reply.read(response.status, response.headers, response.body)
 
     def _open(
-        self, address: str, request: Request, seconds: float
+        self, address: str, peer: Peer, request: Request, seconds: float
     ) -> Deferred[Connection]:
         """
         Open a connection for a request.
@@ -118,7 +130,8 @@ class SocketTransport:
         def on_timeout() -> Failure:
             return Failure(timed_out(seconds, is_unsent=is_unsent))
 
-        opening = Deferred.fromCoroutine(self._connect(address)).addErrback(failed)
+        opening = Deferred.fromCoroutine(self._connect(address, peer))
+        opening.addErrback(failed)
         return with_timeout(self._reactor, seconds, opening, on_timeout)
 
     async def _request(

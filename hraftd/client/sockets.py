@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.protocol import Factory, Protocol
 
+from hraftd.client.suspects import Peer
 from hraftd.client.transport_errors import DeadlinePassed
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class Connection:
     A byte stream to one node.
 
     :ivar host: the value of the ``Host`` header for its requests.
+    :ivar peer: where it leads.
     :ivar is_reused: whether it has carried a request before.
     """
 
@@ -72,6 +74,7 @@ class Connection:
         self._unsent = bytearray()
         self._can_send = True
         self.host = host
+        self.peer = Peer()
         self.is_reused = False
 
     def close(self) -> None:

@@ -65,6 +65,11 @@ class DeadlinePassed(Exception):
     """The deadline for a response has passed."""
 
 
+def may_hang(error: Exception) -> bool:
+    """Return whether another attempt at the node could take long to fail."""
+    return isinstance(error, _NoReply) and not error.is_not_a_node
+
+
 def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
     Return the error for a request that timed out after ``seconds``.

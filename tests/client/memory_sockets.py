@@ -74,11 +74,13 @@ def use_memory_sockets(
 ) -> None:
     """Make ordinary requests with the socket transport. Streams keep their agent."""
 
-    async def connect(address: str) -> Connection:
+    async def connect(address: str, peer: object) -> Connection:
         node = ascii_address(address)
         factory = Factory.forProtocol(MemorySocket)
         sock = await network.connect(f"{node.host}:{node.port}", factory)
         return Connection(sock, str(node), network.clock.seconds)
 
-    transport = SocketTransport(network.clock, connect, None, max_answer_bytes)
+    transport = SocketTransport(
+        network.clock, connect, connections._new_peer, None, max_answer_bytes
+    )
     connections._sockets = transport

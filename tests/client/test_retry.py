@@ -186,7 +186,7 @@ def test_request_is_forwarded_if_the_client_cannot_reach_the_leader_directly() -
     assert last.target == "/key/k?ttl=2&forward=true"
     assert len({asked.token for asked in world.asked}) == 1
     # An address that is known to be unreachable is no longer tried first.
-    assert world.client._session.endpoints.leader is None
+    assert world.client._session.endpoints.route(by_leader=True)[0] == A
 
 
 def test_retry_after_header_is_honoured() -> None:

@@ -1,0 +1,136 @@
+"""The Twisted agents through which treq sends requests to nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from attrs import frozen
+from hyperlink import URL
+from twisted.web.client import Agent, HTTPConnectionPool
+from twisted.web.iweb import IAgentEndpointFactory
+from zope.interface import implementer
+
+from hraftd.client.connector import CONNECT_SECONDS, HANDSHAKE_SECONDS
+from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
+from hraftd.common.addresses import Host
+
+if TYPE_CHECKING:
+    from weakref import WeakKeyDictionary
+
+    from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import (
+        IProtocol,
+        IReactorTime,
+        IStreamClientEndpoint,
+    )
+    from twisted.web.client import URI
+    from twisted.web.http_headers import Headers
+    from twisted.web.iweb import IAgent, IBodyProducer, IResponse
+
+    from hraftd.client.suspects import Peer
+    from hraftd.security.access import Latest
+
+
+def new_agent(
+    reactor: IReactorTime,
+    pool: HTTPConnectionPool | PoolView | None = None,
+    access: Latest | None = None,
+    peer: Peer | None = None,
+) -> IAgent:
+    """
+    Return an agent for requests to nodes.
+
+    :param pool: keeps connections for reuse. Without a pool, each request has its own
+        connection.
+    :param access: the TLS settings and credentials for a secure cluster.
+    :param peer: chooses the IP address, if the agent is for a single request.
+    """
+    endpoints = _Endpoints(reactor, access, peer)
+    agent: IAgent = Agent.usingEndpointFactory(reactor, endpoints, pool)
+    return agent
+
+
+def new_pool(reactor: IReactorTime) -> HTTPConnectionPool:
+    """Return a pool of persistent connections, with automatic retries disabled."""
+    pool: Any = HTTPConnectionPool(reactor, persistent=True)
+    pool.maxPersistentPerHost = MAX_IDLE
+    pool.cachedConnectionTimeout = IDLE_SECONDS
+    pool.retryAutomatically = False
+    assert isinstance(pool, HTTPConnectionPool)
+    return pool
+
+
+@frozen
+class PoolView:
+    """One request's use of a pool; tells its peer where a reused connection leads."""
+
+    pool: Any
+    #: The IP address of each of the pool's connections.
+    ips: WeakKeyDictionary[IProtocol, str | None]
+    peer: Peer
+    persistent = True
+
+    def getConnection(
+        self, key: object, endpoint: IStreamClientEndpoint
+    ) -> Deferred[IProtocol]:
+        def identify(connection: IProtocol) -> IProtocol:
+            self.peer.ip = self.ips.setdefault(connection, self.peer.ip)
+            return connection
+
+        connecting: Deferred[IProtocol] = self.pool.getConnection(key, endpoint)
+        return connecting.addCallback(identify)
+
+
+@implementer(IAgentEndpointFactory)
+@frozen
+class _Endpoints:
+    """An endpoint factory that tells an agent where to connect for a URL."""
+
+    reactor: IReactorTime
+    access: Latest | None
+    peer: Peer | None
+
+    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
+        host = uri.host.decode("ascii")
+        endpoint: IStreamClientEndpoint
+        endpoint = Host(self.reactor, host, uri.port, CONNECT_SECONDS, self.peer)
+        if self.access is not None:
+            from hraftd.security.access import SecureEndpoint
+
+            endpoint = SecureEndpoint(
+                self.access, endpoint, host, self.reactor, HANDSHAKE_SECONDS
+            )
+        return endpoint
+
+
+@frozen
+class NodeAgent:
+    """
+    The agent through which treq sends requests to one node.
+
+    This agent works around three problems. treq rejects IPv6 addresses and host names
+    with an underscore, so treq is given only a path, and the agent prepends the node's
+    address. A proxy that compresses a response turns its ``ETag``, which holds the
+    key's version, into a weak one, so the agent does not request compression. Finally,
+    treq's cookie jar cannot handle a URL without a host, so the agent drops any cookies
+    that load balancers set.
+    """
+
+    agent: IAgent
+    origin: str
+
+    def request(
+        self, method: bytes, path: bytes, headers: Headers, body: IBodyProducer | None
+    ) -> Deferred[IResponse]:
+        headers.removeHeader(b"Accept-Encoding")
+        origin = self.origin
+        if not origin.isascii():
+            origin = URL.from_text(origin).to_uri().to_text()
+        response = self.agent.request(method, origin.encode() + path, headers, body)
+        return response.addCallback(_without_cookies)
+
+
+def _without_cookies(response: IResponse) -> IResponse:
+    for name in (b"Set-Cookie", b"Set-Cookie2"):
+        response.headers.removeHeader(name)
+    return response

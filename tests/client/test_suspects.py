@@ -1,0 +1,233 @@
+"""A bad node or IP address costs the client one delay, not one for every call."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet.address import IPv4Address
+from twisted.internet.defer import gatherResults
+from twisted.internet.protocol import Factory
+
+from hraftd.client import Client, Unavailable
+from hraftd.client.connector import CONNECT_SECONDS
+from hraftd.client.probes import RELAXED_INTERVAL
+from hraftd.client.sockets import Connection
+from hraftd.client.suspects import MAX_ADDRESSES
+from hraftd.common.addresses import Host
+from tests.client import (
+    HEAD,
+    SILENT,
+    A,
+    B,
+    C,
+    FakeNode,
+    ReceivedRequest,
+    World,
+    busy,
+    chunk,
+    done,
+    led_by,
+)
+from tests.client.memory_sockets import MemorySocket, use_memory_sockets
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.defer import Deferred
+
+pytestmark = pytest.mark.usefixtures("both_transports")
+
+
+def write_at_once(world: World) -> int:
+    """Write, and fail unless the result arrives without any time passing."""
+    writing = world.client.set("k", "v")
+    world.pass_time()
+    return world.result_of(writing, 0)
+
+
+def follower_of(leader: str) -> Callable[[ReceivedRequest], Any]:
+    return lambda asked: done(5) if "forward" in asked.target else led_by(leader)
+
+
+@pytest.fixture
+def detour() -> World:
+    """Return a world in which a write has found that the leader, C, is silent."""
+    world = World(A)
+    world.network.sites[C] = world[C]
+    world[A].otherwise = follower_of(C)
+    assert world.result_of(world.client.set("k", "v"), 1.1) == 5
+    # The next redirect starts a probe.
+    assert write_at_once(world) == 5
+    return world
+
+
+def test_unreachable_leader_delays_only_the_first_write(detour: World) -> None:
+    detour[A].asked.clear()
+    for _ in range(60):
+        assert write_at_once(detour) == 5
+        detour.pass_time(1)
+    assert len(detour[C].asked) == 1
+    # Only the writes that start a probe need a redirect first.
+    assert detour[C].probes <= 60 / RELAXED_INTERVAL + 1
+    assert len(detour[A].asked) <= 60 + detour[C].probes
+
+
+@pytest.mark.parametrize("leader", [B, C], ids=["new leader", "same leader"])
+def test_detour_ends_once_the_leader_is_reachable(detour: World, leader: str) -> None:
+    detour.network.sites[leader] = detour[leader]
+    detour[leader].otherwise = done(6)
+    detour[A].otherwise = follower_of(leader)
+    detour.pass_time(RELAXED_INTERVAL + 0.1)
+    write_at_once(detour)
+    assert write_at_once(detour) == 6
+
+
+def test_first_write_is_forwarded_within_even_a_short_timeout() -> None:
+    world = World(A, timeout=0.5)
+    world.network.sites[C] = world[C]
+    world[A].otherwise = follower_of(C)
+    assert world.result_of(world.client.set("k", "v")) == 5
+
+
+def test_idle_client_sends_no_probes(detour: World) -> None:
+    detour.pass_time(100, step=1)
+    assert detour[C].probes == 1
+    assert not detour[C].open
+
+
+def test_closing_the_client_ends_its_probes(detour: World) -> None:
+    assert detour[C].open
+    detour.result_of(detour.client.close())
+    assert not detour[C].open
+
+
+def test_hung_node_is_not_tried_again_during_an_election() -> None:
+    world = World(A, B, C)
+    world[B].otherwise = world[C].otherwise = busy(0)
+    writing = world.client.set("k", "v")
+    world.pass_time(8)
+    world[B].otherwise = done(3)
+    assert world.result_of(writing, 1.1) == 3
+    assert len(world[A].asked) == 1
+
+
+def test_suspect_is_used_again_when_the_other_nodes_cannot_help() -> None:
+    world = World(A, B)
+    world[B].otherwise = done(1)
+    world.result_of(world.client.set("k", "v"))
+    world[B].otherwise = busy(0)
+    with pytest.raises(Unavailable, match=f"{A}: no response within 1 seconds"):
+        world.result_of(world.client.set("k", "v", timeout=1))
+    world[A].otherwise = done(2)
+    assert world.result_of(world.client.set("k", "v"), 2) == 2
+
+
+def test_records_of_former_leaders_are_bounded() -> None:
+    world = World(A)
+    for port in range(1, 2 * MAX_ADDRESSES):
+        world[A].otherwise = follower_of(f"gone:{port}")
+        world.result_of(world.client.remove("node3"))
+    session = world.client._session
+    assert len(session.endpoints.suspects) == MAX_ADDRESSES
+    assert len(session.connections._ips) == MAX_ADDRESSES
+
+
+class OneName(World):
+    """
+    A world whose client knows one host name, with a node at each of its IP addresses.
+
+    An IP address without a node drops all packets.
+    """
+
+    def __init__(self, count: int, *, rotates: bool = False) -> None:
+        super().__init__(A)
+        self._ips = [f"192.0.2.{number}" for number in range(1, count + 1)]
+        self._rotates = rotates
+        self.nodes = {f"{ip}:1": FakeNode(f"{ip}:1") for ip in self._ips}
+        self.network.sites.update(self.nodes)
+        self.clock.nameResolver = self
+        self.clock.connectTCP = self._connect_tcp
+        self.client = Client("nodes:1", reactor=self.clock)
+        if self.transport == "sockets":
+            connections = self.client._session.connections
+            use_memory_sockets(connections, self.network)
+            connections._sockets._connect = self._connect_socket
+
+    def resolveHostName(self, receiver: Any, name: str, port: int) -> None:
+        for ip in self._ips:
+            receiver.addressResolved(IPv4Address("TCP", ip, port))
+        if self._rotates:
+            self._ips.append(self._ips.pop(0))
+        receiver.resolutionComplete()
+
+    def _connect_tcp(self, ip: str, port: int, factory: Any, **_: Any) -> Any:
+        factory.startedConnecting(Mock())
+        if f"{ip}:{port}" in self.network.sites:
+            self.network.connect(f"{ip}:{port}", factory)
+
+    async def _connect_socket(self, address: str, peer: Any) -> Connection:
+        host = Host(self.clock, "nodes", 1, CONNECT_SECONDS, peer)
+        sock = await host.connect(Factory.forProtocol(MemorySocket))
+        return Connection(sock, address, self.clock.seconds)
+
+    def writes(self, count: int) -> Deferred[list[int]]:
+        return gatherResults([self.client.set("k", "v") for _ in range(count)])
+
+
+@pytest.mark.parametrize("rotates", [False, True], ids=["fixed", "round robin"])
+@pytest.mark.parametrize("calls", [1, 2, 3, 4])
+def test_concurrent_calls_all_leave_a_hung_ip_address(
+    calls: int, rotates: bool
+) -> None:
+    world = OneName(2, rotates=rotates)
+    hung, healthy = world.nodes.values()
+    healthy.otherwise = done(1)
+    assert world.result_of(world.writes(calls), 1.2) == [1] * calls
+    hung.asked.clear()
+    # These need new connections.
+    assert world.result_of(world.writes(10), 0.01) == [1] * 10
+    assert not hung.asked
+
+
+def test_ip_address_that_hangs_on_a_reused_connection_is_left() -> None:
+    world = OneName(2)
+    first, second = world.nodes.values()
+    first.otherwise, second.otherwise = done(1), done(2)
+    assert world.result_of(world.writes(2)) == [1, 1]
+    first.otherwise = SILENT
+    assert world.result_of(world.writes(1), 1.2) == [2]
+
+
+def test_ip_address_that_drops_packets_delays_only_the_first_connection() -> None:
+    world = OneName(2)
+    dropping, healthy = world.nodes.values()
+    del world.network.sites[dropping.address]
+    healthy.otherwise = done(1)
+    world.result_of(world.writes(1), 0.2)
+    assert world.result_of(world.writes(10), 0.01) == [1] * 10
+
+
+def test_hung_ip_address_is_avoided_during_an_election_until_it_responds() -> None:
+    world = OneName(3)
+    hung, *others = world.nodes.values()
+    for node in others:
+        node.otherwise = busy(0)
+    writing = world.writes(1)
+    world.pass_time(5)
+    assert len(hung.asked) == 1
+    assert all(node.asked for node in others)
+    hung.otherwise = done(1)
+    assert world.result_of(writing, 3) == [1]
+
+
+@pytest.mark.parametrize("stream", [HEAD, HEAD + chunk(b"")], ids=["silent", "ended"])
+def test_watch_moves_to_the_next_ip_address(stream: bytes) -> None:
+    world = OneName(2)
+    first, second = world.nodes.values()
+    first.otherwise, second.otherwise = stream, HEAD
+    waiting = world.client.watch().__anext__()
+    world.until(lambda: bool(second.asked))
+    assert len(first.asked) == 1
+    waiting.addErrback(lambda _: None).cancel()
