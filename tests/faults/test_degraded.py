@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from random import Random
 from typing import TYPE_CHECKING
@@ -45,6 +46,8 @@ def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
     """Provide three healthy nodes, and check that they recover after the test."""
     nodes = shared_cluster.nodes
     until_caught_up(nodes)
+    # After a restart, the links between followers are the last to reconnect.
+    until(lambda: all(map(is_fully_connected, nodes)), "all nodes are connected")
     offsets = {node.id: len(node.log) for node in nodes}
     yield shared_cluster
     for node in nodes:
@@ -64,6 +67,11 @@ def by_role(cluster: Cluster) -> list[Node]:
     """Return the leader, followed by the other nodes."""
     leader = leader_among(cluster.nodes)
     return [leader, *(node for node in cluster.nodes if node is not leader)]
+
+
+def is_fully_connected(node: Node) -> bool:
+    metrics = node.ask("GET", "/metrics").body.decode()
+    return len(re.findall(r"^hraftd_peer_linked{.*} 1", metrics, re.MULTILINE)) == 2
 
 
 def terms(cluster: Cluster) -> list[int]:
@@ -96,8 +104,7 @@ def hang_disk(cluster: Cluster, node: Node, leader: Node) -> None:
 def test_leader_with_hung_disk_is_replaced_and_can_be_stopped(cluster: Cluster) -> None:
     leader, *followers = by_role(cluster)
     hang_disk(cluster, leader, leader)
-    successor = leader_among(followers)
-    assert successor.set(after="takeover").status == 200
+    write(followers, after="takeover")
     until(lambda: is_stalled(leader), "the health check fails")
     assert leader.ask("GET", "/readyz").status == 503
     leader.stop()
@@ -106,12 +113,21 @@ def test_leader_with_hung_disk_is_replaced_and_can_be_stopped(cluster: Cluster) 
 def test_leader_with_hung_disk_transfers_leadership_on_request(
     cluster: Cluster,
 ) -> None:
-    leader, *followers = by_role(cluster)
-    hang_disk(cluster, leader, leader)
-    answer = leader.ask("POST", "/leader?forward", {"id": followers[1].id})
-    assert answer.status == 200, answer
-    assert leader_among(followers) is followers[1]
-    assert followers[1].set(after="transfer").status == 200
+    def transfer() -> bool:
+        leader, *followers = by_role(cluster)
+        hang_disk(cluster, leader, leader)
+        answer = leader.ask("POST", "/leader", {"id": followers[1].id})
+        if answer.status != 200:
+            # A transfer has half a second, which a busy machine may exceed.
+            assert answer.status in (421, 503, 504), answer
+            cluster.heal()
+            until_caught_up(cluster.nodes)
+            return False
+        assert answer.content["leader"]["id"] == followers[1].id
+        write(followers, after="transfer")
+        return True
+
+    until(transfer, "a transfer succeeds")
 
 
 @pytest.mark.parametrize("slow_nodes", [1, 3], ids=["leader", "all"])

@@ -164,3 +164,14 @@ def test_chosen_successor_is_not_a_node_that_has_recently_frozen() -> None:
     freeze(group, "c")
     group.ticks(SOON)
     assert outcome(group, gateway(group, "a").transfer(None), 5)[1].id == "b"
+
+
+def test_transfer_succeeds_just_after_the_third_node_has_restarted() -> None:
+    """The leader's disk is hung, so the target needs that node's vote."""
+    group = cluster()
+    group.kill("b")
+    group.ticks(LONG)
+    group.machines["b"].start(begins=False)
+    group.disk("a").hold()
+    assert not group.machines["c"].running.peers.is_linked("b")
+    assert outcome(group, gateway(group, "a").transfer("c"), 5)[0] == 3

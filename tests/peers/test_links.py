@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from attrs import evolve
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import (
@@ -341,6 +342,32 @@ class ReconnectTests(LinksTestCase):
         self.wire.cut()
         self.network.advance(0.1)
         assert len(self.network.dialled) == 1
+
+    def test_transfer_vote_request_reconnects_without_waiting_for_the_backoff(
+        self,
+    ) -> None:
+        del self.network.listeners[12002]
+        links = self.links(*servers(n2=12002))
+        self.network.advance(30)
+        request = evolve(vote(), pre_vote=False, leadership_transfer=True)
+        self.failureResultOf(self.ask(links, request), NotConnected)
+        self.network.listen(12002, self.factory)
+        self.failureResultOf(self.ask(links, vote()), NotConnected)
+        self.successResultOf(self.ask(links, request))
+        self.network.advance(2)
+        assert len(self.network.open_wires) == 1
+        assert len(self.logged()) == 2
+
+    def test_only_the_latest_vote_request_waits_for_the_connection(self) -> None:
+        self.raft_server.admission = Deferred()
+        links = self.links(*servers(n2=12002))
+        request = evolve(vote(), pre_vote=False, leadership_transfer=True)
+        earlier, later = self.ask(links, request), self.ask(links, request)
+        self.failureResultOf(earlier, NotConnected)
+        self.assertNoResult(later)
+        links.stopService()
+        self.failureResultOf(later, NotConnected)
+        self.failureResultOf(self.ask(links, request), NotConnected)
 
     def test_backoff_applies_if_a_peer_disconnects_after_every_handshake(self) -> None:
         self.linked()

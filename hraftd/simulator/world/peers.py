@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraftd.errors import Stopped, WrongCluster
+from hraftd.peers.link import awaits_connection
 from hraftd.peers.links import PeerLinks
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
 from hraftd.simulator.world.network import Connection, Stream
@@ -51,7 +52,7 @@ class SimulatedPeers(PeerLinks):
         MultiService.startService(self)
 
     def call(self, call: Call) -> Deferred[Response]:
-        if self.is_linked(call.to):
+        if self.is_linked(call.to) or awaits_connection(call):
             self._monitor.called(self._server_id, call.request)
         return super().call(call)
 
