@@ -107,7 +107,12 @@ class EventStreamParser:
                     "the server sent a watch event that is not a JSON object"
                 )
         if kind == "compacted":
-            raise Compacted(read(content.get("error"), str), index_in(content, "first"))
+            code = content.get("code")
+            raise Compacted(
+                read(content.get("error"), str),
+                index_in(content, "first"),
+                code=code if isinstance(code, str) else None,
+            )
         if "data" in message and kind in _KINDS:
             value = read(content.get("value"), str) if kind == "set" else None
             self._group.append(read({**content, "kind": kind, "value": value}, Event))
