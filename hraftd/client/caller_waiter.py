@@ -3,7 +3,8 @@ Request-handling code shared by the blocking and asyncio clients.
 
 These clients run a request in the caller's thread, outside the reactor, so there is no
 Deferred to cancel when the client is closed. Instead, :class:`CallerWaiter` wakes the
-waiting callers by shutting down the sockets that they are waiting on.
+waiting callers by shutting down the sockets that they are waiting on. Their
+requests then make room for the queued ones, which end in turn.
 """
 
 from __future__ import annotations
@@ -11,12 +12,13 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from socket import SHUT_RDWR
-from threading import RLock
+from threading import Lock, RLock
 from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import CancelledError
 
 from hraftd.client.background import closed_error
+from hraftd.client.connection_limit import ConnectionLimit
 from hraftd.client.errors import Closed, HraftdError
 
 if TYPE_CHECKING:
@@ -26,9 +28,14 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.client.background import Background
+    from hraftd.client.connection_limit import Ticket
     from hraftd.client.retry import Call, Session
 
 _T = TypeVar("_T")
+
+#: The longest that a thread waits for admission at a time, in seconds. On Windows, a
+#: signal does not interrupt the wait.
+_LONGEST_BLOCK = 1.0
 
 
 class CallerWaiter(ABC):
@@ -43,6 +50,12 @@ class CallerWaiter(ABC):
         #: otherwise hit an unrelated socket that has reused the descriptor. Reentrant,
         #: because a signal handler may close the client.
         self._lock = RLock()
+        self._limit = ConnectionLimit()
+
+    @property
+    def limit(self) -> ConnectionLimit:
+        """See :attr:`hraftd.client.waiters.Waiter.limit`."""
+        return self._limit
 
     async def send(self, call: Call[_T]) -> _T:
         """Send a request, retrying as needed, and return its result."""
@@ -81,6 +94,23 @@ class CallerWaiter(ABC):
         finally:
             with self._lock:
                 self._sockets.discard(sock)
+        self._check_interrupted()
+
+    async def wait_for_admission(self, ticket: Ticket, seconds: float) -> None:
+        """
+        See :meth:`hraftd.client.waiters.Waiter.wait_for_admission`.
+
+        This blocks the thread; a subclass for an event loop suspends instead.
+        """
+        # Unlike an Event, a bare lock can be released by a signal handler.
+        woken = Lock()
+        woken.acquire()
+        ticket.wake = woken.release
+        if not ticket.is_admitted:
+            woken.acquire(timeout=min(seconds, _LONGEST_BLOCK))
+        self._check_interrupted()
+
+    def _check_interrupted(self) -> None:
         if self._is_interrupted:
             raise CancelledError
 

@@ -4,6 +4,8 @@ Renews and removes the keys that ``Client.lock`` and ``Client.present`` create.
 Once the release of a lock has begun, it continues even if a timeout or Ctrl-C
 interrupts the caller. Otherwise other programs could not acquire the lock until its TTL
 ran out.
+
+Renewals and releases never queue behind a program's ordinary calls.
 """
 
 from __future__ import annotations
@@ -52,14 +54,7 @@ async def renew(
     """
     while True:
         try:
-            return await client.set(
-                key,
-                value,
-                ttl=ttl,
-                if_index=index,
-                if_absent=index is None,
-                timeout=timeout,
-            )
+            return await client._renew(key, value, ttl, index, timeout)
         except PreconditionFailed as other:
             if other.found is None or other.found.value != value:
                 raise
@@ -114,7 +109,8 @@ async def release_keys(
     """
     session = client._session
     request = client._write("POST", "/txn", as_body(conditions, then, otherwise))
+    call = Call(request, lambda _: None, timeout, is_renewal=True)
     with suppress(HraftdError):
-        await session.attempts(Call(request, lambda _: None, timeout), session.waiter)
+        await session.attempts(call, session.waiter)
     if session.is_closed:
         await session.connections.close()

@@ -13,6 +13,7 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from hraftd.client.connection_limit import MAX_IN_FLIGHT
 from hraftd.clock import steady_seconds
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from hraftd.client.sockets import Connection
 
 #: How many idle connections to one node are kept.
-MAX_IDLE = 32
+MAX_IDLE = MAX_IN_FLIGHT
 
 #: Seconds after which an idle connection is no longer reused. The next sweep closes it,
 #: within the same time again. A node closes idle connections after 75 seconds.

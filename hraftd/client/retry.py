@@ -38,6 +38,7 @@ from attrs import define, field, frozen
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
+from hraftd.client.connection_limit import MAX_IN_FLIGHT, Ticket
 from hraftd.client.connections import NotSent, ResponseLost
 from hraftd.client.endpoints import read_address
 from hraftd.client.errors import (
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.client.connection_limit import RequestQueue
     from hraftd.client.connections import Connections
     from hraftd.client.endpoints import Endpoints
     from hraftd.client.request import Request
@@ -107,6 +109,11 @@ _FAIR_ATTEMPT = 0.5
 #: with working TLS. A single closed connection may just be a node shutting down.
 _ROUNDS_WITHOUT_NODES = 3
 
+#: The shortest wait in seconds. Rounding could swallow a shorter one.
+_TICK = 0.001
+
+_ALL_BUSY = f"all {MAX_IN_FLIGHT} connections were busy with the client's other calls"
+
 #: The maximum number of nodes whose reasons an error lists.
 _REASONS = 8
 
@@ -122,6 +129,9 @@ class Call(Generic[_T]):
     timeout: Duration | None
     #: The only node to try; ``None`` allows any node.
     endpoint: str | None = None
+    #: Whether the call renews or releases a key such as a lock, and so must not wait
+    #: behind ordinary calls.
+    is_renewal: bool = False
 
 
 @define
@@ -130,6 +140,13 @@ class _RedirectToLeader(Exception):
 
     #: The address of the leader, if the node knows it.
     leader: str | None
+
+
+@define
+class _Reroute(Exception):
+    """While the request was queued, the client has learned of a better node."""
+
+    address: str
 
 
 @define
@@ -182,7 +199,9 @@ class RetryingRequest(Generic[_T]):
         self._session = session
         self._request = call.request
         self._read_reply = call.read_reply
+        self._is_renewal = call.is_renewal
         self._waiter = waiter
+        self._is_retry = False
         self._deadline = session.seconds() + session.timeout_of(call.timeout)
         #: When the outcome became unknown; ``None`` if it has not.
         self._unknown_since: float | None = None
@@ -205,24 +224,26 @@ class RetryingRequest(Generic[_T]):
         while True:
             round_ = _Round(deque((address, False) for address in self._route()))
             while (target := self._next_target(round_)) is not None:
-                address, forward = target
+                address, _ = target
                 follower = round_.named_by.get(address)
                 others_left = bool(round_.targets) or follower is not None
                 try:
-                    return await self._attempt(address, forward, others_left)
+                    return await self._attempt_in_turn(target, round_, others_left)
+                except _Reroute as better:
+                    round_.asked.remove(target)
+                    round_.targets.extendleft([target, (better.address, False)])
+                    continue
                 except _RedirectToLeader as redirect:
                     if redirect.leader is not None:
                         await self._follow(round_, address, redirect.leader)
                 except _RetryLater as outcome:
                     if outcome.seconds is not None:
                         self._retry_after = round_.requested_delay = outcome.seconds
-                if address not in self._unreached:
-                    round_.has_response = True
-                elif follower is not None:
+                if address in self._unreached and follower is not None:
                     round_.targets.append((follower, True))
             rounds += 1
             if rounds >= _ROUNDS_WITHOUT_NODES and all(
-                self._is_permanent_failure(address) for address, _ in round_.asked
+                map(self._is_permanent_failure, round_.asked)
             ):
                 self._give_up()
             await session.prober.probe(self._waiter, self._route(), URGENT_INTERVAL)
@@ -288,9 +309,9 @@ class RetryingRequest(Generic[_T]):
         self._record(address, self._reasons.get(address, suspect.reason))
         return True
 
-    def _is_permanent_failure(self, address: str) -> bool:
+    def _is_permanent_failure(self, target: _Target) -> bool:
         """Return whether it is pointless to retry a node."""
-        error = self._unreached.get(address)
+        error = self._unreached.get(target[0])
         if error is None:
             return False
         no_node = error.is_not_a_node and not self._session.wait_for_nodes
@@ -304,16 +325,79 @@ class RetryingRequest(Generic[_T]):
         """
         self._head_timeout = inf
         try:
-            return await self._attempt(address)
+            return await self._attempt_in_turn((address, False))
         except _RedirectToLeader as outcome:
             self._record(address, f"not the leader (the leader is {outcome.leader})")
         except _RetryLater as outcome:
             self._retry_after = outcome.seconds
         self._give_up()
 
-    async def _attempt(
-        self, address: str, forward: bool = False, others_left: bool = False
+    async def _attempt_in_turn(
+        self, target: _Target, round_: _Round | None = None, others_left: bool = False
     ) -> _T:
+        """
+        Wait until the node has a connection to spare, then make an :meth:`_attempt`.
+
+        :param round_: ``None`` if no other node will do.
+        :raises _Reroute: if the request should go to another node first.
+        """
+        address, forward = target
+        queue = self._waiter.limit.queue(address, self._is_renewal)
+        ticket = Ticket()
+        try:
+            queue.enter(ticket, is_retry=self._is_retry)
+            if not ticket.is_admitted:
+                await self._wait_in(queue, ticket, address, others_left)
+                if round_ is not None:
+                    self._check_route(address, round_)
+                    forward = forward or self._should_forward(address)
+            self._is_retry = True
+            try:
+                return await self._attempt(address, forward, others_left)
+            finally:
+                if round_ is not None and address not in self._unreached:
+                    round_.has_response = True
+        finally:
+            queue.leave(ticket)
+
+    async def _wait_in(
+        self, queue: RequestQueue, ticket: Ticket, address: str, others_left: bool
+    ) -> None:
+        """
+        Wait until a ticket is admitted.
+
+        :raises _RetryLater: if the queue has stood still for half of the remaining
+            time, and there are other nodes to try.
+        """
+        seconds = self._session.seconds
+        now = seconds()
+        last_chance = self._deadline - _SHORTEST_ATTEMPT
+        halfway = (now + last_chance) / 2 if others_left else last_chance
+        admissions = queue.admissions
+        while not ticket.is_admitted:
+            until = halfway if queue.admissions == admissions else last_chance
+            if now >= until:
+                self._record(address, self._reasons.get(address, _ALL_BUSY))
+                if until == last_chance:
+                    self._give_up("timed out")
+                raise _RetryLater
+            await self._waiter.wait_for_admission(ticket, max(until - now, _TICK))
+            now = seconds()
+
+    def _check_route(self, address: str, round_: _Round) -> None:
+        """
+        Benefit from what other calls have found out while this one was queued.
+
+        :raises _Reroute: if a node that this round has not asked is now preferable.
+        :raises _RetryLater: if the node hangs, and another one has responded.
+        """
+        best = self._route()[0]
+        if (best, False) not in round_.asked and (best, True) not in round_.asked:
+            raise _Reroute(best)
+        if round_.has_response and self._skip_if_hanging(address):
+            raise _RetryLater
+
+    async def _attempt(self, address: str, forward: bool, others_left: bool) -> _T:
         """
         Send the request to one node, without retrying.
 
@@ -573,9 +657,8 @@ class Session:
         if not self._reactor_runs:
             warn_if_never_sent(self.reactor, pending)
         self._in_flight[pending] = None
+        return pending.addBoth(self._ended, pending)
 
-        def ended(result: _T) -> _T:
-            del self._in_flight[pending]
-            return result
-
-        return pending.addBoth(ended)
+    def _ended(self, result: _T, pending: Deferred[Any]) -> _T:
+        del self._in_flight[pending]
+        return result

@@ -15,11 +15,15 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReadWriteDescriptor
 from zope.interface import implementer
 
+from hraftd.client.connection_limit import ConnectionLimit
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from socket import socket
 
     from twisted.python.failure import Failure
+
+    from hraftd.client.connection_limit import Ticket
 
 _T = TypeVar("_T")
 
@@ -28,8 +32,15 @@ class Waiter(Protocol):
     """
     Waits on behalf of a request, in the way that suits its caller.
 
-    Both methods raise Twisted's ``CancelledError`` if the client is closed meanwhile.
+    Each wait raises Twisted's ``CancelledError`` if the client is closed meanwhile.
     """
+
+    @property
+    def limit(self) -> ConnectionLimit:
+        """The queues for the requests of the calling thread or event loop."""
+
+    def wait_for_admission(self, ticket: Ticket, seconds: float) -> Awaitable[None]:
+        """Wait up to ``seconds`` for a ticket's admission. This may return early."""
 
     def wait_for_socket(
         self, sock: socket, seconds: float, *, sending: bool
@@ -53,6 +64,11 @@ class ReactorWaiter:
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
+        self.limit = ConnectionLimit()
+
+    def wait_for_admission(self, ticket: Ticket, seconds: float) -> Deferred[None]:
+        """See :meth:`Waiter.wait_for_admission`."""
+        return _AdmissionWait(self._reactor, ticket, seconds)
 
     def wait_for_socket(
         self, sock: socket, seconds: float, *, sending: bool
@@ -63,6 +79,37 @@ class ReactorWaiter:
     def run_in_reactor(self, work: Callable[[], Deferred[_T]]) -> Deferred[_T]:
         """See :meth:`Waiter.run_in_reactor`."""
         return work()
+
+
+class _AdmissionWait(Deferred[None]):
+    """
+    Fires when a ticket is admitted or a timeout expires.
+
+    Thousands of these may be waiting, and the garbage collector then takes more time
+    than the requests. This class therefore uses no closures.
+    """
+
+    def __init__(self, reactor: Any, ticket: Ticket, seconds: float) -> None:
+        super().__init__()
+        self._reactor = reactor
+        self._ticket = ticket
+        self._timer = reactor.callLater(seconds, _AdmissionWait._end, self)
+        ticket.wake = self._wake
+
+    def _wake(self) -> None:
+        # A new timer, because moving one forward takes a reactor linear time.
+        self._timer.cancel()
+        self._timer = self._reactor.callLater(0, self._end)
+
+    def _end(self) -> None:
+        self._ticket.wake = None
+        self.callback(None)
+
+    def cancel(self) -> None:
+        if not self.called:
+            self._ticket.wake = None
+            self._timer.cancel()
+        super().cancel()
 
 
 @implementer(IReadWriteDescriptor)

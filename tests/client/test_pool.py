@@ -58,8 +58,11 @@ def test_closing_the_client_closes_connections_and_cancels_timers(world: World) 
 
 
 def test_the_number_of_idle_connections_is_bounded(world: World) -> None:
-    for pending in [world.client.set("k", "v") for _ in range(MAX_IDLE + 5)]:
+    writes = [world.client.set("k", "v") for _ in range(MAX_IDLE)]
+    renewals = [world.client._renew("k", "v", 1, None, None) for _ in range(5)]
+    for pending in writes + renewals:
         world.result_of(pending)
+    assert len(world[A].connections) == MAX_IDLE + 5
     assert len(world[A].open) == MAX_IDLE
 
 
