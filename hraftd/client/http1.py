@@ -45,8 +45,7 @@ def encode_request(request: Request, host: str, authorization: bytes | None) -> 
     Serialize a request to bytes.
 
     The request does not ask for compression. A response's ``ETag`` holds the key's
-    version, and a proxy that compresses the response would turn it into a weak
-    ``ETag``.
+    version, and a proxy that compresses the response may drop it.
 
     :raises ValueError: if the target or a header contains a character that HTTP does
         not allow, such as a line break.
@@ -91,7 +90,13 @@ class ResponseParser:
         self._is_at_eof = False
         self._has_data = False
         self.has_head = False
+        self._body_bytes: int | None = None
         self._steps = self._response()
+
+    @property
+    def progress(self) -> tuple[int, int | None]:
+        """The bytes of an incomplete body that have arrived, and its size if known."""
+        return len(self._buffer), self._body_bytes
 
     def feed(self, data: bytes) -> Response | None:
         """
@@ -155,7 +160,7 @@ class ResponseParser:
                 raise InvalidResponse("the response has an unknown transfer encoding")
             return (yield from self._chunked_body())
         if "content-length" in headers:
-            size = _parse_content_length(headers["content-length"])
+            size = self._body_bytes = _parse_content_length(headers["content-length"])
             return (yield from self._read(size, self._max_body_bytes))
         while not self._is_at_eof and len(self._buffer) <= self._max_body_bytes:
             yield

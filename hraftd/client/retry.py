@@ -38,6 +38,7 @@ from attrs import define, field, frozen
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
+from hraftd.client.attempt_timeout import AttemptTimeout
 from hraftd.client.connection_limit import MAX_IN_FLIGHT, Ticket
 from hraftd.client.connections import NotSent, ResponseLost
 from hraftd.client.endpoints import read_address
@@ -94,8 +95,8 @@ REPEATED_FOR = 10.0
 _HEAD_TIMEOUT = 1.0
 _MAX_HEAD_TIMEOUT = 4.0
 
-#: The minimum rate at which a node is assumed to receive a request. Large requests get
-#: extra time accordingly.
+#: The minimum rate at which a node is assumed to process a request. Large requests get
+#: extra time accordingly, and more while their upload makes progress.
 _BYTES_PER_SECOND = 1 << 20
 
 #: With fewer seconds left, no further attempt is made.
@@ -403,8 +404,8 @@ class RetryingRequest(Generic[_T]):
 
         :param forward: whether the node should forward the request to the leader.
         :param others_left: whether there are more nodes to try before backing off. If
-            so, this node gets only half of the remaining time, and must start
-            responding promptly.
+            so, this node must start responding promptly, and gets only half of the
+            remaining time unless a transfer is on course to end in time.
         :raises _RedirectToLeader: if the node is not the leader.
         :raises _RetryLater: if the node is unreachable, or cannot handle the request
             now.
@@ -428,9 +429,10 @@ class RetryingRequest(Generic[_T]):
             sending = len(request.body or b"") / _BYTES_PER_SECOND
             head_timeout = min(share, self._head_timeout + sending)
         sent = request.forwarded() if forward else request
+        timeout = AttemptTimeout(head_timeout, share, left)
         try:
             reply = await session.connections.exchange(
-                address, sent, share, head_timeout, self._waiter
+                address, sent, timeout, self._waiter
             )
         except (NotSent, ResponseLost) as error:
             session.has_failed(address, error)

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.client.attempt_timeout import AttemptTimeout
     from hraftd.client.http1 import Response
     from hraftd.client.request import Request
     from hraftd.client.sockets import Connection
@@ -83,8 +84,7 @@ class SocketTransport:
         self,
         address: str,
         request: Request,
-        seconds: float,
-        head_timeout: float,
+        timeout: AttemptTimeout,
         waiter: Waiter,
     ) -> Reply:
         """See :meth:`hraftd.client.connections.Connections.exchange`."""
@@ -93,12 +93,10 @@ class SocketTransport:
         peer = self._new_peer(address) if connection is None else connection.peer
         try:
             if connection is None:
-                opening = partial(self._open, address, peer, request, head_timeout)
+                opening = partial(self._open, address, peer, request, timeout.seconds)
                 connection = await waiter.run_in_reactor(opening)
                 connection.peer = peer
-            response = await self._request(
-                connection, request, began, seconds, head_timeout, waiter
-            )
+            response = await self._request(connection, request, began, timeout, waiter)
         except BaseException as error:
             if connection is not None:
                 connection.close()
@@ -139,34 +137,39 @@ class SocketTransport:
         connection: Connection,
         request: Request,
         began: float,
-        seconds: float,
-        head_timeout: float,
+        timeout: AttemptTimeout,
         waiter: Waiter,
     ) -> Response:
         """
         Send a request and read its response.
 
-        :param began: the time from which ``seconds`` and ``head_timeout`` are measured.
+        :param began: the time from which ``timeout`` is measured.
         """
         elapsed = self._seconds() - began
-        if elapsed >= seconds:
-            raise timed_out(seconds, is_unsent=request.is_mutating)
-        if elapsed >= head_timeout:
+        if elapsed >= timeout.share:
+            raise timed_out(timeout.share, is_unsent=request.is_mutating)
+        if elapsed >= timeout.seconds:
             # The connection was opened in time, but the caller's event loop was
             # blocked. That says nothing about the node, so its time starts again.
-            head_timeout = min(elapsed + head_timeout, seconds)
+            timeout.restart(elapsed)
         parser = ResponseParser(self._max_answer_bytes)
-        timeout = head_timeout
         try:
             self._write(connection, request)
             while True:
-                data = await connection.receive(waiter, began + timeout)
+                seconds = timeout.seconds
+                try:
+                    data = await connection.receive(waiter, began + seconds)
+                except DeadlinePassed:
+                    size = len(request.body or b"")
+                    sent = size - connection.unsent_bytes
+                    timeout.record_upload(connection.sent_at - began, sent, size)
+                    if timeout.seconds > seconds:
+                        continue
+                    raise timed_out(seconds, is_unsent=False) from None
                 if (response := parser.feed(data)) is not None:
                     return response
                 if parser.has_head:
-                    timeout = seconds
-        except DeadlinePassed:
-            raise timed_out(timeout, is_unsent=False) from None
+                    timeout.record_download(self._seconds() - began, *parser.progress)
         except NotHttp as error:
             # A server for another protocol has not applied a write. But on a reused
             # connection these bytes may just be the tail of the previous response.

@@ -9,16 +9,18 @@ only one of them at a time.
 
 from __future__ import annotations
 
+import socket
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.protocol import Factory, Protocol
 
+from hraftd.client.attempt_timeout import SMALL_BYTES
 from hraftd.client.suspects import Peer
 from hraftd.client.transport_errors import DeadlinePassed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from socket import socket
 
     from twisted.internet.interfaces import IStreamClientEndpoint
 
@@ -31,11 +33,15 @@ READ_BYTES = 64 * 1024
 #: tasks run.
 MAX_BYTES_PER_WAIT = 1 << 20
 
+#: How many bytes of a large request may wait in the system's buffer. By default it
+#: takes megabytes at once, and a slow upload then looks like a silent node.
+_MAX_QUEUED_BYTES = 64 * 1024
+
 #: The longest single wait in seconds. A timeout may be too large for ``poll``.
 _LONGEST_WAIT = 60.0
 
 
-async def open_socket(endpoint: IStreamClientEndpoint) -> socket:
+async def open_socket(endpoint: IStreamClientEndpoint) -> socket.socket:
     """Connect to a TCP endpoint, and return the socket, detached from the reactor."""
     protocol: Any = await endpoint.connect(Factory.forProtocol(Protocol))
     transport = protocol.transport
@@ -43,7 +49,7 @@ async def open_socket(endpoint: IStreamClientEndpoint) -> socket:
     transport.stopWriting()
     try:
         transport.setTcpNoDelay(True)
-        handle: socket = transport.getHandle()
+        handle: socket.socket = transport.getHandle()
         # The reactor decides what kind of socket this is; the simulator has its own.
         sock = type(handle)(fileno=handle.detach())
     finally:
@@ -59,10 +65,13 @@ class Connection:
 
     :ivar host: the value of the ``Host`` header for its requests.
     :ivar peer: where it leads.
+    :ivar sent_at: when the system last accepted bytes for sending.
     :ivar is_reused: whether it has carried a request before.
     """
 
-    def __init__(self, sock: socket, host: str, seconds: Callable[[], float]) -> None:
+    def __init__(
+        self, sock: socket.socket, host: str, seconds: Callable[[], float]
+    ) -> None:
         """
         Take ownership of a socket.
 
@@ -75,7 +84,13 @@ class Connection:
         self._can_send = True
         self.host = host
         self.peer = Peer()
+        self.sent_at = 0.0
         self.is_reused = False
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The number of queued bytes that the system has not accepted yet."""
+        return len(self._unsent)
 
     def close(self) -> None:
         """
@@ -102,6 +117,11 @@ class Connection:
     def write(self, data: bytes) -> None:
         """Queue bytes for :meth:`receive` to send."""
         self._unsent += data
+        if len(data) > SMALL_BYTES and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+            with suppress(OSError):
+                self._socket.setsockopt(
+                    socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_QUEUED_BYTES
+                )
 
     async def receive(self, waiter: Waiter, deadline: float) -> bytes:
         """
@@ -129,6 +149,7 @@ class Connection:
             return False
         try:
             del self._unsent[: self._socket.send(self._unsent)]
+            self.sent_at = self._seconds()
         except BlockingIOError:
             pass
         except OSError as error:

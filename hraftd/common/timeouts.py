@@ -23,6 +23,7 @@ def with_timeout(
     seconds: float | None,
     pending: Deferred[_T],
     on_timeout: Callable[[], _T | Failure],
+    extended: Callable[[], float] | None = None,
 ) -> Deferred[_T]:
     """
     Wait for a Deferred, with a timeout.
@@ -34,6 +35,7 @@ def with_timeout(
     :param seconds: the timeout; ``None`` for no limit.
     :param on_timeout: called when the timeout expires. The returned Deferred fires with
         its result, which may be a :class:`~twisted.python.failure.Failure`.
+    :param extended: returns the current value of a timeout that can grow.
     """
     expiry = None
     is_waiting = True
@@ -48,7 +50,11 @@ def with_timeout(
         stop_waiting()
         pending.cancel()
 
-    def expire() -> None:
+    def expire(elapsed: float) -> None:
+        nonlocal expiry
+        if extended is not None and (later := extended()) > elapsed:
+            expiry = clock.callLater(later - elapsed, expire, later)
+            return
         stop_waiting()
         outcome.callback(on_timeout())
         pending.cancel()
@@ -60,7 +66,7 @@ def with_timeout(
 
     outcome: Deferred[_T] = Deferred(abandon)
     if seconds is not None:
-        expiry = clock.callLater(max(0.0, seconds), expire)
+        expiry = clock.callLater(max(0.0, seconds), expire, seconds)
     pending.addBoth(settled)
     return outcome
 

@@ -42,6 +42,9 @@ class MemorySocket(Protocol):
         """Return the socket itself, by which :class:`SocketClock` finds it."""
         return self
 
+    def setsockopt(self, *_: object) -> None:
+        """Do nothing."""
+
     def send(self, data: bytes) -> int:
         self.transport.write(bytes(data))
         return len(data)
