@@ -32,6 +32,7 @@ from hraftd.client import (
     Unavailable,
     VersionedValue,
 )
+from hraftd.client.responses import NOT_HRAFTD
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -201,6 +202,9 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
             )
         case Refused(status=400) if "speaks TLS" in str(error):
             return FAILED, f"the cluster requires TLS; {_HOW_TO_AUTHENTICATE}"
+        case Refused() if NOT_HRAFTD in text:
+            # Advice about hraftd's users does not apply to a proxy.
+            return FAILED, str(error)
         case Refused(status=401):
             return FAILED, _unknown_user(options)
         case Refused(status=403):

@@ -27,13 +27,13 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
     :raises CommandError: if the environment variable holds an invalid address.
     """
     # Imported here because it loads Twisted, which ``--help`` does not need.
-    from hraftd.common.addresses import parse_addresses
+    from hraftd.common.addresses import parse_endpoints
 
     variable = endpoints_variable(environment)
     if variable is None:
         return [_LOCAL]
     try:
-        return list(parse_addresses(environment[variable], https=True))
+        return parse_endpoints(environment[variable])
     except ValueError as error:
         raise CommandError(
             USAGE, f"invalid environment variable {variable}: {error}"

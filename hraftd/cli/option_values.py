@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from argparse import ArgumentTypeError
-from functools import partial
 from math import inf
 from os.path import expanduser
 from pathlib import Path
@@ -34,9 +33,9 @@ def _read(parse: Callable[[str], _T], text: str) -> _T:
 def endpoints(text: str) -> list[str]:
     """Parse a comma-separated list of HTTP addresses."""
     # Imported here because it loads Twisted, which ``--help`` does not need.
-    from hraftd.common.addresses import parse_addresses
+    from hraftd.common.addresses import parse_endpoints
 
-    return list(_read(partial(parse_addresses, https=True), text))
+    return _read(parse_endpoints, text)
 
 
 def seconds(text: str) -> float:

@@ -110,8 +110,8 @@ class NodeAgent:
 
     This agent works around three problems. treq rejects IPv6 addresses and host names
     with an underscore, so treq is given only a path, and the agent prepends the node's
-    address. A proxy that compresses a response turns its ``ETag``, which holds the
-    key's version, into a weak one, so the agent does not request compression. Finally,
+    address. A proxy that compresses a response may drop its ``ETag``, which holds the
+    key's version, so the agent does not request compression. Finally,
     treq's cookie jar cannot handle a URL without a host, so the agent drops any cookies
     that load balancers set.
     """

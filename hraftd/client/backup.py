@@ -130,9 +130,12 @@ async def restore(
         raise Unavailable(f"the backup was not restored: {reason}") from error
     finally:
         upload.over()
-    if reply.status in (500, 504):
+    # A proxy's 502 or 503 does not say whether the node has received the backup.
+    is_lost = reply.status >= 500 and not reply.is_error and upload.is_complete
+    if is_lost or reply.status in (500, 504):
         raise OutcomeUnknown(
-            f"the backup may or may not have been restored: {reply.message}"
+            f"the backup may or may not have been restored: {reply.message}",
+            code=reply.code,
         )
     _raise_for_status(address, reply)
 
@@ -140,8 +143,11 @@ async def restore(
 def _raise_for_status(address: str, reply: Reply) -> NoReturn:
     """Raise the error for an unsuccessful response."""
     if 400 <= reply.status < 500 and reply.status != 421 and reply.is_error:
-        raise refusal(reply.message, reply.status)
-    raise Unavailable(f"{address}: {reply.message}", retry_after(reply))
+        raise refusal(reply.message, reply.status, code=reply.code)
+    text = f"{address}: {reply.message}"
+    if reply.is_proxy_rejection and not reply.is_temporary:
+        raise refusal(text, reply.status)
+    raise Unavailable(text, retry_after(reply), code=reply.code)
 
 
 @implementer(IBodyProducer)

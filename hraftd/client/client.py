@@ -82,7 +82,8 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             nearest first. One address is enough as long as that node is running and can
             reach the others, because any node can direct the client to the leader. For
             a secure cluster, use ``https://host:port``, or pass ``ca``, ``user`` or
-            ``secure``.
+            ``secure``. A proxy's address may be any URL, such as
+            ``https://name/hraftd``.
         :param reactor: used for connections and timers; defaults to the global reactor.
         :param timeout: the timeout for each request in seconds, including all retries.
         :param level: the default read consistency level: ``none``, ``local``, ``weak``,

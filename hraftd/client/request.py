@@ -62,6 +62,17 @@ class Request:
             return self.path
         return f"{self.path}?{urlencode(self.query, quote_via=quote)}"
 
+    def at(self, address: str) -> tuple[str, Request]:
+        """
+        Return the ``host:port`` of an address, and the request to send there.
+
+        :param address: may end with a path prefix, which is moved to the request.
+        """
+        if "/" not in address:
+            return address, self
+        host, _, prefix = address.partition("/")
+        return host, evolve(self, path=f"/{prefix}{self.path}")
+
     def forwarded(self) -> Request:
         """Return a copy that asks the receiving node to forward it to the leader."""
         return evolve(self, query={**self.query, "forward": "true"})

@@ -20,13 +20,26 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-_ETAG = re.compile(r'"([1-9][0-9]{0,18})"')
+#: A proxy that compresses a response may weaken the tag, or append the encoding to it.
+_ETAG = re.compile(r'(?:W/)?"([1-9][0-9]{0,18})(?:-(?:gzip|deflate|br|zstd))?"')
 _SECONDS = re.compile(r"[0-9]{1,9}")
 _TTL = re.compile(r"[0-9]{1,17}(\.[0-9]{1,9})?")
+_MARKUP = re.compile(r"<head>.*?</head>|<[^>]*>?", re.DOTALL)
+
+NOT_HRAFTD = "the server does not appear to be hraftd"
+
+#: How many characters of a proxy's response an error message quotes, and how many bytes
+#: of the body are searched for them.
+_QUOTED = 200
+_SEARCHED = 2048
 
 
 class InvalidResponse(Exception):
     """A response is malformed, or did not come from hraftd."""
+
+
+class MissingIndex(InvalidResponse):
+    """A response has a key's value, but a proxy has removed or replaced its ETag."""
 
 
 @frozen
@@ -126,6 +139,8 @@ class Reply:
     headers: Mapping[str, str]
     #: The JSON object in the body; empty if the body is anything else.
     content: Mapping[str, Any]
+    #: The beginning of the body, if the status is an error or a redirect.
+    excerpt: bytes = b""
 
     @classmethod
     def read(
@@ -136,7 +151,10 @@ class Reply:
             content = json.loads(body)
         except (ValueError, RecursionError):
             content = {}
-        return cls(status, headers, content if isinstance(content, dict) else {})
+        if not isinstance(content, dict):
+            content = {}
+        excerpt = bytes(body[:_SEARCHED]) if status >= 300 else b""
+        return cls(status, headers, content, excerpt)
 
     @property
     def is_error(self) -> bool:
@@ -144,15 +162,33 @@ class Reply:
         return isinstance(self.content.get("error"), str)
 
     @property
+    def is_proxy_rejection(self) -> bool:
+        """Whether a server other than hraftd has redirected or refused the request."""
+        is_from_node = self.is_error and (self.status == 307 or self.status >= 400)
+        return 300 <= self.status < 500 and not is_from_node
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the status of a proxy's rejection asks for a retry."""
+        return self.status in (408, 421, 425, 429)
+
+    @property
+    def code(self) -> str | None:
+        """The error's stable code. Proxies and nodes older than 0.5.0 send none."""
+        code = self.content.get("code")
+        return code if self.is_error and isinstance(code, str) else None
+
+    @property
     def message(self) -> str:
         """The human-readable error message."""
         error = self.content.get("error")
         if isinstance(error, str):
             return error
-        return (
-            f"unexpected response with status {self.status}; the server does not "
-            "appear to be hraftd"
-        )
+        text = f"unexpected response with status {self.status}; {NOT_HRAFTD}"
+        if location := self.headers.get("location"):
+            return f"{text}; it redirects to {location[:_QUOTED]!r}"
+        words = _MARKUP.sub(" ", self.excerpt.decode(errors="replace")).split()
+        return f"{text}; it sent {' '.join(words)[:_QUOTED]!r}" if words else text
 
 
 def read(part: object, kind: type[_T]) -> _T:
@@ -173,19 +209,31 @@ def index_in(content: Mapping[str, Any], name: str = "index") -> int:
 
 
 def value_of(key: str, reply: Reply) -> VersionedValue | None:
-    """Parse the response to ``GET /key/KEY``; ``None`` if there is no such key."""
+    """
+    Parse the response to ``GET /key/KEY``; ``None`` if there is no such key.
+
+    :raises MissingIndex: if it has no usable ``ETag``.
+    """
     if reply.status == 404:
         return None
+    value = read(reply.content.get(key), str)
     parsed = _ETAG.fullmatch(reply.headers.get("etag", ""))
     if parsed is None:
-        raise InvalidResponse("the response has a missing or invalid ETag")
+        raise MissingIndex("the response has a missing or invalid ETag")
     ttl = reply.headers.get("hraftd-ttl")
     if ttl is not None and not _TTL.fullmatch(ttl):
         raise InvalidResponse("the TTL in the response is not a number")
-    value = read(reply.content.get(key), str)
     return VersionedValue(
         value, int(parsed[1]), ttl=None if ttl is None else float(ttl)
     )
+
+
+def listed_value(key: str, reply: Reply) -> VersionedValue | None:
+    """Find a key in the response to ``GET /key``; ``None`` if it is not listed."""
+    for item in page(reply).items:
+        if item.key == key:
+            return VersionedValue(item.value, item.index, ttl=item.ttl)
+    return None
 
 
 def parse_optional_value(content: Mapping[str, Any]) -> VersionedValue | None:

@@ -20,6 +20,8 @@ responds (:mod:`hraftd.client.suspects`).
   nothing happened.
 - A request that changes the cluster itself, rather than its keys, has no idempotency
   key, so it is not retried after a lost response.
+- If a proxy itself redirects or rejects a request, the request has done nothing. It
+  fails with the proxy's answer, unless another address might lead to a node.
 
 The Twisted, blocking and asyncio clients all use this code. It runs in the caller's
 thread or event loop, so it must await nothing but its
@@ -136,6 +138,14 @@ class Call(Generic[_T]):
 
 
 @define
+class AskInstead(Exception):
+    """Raised by a read's ``read_reply`` to get the result from a different request."""
+
+    request: Request
+    read_reply: Callable[[Reply], Any]
+
+
+@define
 class _RedirectToLeader(Exception):
     """The node is not the leader, so the request should go to the leader instead."""
 
@@ -210,6 +220,10 @@ class RetryingRequest(Generic[_T]):
         self._reasons: dict[str, str] = {}
         #: The delay that a node has requested, in seconds.
         self._retry_after: float | None = None
+        #: The code of the latest error that a node responded with.
+        self._code: str | None = None
+        #: The responses of the proxies that have refused their most recent attempt.
+        self._refusals: dict[str, Reply] = {}
         self._head_timeout = _HEAD_TIMEOUT
         #: The nodes that did not respond to their most recent attempt.
         self._unreached: dict[str, NotSent | ResponseLost] = {}
@@ -230,6 +244,10 @@ class RetryingRequest(Generic[_T]):
                 others_left = bool(round_.targets) or follower is not None
                 try:
                     return await self._attempt_in_turn(target, round_, others_left)
+                except AskInstead as other:
+                    self._request, self._read_reply = other.request, other.read_reply
+                    round_.asked.remove(target)
+                    round_.targets.appendleft(target)
                 except _Reroute as better:
                     round_.asked.remove(target)
                     round_.targets.extendleft([target, (better.address, False)])
@@ -240,11 +258,11 @@ class RetryingRequest(Generic[_T]):
                 except _RetryLater as outcome:
                     if outcome.seconds is not None:
                         self._retry_after = round_.requested_delay = outcome.seconds
-                if address in self._unreached and follower is not None:
+                if follower is not None and self._leads_nowhere(address):
                     round_.targets.append((follower, True))
             rounds += 1
             if rounds >= _ROUNDS_WITHOUT_NODES and all(
-                map(self._is_permanent_failure, round_.asked)
+                map(self._is_permanent_failure, dict(round_.asked))
             ):
                 self._give_up()
             await session.prober.probe(self._waiter, self._route(), URGENT_INTERVAL)
@@ -295,7 +313,7 @@ class RetryingRequest(Generic[_T]):
 
     async def _follow(self, round_: _Round, follower: str, leader: str) -> None:
         """Go to the leader next or, if it is unreachable, have the follower forward."""
-        if leader in self._unreached or leader in self._session.endpoints.suspects:
+        if self._leads_nowhere(leader) or leader in self._session.endpoints.suspects:
             round_.targets.appendleft((follower, True))
             await self._session.prober.probe(self._waiter, [leader], RELAXED_INTERVAL)
         else:
@@ -310,11 +328,16 @@ class RetryingRequest(Generic[_T]):
         self._record(address, self._reasons.get(address, suspect.reason))
         return True
 
-    def _is_permanent_failure(self, target: _Target) -> bool:
+    def _leads_nowhere(self, address: str) -> bool:
+        """Return whether the latest attempt at an address did not reach a node."""
+        return address in self._unreached or address in self._refusals
+
+    def _is_permanent_failure(self, address: str) -> bool:
         """Return whether it is pointless to retry a node."""
-        error = self._unreached.get(target[0])
+        error = self._unreached.get(address)
         if error is None:
-            return False
+            # A lock is worth retrying for as long as it is valid.
+            return address in self._refusals and not self._is_renewal
         no_node = error.is_not_a_node and not self._session.wait_for_nodes
         return error.is_untrusted or no_node
 
@@ -356,7 +379,7 @@ class RetryingRequest(Generic[_T]):
             try:
                 return await self._attempt(address, forward, others_left)
             finally:
-                if round_ is not None and address not in self._unreached:
+                if round_ is not None and not self._leads_nowhere(address):
                     round_.has_response = True
         finally:
             queue.leave(ticket)
@@ -429,6 +452,7 @@ class RetryingRequest(Generic[_T]):
             sending = len(request.body or b"") / _BYTES_PER_SECOND
             head_timeout = min(share, self._head_timeout + sending)
         sent = request.forwarded() if forward else request
+        self._refusals.pop(address, None)
         timeout = AttemptTimeout(head_timeout, share, left)
         try:
             reply = await session.connections.exchange(
@@ -472,8 +496,11 @@ class RetryingRequest(Generic[_T]):
             result = self._read_reply(reply)
             endpoints.record_success(address)
             return result
+        if reply.is_proxy_rejection:
+            self._rejected_by_proxy(address, reply)
         if not reply.is_error:
             raise InvalidResponse(reply.message)
+        self._code = reply.code
         match reply.status:
             case 421 | 307:
                 leader = named_leader(reply)
@@ -494,7 +521,7 @@ class RetryingRequest(Generic[_T]):
                 # answers all attempts with the same idempotency key alike.
                 endpoints.record_success(address)
                 raise PreconditionFailed(
-                    reply.message, parse_optional_value(reply.content)
+                    reply.message, parse_optional_value(reply.content), code=reply.code
                 )
             case status if 400 <= status < 500:
                 # Only this node has refused. If an earlier response was lost, another
@@ -502,9 +529,23 @@ class RetryingRequest(Generic[_T]):
                 self._record(address, reply.message)
                 if self._unknown_since is not None:
                     self._give_up()
-                raise refusal(reply.message, status)
+                raise refusal(reply.message, status, code=reply.code)
             case _:
                 raise InvalidResponse(reply.message)
+
+    def _rejected_by_proxy(self, address: str, reply: Reply) -> NoReturn:
+        """Try elsewhere or later after a proxy's own 3xx or 4xx, or else give up."""
+        endpoints = self._session.endpoints
+        self._record(address, reply.message)
+        # Some proxies respond with a 404 while the nodes restart. If the path is wrong,
+        # no request has ever succeeded.
+        if reply.is_temporary or (reply.status == 404 and endpoints.has_succeeded):
+            raise _RetryLater(retry_after(reply))
+        self._refusals[address] = reply
+        endpoints.forget_leader(address)
+        if all(map(self._is_permanent_failure, endpoints.given)):
+            self._give_up()
+        raise _RetryLater
 
     def _outcome_unknown(self, address: str, reason: str, since: float) -> NoReturn:
         """
@@ -532,15 +573,19 @@ class RetryingRequest(Generic[_T]):
         Stop retrying, and raise an error that lists why the attempts failed.
 
         :raises OutcomeUnknown: if the request may have taken effect.
-        :raises Unavailable: if it certainly did not.
+        :raises Refused: if a proxy has refused it, before the timeout.
+        :raises Unavailable: if it certainly did not take effect for another reason.
         """
         reasons = "; ".join(f"{node}: {why}" for node, why in self._reasons.items())
         text = ": ".join(filter(None, (reason, reasons)))
         if self._unknown_since is not None:
             raise OutcomeUnknown(
-                f"the request may or may not have taken effect: {text}"
+                f"the request may or may not have taken effect: {text}", code=self._code
             )
-        raise Unavailable(text or "timed out before trying any node", self._retry_after)
+        if self._refusals and reason is None:
+            raise refusal(text, next(iter(self._refusals.values())).status)
+        text = text or "timed out before trying any node"
+        raise Unavailable(text, self._retry_after, code=self._code)
 
 
 class Session:

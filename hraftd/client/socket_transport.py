@@ -89,11 +89,12 @@ class SocketTransport:
     ) -> Reply:
         """See :meth:`hraftd.client.connections.Connections.exchange`."""
         began = self._seconds()
+        host, request = request.at(address)
         connection = self.pool.take(address) if request.is_idempotent else None
         peer = self._new_peer(address) if connection is None else connection.peer
         try:
             if connection is None:
-                opening = partial(self._open, address, peer, request, timeout.seconds)
+                opening = partial(self._open, host, peer, request, timeout.seconds)
                 connection = await waiter.run_in_reactor(opening)
                 connection.peer = peer
             response = await self._request(connection, request, began, timeout, waiter)

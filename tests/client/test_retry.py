@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError
 
 from hraftd.client import (
     Deleted,
+    HraftdError,
     OutcomeUnknown,
     PreconditionFailed,
     Refused,
@@ -443,7 +444,7 @@ def test_invalid_arguments_are_refused_without_a_request() -> None:
         lambda: client.get("k", timeout=float("nan")),
         lambda: client.status("nowhere"),
         lambda: world.new_client(()),
-        lambda: world.new_client(("https://localhost",)),
+        lambda: world.new_client(("https://localhost/a b",)),
         lambda: world.new_client((A,), user="no colon"),
         lambda: world.new_client((A,), ca="no such file"),
         lambda: world.new_client((A,), secure="no such directory"),
@@ -479,3 +480,43 @@ def test_a_load_balancers_cookie_is_ignored() -> None:
     for _ in range(2):
         assert world.result_of(world.client.get("a")).value == "1"
     assert "cookie" not in world.asked[1].headers
+
+
+def error(status: int, code: object) -> FakeResponse:
+    return FakeResponse(status, {"error": "no", "code": code, "value": None})
+
+
+@pytest.mark.parametrize(
+    ("script", "kind", "code"),
+    [
+        ([error(413, "too_large")], Refused, "too_large"),
+        ([error(412, "not_met")], PreconditionFailed, "not_met"),
+        ([error(503, "first"), error(503, "last")], Unavailable, "last"),
+        ([error(504, "unknown"), LOST], OutcomeUnknown, "unknown"),
+        ([LOST], OutcomeUnknown, None),
+        ([TOO_LARGE], Refused, None),
+        ([error(413, 7)], Refused, None),
+    ],
+)
+def test_exception_has_the_code_of_the_last_error_response(
+    script: list[Any], kind: type[HraftdError], code: str | None
+) -> None:
+    world = World(A, timeout=1.0)
+    world[A].script.extend(script)
+    world[A].otherwise = script[-1]
+    with pytest.raises(kind) as raised:
+        world.result_of(write(world.client))
+    assert raised.value.code == code
+
+
+@pytest.mark.parametrize(
+    ("status", "kind"), [(400, Refused), (503, Unavailable), (504, OutcomeUnknown)]
+)
+def test_failed_restore_has_the_code_of_the_response(
+    status: int, kind: type[HraftdError]
+) -> None:
+    world = World(A)
+    world[A].script.extend([FakeResponse(200, {"me": {}}), error(status, "why")])
+    with pytest.raises(kind) as raised:
+        world.result_of(world.client.restore(lambda _: b""))
+    assert raised.value.code == "why"

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hraftd.client import Refused, VersionedValue
+from hraftd.client.blocking import Client
 from hraftd.security.contexts import for_clients
 from hraftd.security.directory import add_user
 from hraftd.web.watchers import ALIVE_SECONDS
@@ -141,6 +143,45 @@ def use(connect: Callable[[], HTTPConnection], passwords: dict[str, str]) -> Non
     watching.close()
 
 
+def nginx(directory: Path, port: int, locations: str) -> Program:
+    folders = "".join(
+        f"{name}_temp_path {directory / name};\n"
+        for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    )
+    configuration = directory / "nginx.conf"
+    configuration.write_text(
+        f"daemon off; pid {directory / 'nginx.pid'};\nevents {{}}\n"
+        f"http {{\naccess_log off;\n{folders}server {{\nlisten 127.0.0.1:{port};\n"
+        f"{locations}\n}}\n}}\n"
+    )
+    line = (program_at("nginx"), "-c", str(configuration), "-e", "stderr")
+    return Program(directory / "nginx", line=line)
+
+
+@needs("nginx", "nginx-light")
+def test_client_works_under_a_path_prefix_of_nginx_that_drops_etags(
+    nodes: list[Node], secure_directory: Path, passwords: dict[str, str], tmp_path: Path
+) -> None:
+    """The user may read only some keys, which must not prevent the listing."""
+    port = free_port()
+    user = b64encode(f"app:{passwords['app']}".encode()).decode()
+    settings = recipe("nginx", nodes, secure_directory).replace(";", "/;", 1)
+    locations = (
+        f"location /hraftd/ {{\n{settings}proxy_hide_header ETag;\n"
+        f'client_max_body_size 1k; proxy_set_header Authorization "Basic {user}";\n}}'
+    )
+    with (
+        nginx(tmp_path, port, locations).running(),
+        Client(f"http://127.0.0.1:{port}/hraftd", timeout=DEADLINE) as client,
+    ):
+        index = client.set("app/x", "1", ttl=3600)
+        value = client.get("app/x", level="linearizable")
+        assert value == VersionedValue("1", index)
+        assert value.ttl is not None
+        with pytest.raises(Refused, match="413 Request Entity Too Large"):
+            client.set("app/x", "x" * 2000)
+
+
 @needs("nginx", "nginx-light")
 def test_nginx_verifies_nodes_and_passes_on_logins_and_watches(
     nodes: list[Node],
@@ -149,18 +190,8 @@ def test_nginx_verifies_nodes_and_passes_on_logins_and_watches(
     tmp_path: Path,
 ) -> None:
     port = free_port()
-    folders = "".join(
-        f"{name}_temp_path {tmp_path / name};\n"
-        for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    )
-    configuration = tmp_path / "nginx.conf"
-    configuration.write_text(
-        f"daemon off; pid {tmp_path / 'nginx.pid'};\nevents {{}}\n"
-        f"http {{\naccess_log off;\n{folders}server {{\nlisten 127.0.0.1:{port};\n"
-        f"location / {{\n{recipe('nginx', nodes, secure_directory)}}}\n}}\n}}\n"
-    )
-    line = (program_at("nginx"), "-c", str(configuration), "-e", "stderr")
-    with Program(tmp_path / "nginx", line=line).running():
+    locations = f"location / {{\n{recipe('nginx', nodes, secure_directory)}}}"
+    with nginx(tmp_path, port, locations).running():
         use(lambda: HTTPConnection("127.0.0.1", port, DEADLINE, CLIENT), passwords)
     until(lambda: addresses(nodes) == {CLIENT[0]}, "the nodes know where it came from")
 
