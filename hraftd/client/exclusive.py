@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack, ExitStack
 from functools import partial, wraps
 from inspect import iscoroutinefunction
 from logging import getLogger
@@ -48,14 +47,16 @@ class ExclusiveCoroutines:
         ) -> Callable[_P, Coroutine[Any, Any, _T | None]]:
             @wraps(function)
             async def call(*args: _P.args, **kwargs: _P.kwargs) -> _T | None:
-                async with AsyncExitStack() as block:
-                    try:
-                        lock = await block.enter_async_context(new_lock())
-                    except NotAcquired as busy:
-                        _log.info("%s is skipped: %s", function, busy)
-                        return None
-                    result: _T = await lock.guard(function(*args, **kwargs))
-                    return result
+                lock = None
+                try:
+                    async with new_lock() as lock:
+                        result: _T = await lock.guard(function(*args, **kwargs))
+                        return result
+                except NotAcquired as busy:
+                    if lock is not None:
+                        raise
+                    _log.info("%s is skipped: %s", function, busy)
+                return None
 
             return call
 
@@ -90,14 +91,18 @@ class ExclusiveFunctions:
 
             @wraps(function)
             def call(*args: _P.args, **kwargs: _P.kwargs) -> _T | None:
-                with ExitStack() as block:
-                    try:
-                        lock = block.enter_context(new_lock())
-                    except NotAcquired as busy:
-                        _log.info("%s is skipped: %s", function, busy)
-                        return None
-                    result: _T = lock.guard(partial(function, *args, **kwargs))
-                    return result
+                # With an ExitStack, Ctrl-C could come between acquiring the lock and
+                # registering its release.
+                lock = None
+                try:
+                    with new_lock() as lock:
+                        result: _T = lock.guard(partial(function, *args, **kwargs))
+                        return result
+                except NotAcquired as busy:
+                    if lock is not None:
+                        raise
+                    _log.info("%s is skipped: %s", function, busy)
+                return None
 
             return call
 
