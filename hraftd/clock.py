@@ -62,7 +62,8 @@ def boottime_clock() -> Callable[[], float]:
     On Linux and macOS, ``time.monotonic`` stops during a suspension.
     """
     if sys.platform == "linux":
-        return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+        # A Python that was built against old C headers lacks the constant.
+        return partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", 7))
     if sys.platform == "darwin":
         return partial(time.clock_gettime, time.CLOCK_MONOTONIC)
     return time.monotonic

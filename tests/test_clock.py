@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 import time
-from typing import TYPE_CHECKING
 
+import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.clock import use_monotonic_time
+from hraftd.cli.programs import channel
+from hraftd.clock import boottime_clock, use_monotonic_time
 from hraftd.common.timeouts import TimeoutQueue, with_timeout
-
-if TYPE_CHECKING:
-    import pytest
 
 
 def test_switching_the_reactor_to_monotonic_time_preserves_pending_timers(
@@ -38,6 +37,17 @@ def test_switching_the_reactor_to_monotonic_time_preserves_pending_timers(
     now[0] += 0.2
     reactor.runUntilCurrent()
     assert sorted(fired) == ["earlier", "later"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has this clock")
+def test_boottime_clock_works_if_python_lacks_its_constant(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    before = boottime_clock()()
+    monkeypatch.delattr(time, "CLOCK_BOOTTIME", raising=False)
+    during = boottime_clock()(), channel.now()
+    monkeypatch.undo()
+    assert before <= during[0] <= during[1] <= boottime_clock()()
 
 
 class WithTimeoutTests(SynchronousTestCase):
