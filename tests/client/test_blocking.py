@@ -276,24 +276,24 @@ def test_threads_sharing_a_client_each_get_their_own_responses(
 
 def test_closing_interrupts_calls_in_other_threads(address: str) -> None:
     """A read fails, a write has an unknown outcome, and a watch simply ends."""
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        port = silent.getsockname()[1]
-        calls: tuple[tuple[Callable[[blocking.Client], object], type], ...] = (
-            (lambda client: client.get("a"), Closed),
-            (lambda client: list(client.items()), Closed),
-            (lambda client: client.backup(print), Closed),
-            (lambda client: client.election("e", "", 15).leader(), Closed),
-            (lambda client: next(client.election("e", "", 15).observe()), Closed),
-            (lambda client: client.set("a", "1"), OutcomeUnknown),
-            (lambda client: client.lock("a", 15).__enter__(), OutcomeUnknown),
-        )
-        for call, kind in calls:
-            client = blocking.Client(f"127.0.0.1:{port}")
+    calls: tuple[tuple[Callable[[blocking.Client], object], type], ...] = (
+        (lambda client: client.get("a"), Closed),
+        (lambda client: list(client.items()), Closed),
+        (lambda client: client.backup(print), Closed),
+        (lambda client: client.election("e", "", 15).leader(), Closed),
+        (lambda client: next(client.election("e", "", 15).observe()), Closed),
+        (lambda client: client.set("a", "1"), OutcomeUnknown),
+        (lambda client: client.lock("a", 15).__enter__(), OutcomeUnknown),
+    )
+    for call, kind in calls:
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            client = blocking.Client(f"127.0.0.1:{silent.getsockname()[1]}")
             thread, outcome = in_thread(partial(call, client))
-            silent.accept()[0].recv(1)
-            client.close()
-            thread.join(10)
-            assert type(outcome[0]) is kind
+            with silent.accept()[0] as connection:
+                connection.recv(1)
+                client.close()
+                thread.join(10)
+        assert type(outcome[0]) is kind
     client = blocking.Client(address)
     watch = client.watch().__enter__()
     thread, outcome = in_thread(lambda: list(watch))
