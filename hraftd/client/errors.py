@@ -41,8 +41,8 @@ class HraftdError(Exception):
     The base class of all client errors. The message is meant for humans.
 
     :ivar code: the ``code`` of the error that a node responded with, such as
-        ``no_leader``. It is ``None`` if the error did not come from a node, or if the
-        node is older than 0.5.0.
+        ``no_leader``; after several attempts, the latest one. It is ``None`` if the
+        error did not come from a node, or if the node is older than 0.5.0.
     """
 
     def __init__(self, *args: object, code: str | None = None) -> None:
