@@ -322,6 +322,9 @@ class Watch:
         """Buffer changes, and record that all changes up to ``index`` have arrived."""
         reached = _Cursor(index, self._cluster)
         if events:
+            if not self._events:
+                # The index must not fall back to that of the last change taken.
+                self._taken = self._reached
             self._events.extend((event, None) for event in events[:-1])
             self._events.append((events[-1], reached))
         self._reached = reached

@@ -107,6 +107,19 @@ def test_events_of_one_log_entry_are_delivered_atomically() -> None:
     assert (world.result_of(watch.__anext__()).key, watch.index) == ("p/b", 6)
 
 
+def test_index_does_not_fall_back_while_an_entry_is_being_consumed() -> None:
+    """A program that saved ``None`` would later resume from now, and miss changes."""
+    world = World(A)
+    world[A].otherwise = HEAD
+    watch = world.client.watch("p/")
+    waiting = watch.__anext__()
+    world.pass_time()
+    tell(world[A], "id: 3\n\n")
+    world.pass_time()
+    tell(world[A], event("set", "p/a", "1", 6, last=False), event("set", "p/b", "1", 6))
+    assert (world.result_of(waiting).key, watch.index) == ("p/a", 3)
+
+
 def test_watch_keeps_only_the_latest_progress_notification() -> None:
     """After days without changes, a watch keeps only the latest index."""
     world = World(A)
