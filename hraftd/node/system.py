@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import field, frozen
 
+from hraftd.kv.store import KeyValueStore
 from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:
@@ -30,6 +31,8 @@ class System:
     time_of_day: Callable[[], float] = time.time
     #: Creates the storage, given the data directory, the node's id and its reactor.
     new_storage: Callable[[Path, str, Any], SqliteStorage] = SqliteStorage
+    #: Creates the store. The simulator's has small limits, and reports what it applies.
+    new_store: Callable[[], KeyValueStore] = KeyValueStore
 
     def fast_rng(self) -> Random:
         """Return a generator for jitter, which needs no system call for each number."""

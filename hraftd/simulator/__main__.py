@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from hraftd.cli.closed_pipe import exit_quietly
 from hraftd.cli.option_values import count
@@ -19,27 +19,39 @@ from hraftd.simulator.events.operators import ACTIONS
 from hraftd.simulator.page import write_page
 from hraftd.simulator.recording import Recording
 from hraftd.simulator.runs import reduce_gc_frequency, run_many, silence
-from hraftd.simulator.schedule import Schedule, ScheduleFailed
+from hraftd.simulator.schedule import SECONDS, Schedule, ScheduleFailed
 from hraftd.simulator.specification.steps import run_as_tla
 from hraftd.simulator.summary import Summary, duration
+from hraftd.simulator.whole import faults as whole_faults
+from hraftd.simulator.whole import operator as whole_operator
+from hraftd.simulator.whole.schedule import SECONDS as WHOLE_SECONDS
+from hraftd.simulator.whole.schedule import WholeSchedule
 
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
 
-    from hraftd.simulator.runs import Result
+    from hraftd.simulator.runs import Factory, Result
 
 _DESCRIPTION = """\
 Run clusters of real servers in virtual time, inject faults, and check the servers
 after each event. A seed determines everything that happens: with the same version, the
 same seed produces the same history. If a schedule fails, the run stops and prints the
 command that reproduces the failure.
+
+By default the simulator runs the Raft servers alone, and checks Raft's invariants. With
+--whole it runs complete nodes and clients on a simulated operating system, and checks
+what the manual promises to users.
 """
+
+#: The options that apply only without ``--whole``.
+_CORE_ONLY = "--clock-drift", "--diagram", "--page", "--tla"
 
 _EXAMPLES = f"""\
 examples:
   python -m hraftd.simulator                            20 new schedules
   python -m hraftd.simulator --minutes 60 --jobs 4      a long run
+  python -m hraftd.simulator --whole                    nodes, clients and operators
   python -m hraftd.simulator --seed 7 --schedules 1 --trace 7.txt --diagram 7.svg
                                                         inspect one schedule
   python -m hraftd.simulator --seed 1 --schedules 1 --servers 3 --only kill \\
@@ -47,6 +59,9 @@ examples:
 
 fault kinds: {", ".join(KINDS)}
 operator actions: {", ".join(ACTIONS)}
+
+fault kinds with --whole: {", ".join(whole_faults.KINDS)}
+operator actions with --whole: {", ".join(whole_operator.ACTIONS)}
 
 exit status: 0 if all schedules passed, 1 if a schedule failed, 2 for invalid options,
 130 if interrupted, 141 if the output was closed.
@@ -70,11 +85,7 @@ def _percentage(text: str) -> float:
 
 
 def _kinds(text: str) -> tuple[str, ...]:
-    kinds = tuple(kind.strip() for kind in text.split(",") if kind.strip() != "none")
-    for kind in kinds:
-        if kind not in KINDS and kind not in ACTIONS:
-            raise ArgumentTypeError(f"unknown fault or action {kind!r}; see --help")
-    return kinds
+    return tuple(kind.strip() for kind in text.split(",") if kind.strip() != "none")
 
 
 def _new_file(text: str) -> Path:
@@ -110,7 +121,12 @@ def read_options(arguments: Sequence[str]) -> Namespace:
     text = "number of worker processes; does not affect the results"
     add(which, "--jobs", count, "N", text)
     what = parser.add_argument_group("what happens in each schedule")
-    text = "seconds of virtual time before all faults end (default: %(default)g)"
+    text = "run complete nodes and clients, and check the manual's promises"
+    what.add_argument("--whole", action="store_true", help=text)
+    text = (
+        f"seconds of virtual time before all faults end (default: {SECONDS:g}, or "
+        f"{WHOLE_SECONDS:g} with --whole)"
+    )
     add(what, "--seconds", _number(1, 3600), "S", text)
     add(
         what,
@@ -148,26 +164,47 @@ def read_options(arguments: Sequence[str]) -> Namespace:
     add(seen, "--from", moment, "S", "start time of the diagram, in seconds")
     text = "end time of the diagram, in seconds (default: a busy period is shown)"
     add(seen, "--to", moment, "S", text)
-    parser.set_defaults(jobs=1, seconds=10.0)
+    parser.set_defaults(jobs=1)
     options = parser.parse_args(arguments)
     options.first, options.last = vars(options)["from"], options.to
     if options.diagram is None and (options.first, options.last) != (None, None):
         parser.error("--from and --to require --diagram")
     if None not in (options.first, options.last) and options.first >= options.last:
         parser.error("--from must be before --to")
+    _check_level(parser, options)
     return options
 
 
-def schedules_of(options: Namespace) -> Callable[[int], Schedule]:
+def _check_level(parser: ArgumentParser, options: Namespace) -> None:
+    """Check the options that depend on ``--whole``, and fill in their defaults."""
+    known = *KINDS, *ACTIONS
+    if options.whole:
+        known = *whole_faults.KINDS, *whole_operator.ACTIONS
+        if sys.platform == "win32":
+            parser.error(
+                "--whole does not work on Windows, which does not let it copy the "
+                "files of a running node"
+            )
+        for option in _CORE_ONLY:
+            if vars(options)[option[2:].replace("-", "_")] is not None:
+                parser.error(f"{option} cannot be used with --whole")
+    for kind in options.only or ():
+        if kind not in known:
+            parser.error(f"unknown fault or action {kind!r}; see --help")
+    options.seconds = options.seconds or (WHOLE_SECONDS if options.whole else SECONDS)
+
+
+def schedules_of(options: Namespace) -> Factory:
     """Return a function that takes a seed and builds a schedule with these options."""
-    return partial(
-        Schedule,
-        seconds=options.seconds,
-        servers=options.servers,
-        only=options.only,
-        is_traced=options.trace is not None,
-        drift=options.clock_drift,
-    )
+    shared = {
+        "seconds": options.seconds,
+        "servers": options.servers,
+        "only": options.only,
+        "is_traced": options.trace is not None,
+    }
+    if options.whole:
+        return partial(WholeSchedule, **shared)
+    return partial(Schedule, **shared, drift=options.clock_drift)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -180,7 +217,7 @@ def main(arguments: Sequence[str]) -> int:
     schedules = options.schedules
     if schedules is None and options.minutes is None:
         schedules = 20
-    summary = Summary()
+    summary = Summary(whole_faults.KINDS if options.whole else KINDS)
     began = monotonic()
     result: Result | None = None
     is_interrupted = False
@@ -201,9 +238,9 @@ def main(arguments: Sequence[str]) -> int:
     if result is None:
         return 130
     if options.diagram or options.page:
-        _draw(options, make(result.seed), result)
+        _draw(options, cast("Schedule", make(result.seed)), result)
     if options.tla is not None:
-        options.tla.write_text(run_as_tla(make(result.seed)), "utf-8")
+        options.tla.write_text(run_as_tla(cast("Schedule", make(result.seed))), "utf-8")
     if result.failure is not None:
         return 1
     return 130 if is_interrupted else 0

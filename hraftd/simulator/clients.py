@@ -27,7 +27,7 @@ from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.results import TransactionResult
 from hraftd.raft.invariants import require
 from hraftd.server.refusals import Refusal
-from hraftd.simulator.checks.histories import Operation, Read
+from hraftd.simulator.checks.linearizability import Operation, Read
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -271,7 +271,7 @@ class Clients:
         on_follower = OnFollower.FORWARD if forwards else OnFollower.ERROR
         if not self.is_burst:
             return running.requests.write(operation.command, on_follower)
-        assert not isinstance(operation.request, ReadLevel)
+        assert isinstance(operation.request, Set | Delete | Transaction)
         return running.requests.write_batched(
             operation.request, operation.token, self.value_length, on_follower
         ).as_deferred()

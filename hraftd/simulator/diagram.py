@@ -19,13 +19,13 @@ from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.commands import Delete, Set
 from hraftd.server.refusals import Refusal
-from hraftd.simulator.checks.histories import Read
+from hraftd.simulator.checks.linearizability import Read
 from hraftd.simulator.story import WITHOUT_VOTE, message_label, part_of, sentences
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from hraftd.simulator.checks.histories import Operation
+    from hraftd.simulator.checks.linearizability import Operation
     from hraftd.simulator.recording import Message, Recording, State
 
 #: The colour of each term, the same as on the HTML page.
@@ -414,7 +414,7 @@ def _response_label(request: Operation) -> str:
             return f"is {found.value.rstrip('.')[:9]}" if found else "not found"
         case Refusal(is_unknown=is_unknown):
             return "unknown" if is_unknown else "refused"
-        case None:
+        case _:
             return "no answer"
 
 

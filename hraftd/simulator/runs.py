@@ -14,18 +14,22 @@ from concurrent.futures import ProcessPoolExecutor
 from itertools import count, islice, takewhile
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from attrs import field, frozen
 from twisted.logger import globalLogBeginner
 
-from hraftd.simulator.schedule import ScheduleFailed
+from hraftd.simulator.failures import ScheduleFailed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from concurrent.futures import Future
 
     from hraftd.simulator.schedule import Schedule
+    from hraftd.simulator.whole.schedule import WholeSchedule
+
+#: Builds the schedule for a seed, at either level.
+Factory: TypeAlias = "Callable[[int], Schedule | WholeSchedule]"
 
 
 @frozen
@@ -59,7 +63,7 @@ def reduce_gc_frequency() -> None:
     gc.freeze()
 
 
-def run(make: Callable[[int], Schedule], seed: int) -> Result:
+def run(make: Factory, seed: int) -> Result:
     """Run the simulation for one seed. A failure is returned, not raised."""
     # Errors left in the previous schedule's objects must not be blamed on this one.
     gc.collect()
@@ -74,7 +78,7 @@ def run(make: Callable[[int], Schedule], seed: int) -> Result:
         failure,
         schedule.world.now,
         schedule.world.events,
-        len(schedule.clients.operations),
+        schedule.requests,
         schedule.transcript.seen,
         tuple(schedule.transcript.lines),
     )
@@ -88,7 +92,7 @@ def _init_worker() -> None:
 
 
 def run_many(
-    make: Callable[[int], Schedule],
+    make: Factory,
     first: int,
     schedules: int | None,
     minutes: float | None,

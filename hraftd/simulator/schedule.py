@@ -16,10 +16,8 @@ raised as :exc:`ScheduleFailed`, whose message says how to reproduce the history
 from __future__ import annotations
 
 import gc
-import shlex
 from itertools import permutations
 from random import Random
-from traceback import format_exception
 from typing import TYPE_CHECKING
 
 from attrs import define, field
@@ -29,7 +27,7 @@ from zope.interface import implementer
 from hraftd.gateway.batching import RESULT_BYTES
 from hraftd.gateway.reads import ReadLevel
 from hraftd.raft.configuration import Suffrage
-from hraftd.raft.invariants import InvariantViolated, require
+from hraftd.raft.invariants import require
 from hraftd.raft.ready import Timing
 from hraftd.server.leases import LEASE_TICKS, LeasePolicy
 from hraftd.server.snapshots import SnapshotPolicy
@@ -42,8 +40,8 @@ from hraftd.simulator.clients import Clients
 from hraftd.simulator.events.faults import FASTEST, KINDS, SLOWEST, Faults
 from hraftd.simulator.events.founders import Founders
 from hraftd.simulator.events.operators import ACTIONS, MOVE_ALL, TAKE_DOWN, Operators
+from hraftd.simulator.failures import ScheduleFailed, command_line, explain
 from hraftd.simulator.trace import Transcript
-from hraftd.simulator.version import origin
 from hraftd.simulator.world.clock import World
 from hraftd.simulator.world.machines import SimulatedCluster
 from hraftd.simulator.world.storage import FAST
@@ -53,8 +51,13 @@ if TYPE_CHECKING:
 
     from twisted.logger import LogEvent
 
-    from hraftd.simulator.checks.histories import Operation
+    from hraftd.simulator.checks.linearizability import Operation
     from hraftd.simulator.world.clock import Process
+
+__all__ = ["SECONDS", "Schedule", "ScheduleFailed"]
+
+#: The default for :attr:`Schedule.seconds`.
+SECONDS = 10.0
 
 #: The time allowed for recovery after the last fault, in election timeouts.
 HEALING_TIMEOUTS = 30
@@ -84,10 +87,6 @@ _LEVELS = (
 )
 
 
-class ScheduleFailed(Exception):
-    """A check failed. The message names the check and how to reproduce the failure."""
-
-
 @implementer(ILogObserver)
 @define(eq=False)
 class Schedule:
@@ -95,7 +94,7 @@ class Schedule:
 
     seed: int
     #: Seconds of virtual time before all faults end.
-    seconds: float = 10.0
+    seconds: float = SECONDS
     #: The number of servers; ``None`` to let the seed decide.
     servers: int | None = None
     #: The fault kinds and operator actions to use; ``None`` to let the seed choose.
@@ -287,31 +286,21 @@ class Schedule:
             globalLogPublisher.removeObserver(self)
         violation = self.monitor.violation
         if violation is not None:
-            raise ScheduleFailed(self._explain(violation)) from violation
-
-    def _explain(self, violation: BaseException) -> str:
-        message = f"{type(violation).__name__}: {violation}"
-        if not isinstance(violation, InvariantViolated):
-            message = "".join(format_exception(violation)).rstrip()
-        return (
-            f"seed {self.seed}, after {self.world.now:.4f} s: {message}\n"
-            f"{self.command} --trace FILE --diagram FILE\n{origin()}".rstrip()
-        )
+            command = f"{self.command} --trace FILE --diagram FILE"
+            raise explain(self.seed, self.world.now, violation, command) from violation
 
     @property
     def command(self) -> str:
         """The command line that reproduces this run."""
-        words = [
-            f"python -m hraftd.simulator --seed {self.seed} --schedules 1",
-            f"--seconds {self.seconds:g}",
-        ]
-        if self.servers is not None:
-            words.append(f"--servers {self.servers}")
-        if self.only is not None:
-            words.append(f"--only {shlex.quote(','.join(self.only))}")
-        if self.drift is not None:
-            words.append(f"--clock-drift {self.drift * 100:g}")
-        return " ".join(words)
+        command = command_line(self.seed, self.seconds, self.servers, self.only)
+        if self.drift is None:
+            return command
+        return f"{command} --clock-drift {self.drift * 100:g}"
+
+    @property
+    def requests(self) -> int:
+        """How many requests the clients have sent."""
+        return len(self.clients.operations)
 
     def __call__(self, event: LogEvent) -> None:
         """
@@ -437,7 +426,7 @@ class Schedule:
             )
         operations, committed = self.clients.operations, self.monitor.observer.committed
         self.transcript.seen += check_history(
-            operations, committed, self.clients.keys, self.cluster.stamps
+            operations, committed, self.cluster.stamps
         )
         if self.check is not None:
             self.check(operations)

@@ -7,10 +7,8 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
-from hraftd.simulator.events.faults import KINDS
-
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
     from hraftd.simulator.runs import Result
 
@@ -32,6 +30,8 @@ def duration(seconds: float) -> str:
 
 @define
 class Summary:
+    #: The kinds of fault that the schedules may have.
+    faults: Collection[str]
     schedules: int = 0
     #: Virtual seconds.
     seconds: float = 0.0
@@ -58,7 +58,7 @@ class Summary:
             yield f"{number:>12} {what}"
         groups: dict[str, dict[str, int]] = {
             # Show zeros too: they mean that a fault was not tested.
-            "faults": dict.fromkeys(KINDS, 0),
+            "faults": dict.fromkeys(self.faults, 0),
             "server events": {},
             "final cluster sizes": {},
             "client requests": {},
@@ -66,7 +66,7 @@ class Summary:
             "operator outcomes": {},
         }
         for kind, count in self.seen.items():
-            groups[_group_of(kind)][kind] = count
+            groups["faults" if kind in self.faults else _group_of(kind)][kind] = count
         for heading, counts in groups.items():
             if counts:
                 yield f"{heading}:"
@@ -75,8 +75,6 @@ class Summary:
 
 
 def _group_of(kind: str) -> str:
-    if kind in KINDS:
-        return "faults"
     if kind.startswith("of "):
         return "final cluster sizes"
     if kind.startswith("to "):

@@ -16,7 +16,8 @@ from hraftd.raft.invariants import InvariantViolated
 from hraftd.raft.messages import Entry, NoOp
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unavailable, unknown
-from hraftd.simulator.checks.histories import Operation, Read, check_history
+from hraftd.simulator.checks.histories import check_history
+from hraftd.simulator.checks.linearizability import Operation, Read
 from tests.simulator.linearizable import must_be_linearizable
 
 
@@ -67,7 +68,7 @@ RIGHT = [
 
 def test_correct_history_is_accepted() -> None:
     """Weak reads may be old; writes with an unknown outcome may be in the log."""
-    check_history(RIGHT, COMMITTED, ["k"])
+    check_history(RIGHT, COMMITTED)
     must_be_linearizable(RIGHT)
 
 
@@ -79,9 +80,9 @@ def test_read_concurrent_with_a_write_may_see_either_value() -> None:
         done(fresh, Read(None), 2, 3),
         done(fresh, Read(Versioned("1", 2)), 4, 5),
     ]
-    check_history(beside, log(write(1)), ["k"])
+    check_history(beside, log(write(1)))
     with pytest.raises(InvariantViolated, match="older than entry 2"):
-        check_history([*beside, done(fresh, Read(None), 6, 7)], log(write(1)), ["k"])
+        check_history([*beside, done(fresh, Read(None), 6, 7)], log(write(1)))
 
 
 @pytest.mark.parametrize(
@@ -101,14 +102,14 @@ def test_read_concurrent_with_a_write_may_see_either_value() -> None:
 def test_incorrect_responses_are_detected(operation: Operation, sentence: str) -> None:
     """Stale or invented values, lost writes, and declined writes that happened."""
     with pytest.raises(InvariantViolated, match=sentence):
-        check_history([*RIGHT, operation], COMMITTED, ["k"])
+        check_history([*RIGHT, operation], COMMITTED)
 
 
 def test_write_applied_twice_is_detected() -> None:
     """A write that was requested once must be in the log once (fluree 1839)."""
     twice = log(write(1), write(1))
     with pytest.raises(InvariantViolated, match="applied 2 times"):
-        check_history([done(write(1), Applied(2, None), 1, 2)], twice, ["k"])
+        check_history([done(write(1), Applied(2, None), 1, 2)], twice)
 
 
 def test_linearizability_checker_detects_stale_reads_without_the_log() -> None:
@@ -158,7 +159,7 @@ def test_retried_write_must_take_effect_only_once(
     operation = evolve(done(command, outcome, 1, 2), token=token)
     history = [operation, done(ReadLevel.STRONG, Read(Versioned("2", 3)), 3, 4)]
     if sentence is None:
-        check_history(history, RETRIED, ["k"])
+        check_history(history, RETRIED)
     else:
         with pytest.raises(InvariantViolated, match=sentence):
-            check_history(history, RETRIED, ["k"])
+            check_history(history, RETRIED)

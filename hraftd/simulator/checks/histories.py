@@ -1,29 +1,21 @@
 """
 Checks the clients' responses against the committed log.
 
-The log orders all writes, and a simulation knows the whole log. Unlike a general
-linearizability checker, this module therefore does not have to search for an order that
-explains the history. Each response carries a log index: for a write, the index of its
-entry; for a read, the index of the last change that it saw. So it is enough to check
-that if a request began after an earlier response had arrived, its index is not lower
-than that response's. The effect of each command is recomputed by a small model here,
-rather than by the store under test.
-
-:func:`check_history` also checks the other guarantees to clients: an acknowledged write
-is in the log, a rejected write is not, and no write is applied twice.
+The log is replayed on a :mod:`~hraftd.simulator.checks.model` of the store. An
+acknowledged write must be in the log with the result that its client got, a rejected
+write must not be, and no write may be applied twice. The responses must also be in an
+order that respects real time (:mod:`~hraftd.simulator.checks.linearizability`).
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import Counter
 from itertools import pairwise, permutations
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
-from attrs import define, field, frozen
+from attrs import define, field
 
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import (
@@ -35,96 +27,34 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, HasValue
 from hraftd.kv.declarations import needs_time
 from hraftd.kv.records import INDEX_BYTES, Versioned
 from hraftd.kv.results import TransactionResult
 from hraftd.kv.store import EXPIRED_AT_ONCE
 from hraftd.raft.invariants import InvariantViolated, require
 from hraftd.server.refusals import Refusal
+from hraftd.simulator.checks.linearizability import check_order
+from hraftd.simulator.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from hraftd.kv.commands import Command, Write
     from hraftd.kv.commands import Operation as Part
-    from hraftd.kv.conditions import Condition
     from hraftd.raft.messages import Entry
+    from hraftd.simulator.checks.linearizability import Operation
     from hraftd.simulator.world.clock import Process, World
-
-#: The read levels that must be linearizable.
-FRESH = (ReadLevel.LEASE, ReadLevel.LINEARIZABLE, ReadLevel.STRONG)
 
 #: The tolerance for log timestamps, which are rounded to whole milliseconds.
 _ROUNDED = 1.001
 
-#: For each key, the indexes of all its changes and its value after each change.
-_Changes: TypeAlias = "dict[str, tuple[list[int], list[str | None]]]"
-
-
-@frozen
-class Read:
-    """The result of a read: the key's value, or ``None`` if the key is absent."""
-
-    found: Versioned | None
-
-
-@define(eq=False)
-class Operation:
-    """A client's request and its response."""
-
-    #: The client's name; each client has one request at a time.
-    client: str
-    key: str
-    #: The command, or the level at which the key is to be read.
-    request: Write | ReadLevel
-    #: When the request began: in seconds, and as a position in the sequence of all
-    #: requests and responses.
-    invoked: float
-    invoked_as: int
-    #: The same for the response; ``None`` if there was none.
-    returned: float | None = None
-    returned_as: int | None = None
-    outcome: Applied | Read | Refusal | None = None
-    #: The server that it was first sent to.
-    server: str = ""
-    #: The idempotency key that makes a write safe to retry.
-    token: str | None = None
-    #: Whether any attempt had an unknown outcome. If so, a later error does not prove
-    #: that the request had no effect.
-    is_unsure: bool = False
-
-    def __str__(self) -> str:
-        """Describe the request and its response for error messages."""
-        request = repr(self.request)
-        if len(request) >= 99:
-            request = request[:99] + "..."
-        return (
-            f"the request by {self.client} at {self.invoked:.4f} s for {self.key}, "
-            f"{request}, {self.outcome!r:.120}"
-        )
-
-    @property
-    def command(self) -> Command | None:
-        """The command that this write sends, or ``None`` if the operation is a read."""
-        if isinstance(self.request, ReadLevel):
-            return None
-        return (
-            self.request if self.token is None else Idempotent(self.token, self.request)
-        )
-
-    @property
-    def is_fresh_read(self) -> bool:
-        """Whether this is a read that must be linearizable."""
-        return isinstance(self.request, ReadLevel) and self.request in FRESH
-
 
 @define
 class _Order:
-    """A model of the store that replays all committed commands in order."""
+    """Replays all committed commands in order, on a model of the store."""
 
     committed: Mapping[int, Entry]
-    changes: _Changes = field(factory=dict)
+    model: Model = field(factory=Model)
     #: How many times each command was committed.
     times: dict[bytes, int] = field(factory=dict)
     #: The index and the bytes of each write in the log, retries included.
@@ -133,18 +63,13 @@ class _Order:
     results: dict[tuple[int, bytes], object] = field(factory=dict)
     #: The result of the first write with each token.
     tokens: dict[str, object] = field(factory=dict)
-    #: The latest timestamp in the log, and the expiry time of each key.
-    clock: int = 0
-    deadlines: dict[str, int] = field(factory=dict)
     #: Each timestamp in the log, with the command that carries it.
     told: list[tuple[int, bytes]] = field(factory=list)
     #: Counts of expired keys, and of batched writes by kind.
     seen: Counter[str] = field(factory=Counter)
 
-    def read_log(self, keys: Sequence[str]) -> None:
-        """Replay the committed log, starting with all ``keys`` absent."""
-        for key in keys:
-            self.changes[key] = ([0], [None])
+    def read_log(self) -> None:
+        """Replay the committed log."""
         for index in sorted(self.committed):
             payload = self.committed[index].payload
             if not isinstance(payload, bytes):
@@ -157,7 +82,7 @@ class _Order:
                 )
                 self._read_writes(index, command)
                 continue
-            self.clock = max(self.clock, command.now)
+            self.model.clock = max(self.model.clock, command.now)
             self.told.append((command.now, payload))
             if command.command is None:
                 self._expire(index)
@@ -187,7 +112,7 @@ class _Order:
             self.times[encoded] = self.times.get(encoded, 0) + 1
             self.places.add((index, encoded))
             if not is_retry:
-                result = self.results[index, encoded] = self._apply(index, write)
+                result = self.results[index, encoded] = self.model.apply(index, write)
                 if token is not None:
                     self.tokens[token] = result
 
@@ -195,63 +120,11 @@ class _Order:
         """Return the result that a transaction would have, without applying it."""
         if not isinstance(write, Transaction):
             return None
-        trial = _Order({})
-        for key, (indexes, values) in self.changes.items():
-            trial.changes[key] = indexes[-1:], values[-1:]
-        return trial._apply(0, write)
-
-    def _apply(self, index: int, command: Write | Part) -> object:
-        match command:
-            case Set(pairs, ttl):
-                for key, value in pairs:
-                    self._changed(key, index, value)
-                    if ttl is not None:
-                        self.deadlines[key] = self.clock + ttl
-                return None
-            case Delete(key):
-                was_there = self._latest(key) is not None
-                self._changed(key, index, None)
-                return was_there
-            case Get(key):
-                return self._latest(key)
-            case Transaction(conditions, then, otherwise):
-                holds = all(map(self._holds, conditions))
-                results = [
-                    self._apply(index, one) for one in (then if holds else otherwise)
-                ]
-                return TransactionResult(holds, tuple(results))  # type: ignore[arg-type]
-            case _:
-                raise TypeError(
-                    f"unexpected command, which no simulated client sends: {command}"
-                )
-
-    def _latest(self, key: str) -> Versioned | None:
-        indexes, values = self.changes[key]
-        return None if values[-1] is None else Versioned(values[-1], indexes[-1])
-
-    def _holds(self, condition: Condition) -> bool:
-        found = self._latest(condition.key)
-        match condition:
-            case Absent():
-                return found is None
-            case HasValue(value=value):
-                return found is not None and found.value == value
-            case _:
-                raise TypeError(
-                    "unexpected condition, which no simulated client sends: "
-                    f"{condition}"
-                )
-
-    def _changed(self, key: str, index: int, value: str | None) -> None:
-        indexes, values = self.changes[key]
-        indexes.append(index)
-        values.append(value)
-        self.deadlines.pop(key, None)
+        return Model.of(self.model.state()).apply(0, write)
 
     def _expire(self, index: int) -> None:
-        due = [
-            key for key, deadline in self.deadlines.items() if deadline <= self.clock
-        ]
+        model = self.model
+        due = [key for key, time in model.deadlines.items() if time <= model.clock]
         require(
             len(due) <= EXPIRED_AT_ONCE,
             lambda: (
@@ -260,44 +133,8 @@ class _Order:
             ),
         )
         for key in due:
-            self._changed(key, index, None)
+            model.record(key, index, None)
         self.seen["keys expired"] += len(due)
-
-    def seen_by(self, operation: Operation, since: int) -> int:
-        """
-        Return the first log index from ``since`` on that explains a read's result.
-
-        That is an index at which the key had the value that the read returned.
-
-        :param since: the latest index that any client had observed when the read began.
-            A linearizable read must not return an older state.
-        """
-        assert isinstance(operation.outcome, Read)
-        found = operation.outcome.found
-        indexes, values = self.changes[operation.key]
-        if found is not None:
-            position = bisect_right(indexes, found.index) - 1
-            require(
-                (indexes[position], values[position]) == (found.index, found.value),
-                lambda: f"{operation} read a value that was never written",
-            )
-            first = position
-        else:
-            first = 0
-        for position in range(first, len(indexes)):
-            is_last = position == len(indexes) - 1
-            if (is_last or indexes[position + 1] > since) and (
-                position == first if found is not None else values[position] is None
-            ):
-                return max(since, indexes[position])
-        require(
-            not operation.is_fresh_read,
-            lambda: (
-                f"{operation} returned data older than entry {since}, which had "
-                "already been observed"
-            ),
-        )
-        return since
 
 
 def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
@@ -419,7 +256,6 @@ class Stamps:
 def check_history(
     operations: Sequence[Operation],
     committed: Mapping[int, Entry],
-    keys: Sequence[str],
     stamps: Stamps | None = None,
 ) -> Counter[str]:
     """
@@ -431,37 +267,13 @@ def check_history(
     :raises InvariantViolated: if a response is inconsistent with the log.
     """
     order = _Order(committed)
-    order.read_log(keys)
+    order.read_log()
     if stamps is not None:
         stamps.check(order.told)
-    moments: list[tuple[int, bool, Operation]] = []
     for operation in operations:
-        moments.append((operation.invoked_as, False, operation))
-        if operation.returned_as is not None:
-            moments.append((operation.returned_as, True, operation))
         if operation.command is not None:
             _check_write(operation, operation.command, order)
-    moments.sort(key=lambda moment: moment[0])
-    #: The highest index in any response so far, and its value when each request began.
-    known = 0
-    known_before: dict[Operation, int] = {}
-    for _, is_return, operation in moments:
-        match operation.outcome:
-            case _ if not is_return:
-                known_before[operation] = known
-            case Applied(index=index):
-                before = known_before[operation]
-                if index <= before:
-                    raise InvariantViolated(
-                        f"{operation} is not linearizable: it took effect before "
-                        f"entry {before}, which a client had already observed when "
-                        "the operation began"
-                    )
-                known = max(known, index)
-            case Read():
-                seen = order.seen_by(operation, known_before[operation])
-                if operation.is_fresh_read:
-                    known = max(known, seen)
+    check_order(operations, order.model)
     return order.seen
 
 

@@ -66,9 +66,11 @@ class World:
     :ivar now: seconds since the simulation began.
     :ivar events: how many events have happened.
     :ivar happened: called after each event that belongs to a process.
+    :ivar current: the simulated program that is running, to which log lines belong.
     """
 
     happened: Callable[[Process], object] | None = None
+    current: Process | None = None
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -112,7 +114,7 @@ class World:
     def run_until(self, time: float) -> None:
         """Run all events that are due by ``time``, and advance the clock to then."""
         queue, happened = self._queue, self.happened
-        soon = limit = 0.0
+        soon, limit = -1.0, 0
         while queue and queue[0][0] <= time:
             self.now, place, event = heappop(queue)
             if event.place != place:

@@ -1,0 +1,119 @@
+"""
+Checks that calls succeed promptly while a majority is healthy.
+
+Time is divided into *periods*, in each of which the faults stay the same. A call is
+judged only if a majority was healthy from shortly before it began until it ended.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from itertools import pairwise
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+from attrs import define, field, frozen
+
+from hraftd.simulator.whole.checks.promises import Promise
+
+if TYPE_CHECKING:
+    from hraftd.simulator.whole.checks.promises import Verdict
+    from hraftd.simulator.world.clock import World
+
+#: Seconds that the cluster has to settle after a change, by electing a leader and
+#: reconnecting.
+SETTLING = 2.5
+
+#: No call may wait this many seconds within one period.
+_LONGEST_WAIT = 5.0
+
+#: A call that takes this many seconds in a settled cluster has waited for a bad node.
+#: This may happen to each task twice in a period, once for reads and once for writes.
+_DELAY, _DELAYS = 0.9, 2
+
+#: A call may end this many seconds before or after its timeout.
+_TOLERANCE = 0.1
+
+
+@frozen
+class Period:
+    began: float
+    #: Whether a majority of the members, and all users' machines, are free of faults.
+    is_healthy: bool
+    #: The hosts that have a fault, or a faulty link to another member.
+    impaired: frozenset[str] = frozenset()
+    #: Whether a fault makes something slow, rather than making it fail.
+    is_slow: bool = False
+
+
+@frozen
+class Call:
+    """A call that has ended."""
+
+    who: str
+    what: str
+    began: float
+    #: Why the call failed; ``None`` if it succeeded.
+    error: object = None
+    #: For a call that retries until it succeeds: its timeout, in seconds.
+    timeout: float | None = None
+    #: For a request that was sent to one particular node: that node's host.
+    host: str | None = None
+    #: Whether the call may take long in a healthy cluster, as waiting for a lock does.
+    may_wait: bool = False
+
+
+@define(eq=False)
+class Availability:
+    """The health of the cluster over time."""
+
+    _world: World
+    _verdict: Verdict
+    _periods: list[Period] = field(factory=lambda: [Period(-SETTLING, False)])
+    #: How many slow calls each task has made in the current period.
+    _delays: Counter[str] = field(factory=Counter)
+    #: When a user's program was last paused, which stops its timeouts too.
+    user_paused_until: float = -1.0
+
+    @property
+    def current(self) -> Period:
+        return self._periods[-1]
+
+    def begin(self, period: Period) -> None:
+        self._periods.append(period)
+        self._delays.clear()
+
+    def judge(self, call: Call) -> bool:
+        """Check a call that has just ended; return whether it had to succeed."""
+        took = self._world.now - call.began
+        outcome = "succeeded" if call.error is None else f"failed with {call.error!r}"
+        details = f"{call.who}: {call.what} {outcome} after {took:.2f} s"
+        is_late = call.timeout is not None and took > call.timeout + _TOLERANCE
+        if is_late and not call.may_wait and call.began > self.user_paused_until:
+            self._verdict.fail(Promise.CLEAN, f"{details}, long after its timeout")
+        settled = call.began - SETTLING
+        first = bisect_right(self._periods, settled, key=attrgetter("began")) - 1
+        periods = self._periods[first:]
+        if not all(one.is_healthy and call.host not in one.impaired for one in periods):
+            return False
+        is_slow = any(period.is_slow for period in periods)
+        is_calm = len(periods) == 1 and not is_slow
+        has_hung = not call.may_wait and self._longest_wait(call) > _LONGEST_WAIT
+        if call.error is not None:
+            gave_up = call.timeout is not None and took < call.timeout - _TOLERANCE
+            if is_calm or gave_up or has_hung:
+                self._verdict.fail(Promise.AVAILABLE, details)
+        elif has_hung and not is_slow:
+            self._verdict.fail(Promise.AVAILABLE, details)
+        elif is_calm and took > _DELAY and not call.may_wait:
+            self._delays[call.who] += 1
+            if self._delays[call.who] > _DELAYS:
+                self._verdict.fail(Promise.ONE_DELAY, f"{details}, like the last ones")
+        return True
+
+    def _longest_wait(self, call: Call) -> float:
+        """Return the longest time that a call has spent within one period."""
+        changes = [one.began for one in self._periods if one.began > call.began]
+        moments = [call.began, *changes, self._world.now]
+        return max(b - a for a, b in pairwise(moments))

@@ -1,0 +1,219 @@
+"""
+The requests that users have made for tracked keys, and the indexes that they have seen.
+
+Restores, recoveries and replacements of the cluster *undo* writes on purpose, so a
+request that overlaps one of them is held to less.
+"""
+
+from __future__ import annotations
+
+from itertools import count
+from math import inf
+from typing import TYPE_CHECKING
+
+from attrs import define, evolve, field, frozen
+
+from hraftd.gateway.reads import ReadLevel
+from hraftd.interfaces import Applied
+from hraftd.kv.codec import encode_command, version_of
+from hraftd.kv.commands import Transaction
+from hraftd.kv.records import Versioned
+from hraftd.raft.invariants import InvariantViolated
+from hraftd.server.refusals import Refusal, invalid
+from hraftd.simulator.checks.linearizability import Listed, Operation, Read, check_order
+from hraftd.simulator.checks.model import Model
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.kv.commands import DeletePrefix, Write
+    from hraftd.simulator.whole.checks.promises import Verdict
+    from hraftd.simulator.whole.checks.timeline import State, Step
+    from hraftd.simulator.world.clock import World
+
+#: Lua programs, such as APISIX, keep only 14 digits of an index.
+_INDEX_LIMIT = 10**14
+
+
+@frozen
+class ConditionFailed:
+    """The outcome of a conditional write that was refused, with the key's value."""
+
+    found: Versioned | None
+
+
+@frozen
+class Acknowledged:
+    """The outcome of a write whose response has no index."""
+
+    result: object
+
+
+@frozen
+class Start:
+    """What was known when a call began."""
+
+    time: float
+    timeline: Timeline
+    #: The highest index that any user had seen.
+    highest: int
+
+
+@define(eq=False)
+class Request(Operation):
+    """An operation, and the cluster that it was meant for."""
+
+    start: Start = field(kw_only=True)
+    #: Set instead of ``outcome`` if the response has no index.
+    acknowledged: Acknowledged | None = field(default=None, kw_only=True)
+
+    @property
+    def has_failed(self) -> bool:
+        """An unknown outcome is not recorded, so any refusal is definite."""
+        return isinstance(self.outcome, Refusal)
+
+    @property
+    def may_be_too_new(self) -> bool:
+        """
+        Whether the cluster may refuse the request for its version.
+
+        Until a command has shown otherwise, a leader assumes that a member that it has
+        never reached runs an older release.
+        """
+        command = self.command
+        recorded = self.start.timeline.since(self.invoked)[0].state.version
+        return command is not None and version_of(encode_command(command)) > recorded
+
+
+def is_for_version(request: Request, status: int) -> bool:
+    """Return whether a 4xx status may be the refusal of a request that is too new."""
+    return status == 409 and request.may_be_too_new
+
+
+@define(eq=False)
+class History:
+    """
+    What users have asked and seen, on all timelines.
+
+    :ivar undone_at: when writes were last undone.
+    """
+
+    _world: World
+    _verdict: Verdict
+    timelines: list[Timeline] = field(factory=lambda: [Timeline(0.0)])
+    requests: list[Request] = field(factory=list)
+    undone_at: float = -1.0
+    _highest: int = 0
+    #: Until when the cluster was an empty replacement that was waiting for its backup.
+    _replacing_until: float = -1.0
+    _sequence: Iterator[int] = field(factory=count)
+
+    @property
+    def timeline(self) -> Timeline:
+        """The timeline of the cluster that users can reach."""
+        return self.timelines[-1]
+
+    def begin_timeline(self, recovered: State | None) -> None:
+        """Switch to a cluster recovered with this state, or to an empty one."""
+        self.undone_at = self._world.now
+        self.timelines.append(Timeline(self._world.now, recovered))
+        if recovered is None:
+            self._replacing_until = inf
+
+    def record_step(self, step: Step) -> None:
+        """Check a new step of the current timeline."""
+        if step.cause is not Cause.RESTORE:
+            return
+        self.undone_at = step.time
+        if self._replacing_until == inf:
+            self._replacing_until = step.time
+        for key, found in step.state.keys.items():
+            if key.startswith(TRACKED) and found.index <= self._highest:
+                self._verdict.fail(
+                    Promise.INDEXES,
+                    f"a restore gave {key} the index {found.index}, but users have "
+                    f"already seen {self._highest}",
+                )
+
+    def start(self) -> Start:
+        return Start(self._world.now, self.timeline, self._highest)
+
+    def is_undone_since(self, start: Start) -> bool:
+        return self.undone_at >= start.time
+
+    def record_new_index(self, what: object, index: int, start: Start) -> None:
+        """Check an index or a token that was issued for a call."""
+        if index <= start.highest and start.time > self._replacing_until:
+            details = f"{what} got {index}, after users had seen {start.highest}"
+            self._verdict.fail(Promise.INDEXES, details)
+        if index >= _INDEX_LIMIT:
+            self._verdict.fail(
+                Promise.INDEXES, f"{what} got {index}, of over 14 digits"
+            )
+        self._highest = max(self._highest, index)
+
+    def begin(
+        self,
+        who: str,
+        key: str,
+        request: Write | DeletePrefix | ReadLevel,
+        previous: Request | None = None,
+    ) -> Request:
+        """Record a request that is about to be sent."""
+        start, number = self.start(), next(self._sequence)
+        begun = Request(who, key, request, start.time, number, start=start)
+        begun.previous = previous
+        self.requests.append(begun)
+        return begun
+
+    def end(
+        self,
+        request: Request,
+        outcome: Applied | Acknowledged | ConditionFailed | Read | Listed | Refusal,
+    ) -> None:
+        """Record the response to a request."""
+        if isinstance(outcome, Applied):
+            self.record_new_index(request, outcome.index, request.start)
+        if request.start.timeline is not self.timeline:
+            # There is no telling which cluster has responded.
+            return
+        request.returned, request.returned_as = self._world.now, next(self._sequence)
+        match outcome:
+            case Acknowledged():
+                request.acknowledged = outcome
+            case ConditionFailed(found):
+                request.outcome = invalid("precondition failed")
+                self._record_failed_condition(request, found)
+            case _:
+                request.outcome = outcome
+        seen = outcome.found if isinstance(outcome, Read) else outcome
+        if isinstance(seen, Versioned | Listed):
+            self._highest = max(self._highest, seen.index)
+
+    def _record_failed_condition(
+        self, request: Request, found: Versioned | None
+    ) -> None:
+        """Check the value that a failed condition reports, which is a read of sorts."""
+        assert isinstance(request.request, Transaction)
+        model = Model.of({} if found is None else {request.key: found})
+        if all(map(model.holds, request.request.conditions)):
+            details = f"{request} was refused, although its condition holds for {found}"
+            self._verdict.fail(Promise.OWN_RESPONSE, details)
+        read = evolve(request, request=ReadLevel.LINEARIZABLE, outcome=Read(found))
+        self.requests.append(read)
+
+    def check_order(self, timeline: Timeline) -> None:
+        """Check that the requests on one timeline are linearizable."""
+
+        def is_checked(request: Request) -> bool:
+            # Until it has caught up, a recovered node may hold any older data.
+            is_loose = request.request is ReadLevel.NONE and timeline.is_recovered
+            return request.start.timeline is timeline and not is_loose
+
+        checked = [request for request in self.requests if is_checked(request)]
+        try:
+            check_order(checked, timeline.as_model())
+        except InvariantViolated as error:
+            self._verdict.fail(Promise.LINEARIZABLE, str(error))

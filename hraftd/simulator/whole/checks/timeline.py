@@ -1,0 +1,133 @@
+"""
+Every state that one cluster has had, in order.
+
+The first node that applies a log entry adds the resulting state, and every other node
+must reach the same state with that entry. A recovery or a replacement of the cluster
+begins a new timeline.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from enum import Enum, auto
+from itertools import pairwise
+from operator import attrgetter
+from typing import TYPE_CHECKING, Self
+
+from attrs import frozen
+
+from hraftd.etcd.layout import KEYS as ETCD_KEYS
+from hraftd.etcd.layout import KeyValue
+from hraftd.kv.commands import FIRST_VERSION
+from hraftd.kv.records import Versioned, versioned
+from hraftd.simulator.checks.model import Model
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hraftd.kv.store import KeyValueStore
+
+#: The prefixes of the keys whose requests are all in the history: those of hraftd's own
+#: API, and those of etcd's API as they are stored.
+OWN = "k/"
+ETCD = f"{ETCD_KEYS}e/"
+TRACKED = OWN, ETCD
+
+
+@frozen
+class State:
+    """The keys of a store. An etcd key has the value that etcd's clients see."""
+
+    keys: dict[str, Versioned]
+    #: The cluster's clock and the expiry time of each key, in milliseconds.
+    clock: int
+    deadlines: dict[str, int]
+    #: The wire version that the cluster has recorded as required.
+    version: int = FIRST_VERSION
+
+    @classmethod
+    def of(cls, store: KeyValueStore) -> Self:
+        keys = {key: versioned(record) for key, record in store.records("", "")}
+        for key, found in keys.items():
+            if key.startswith(ETCD_KEYS):
+                decoded = KeyValue.read(key, (found.index, found.value.encode()))
+                keys[key] = Versioned(decoded.value.decode(), found.index)
+        expiring = [key for key in keys if store.permanent_record(key) is None]
+        deadlines = {key: store.clock + store.left(key) for key in expiring}
+        return cls(keys, store.clock, deadlines, store.version)
+
+    def values(self, prefix: str | tuple[str, ...]) -> dict[str, str]:
+        keys = self.keys.items()
+        return {key: found.value for key, found in keys if key.startswith(prefix)}
+
+    def changed_since(self, before: State) -> list[str]:
+        """Return the keys that were set or removed, in order."""
+        keys = self.keys.keys() | before.keys.keys()
+        return sorted(key for key in keys if self.keys.get(key) != before.keys.get(key))
+
+
+class Cause(Enum):
+    """Why the state changed."""
+
+    WRITE = auto()
+    EXPIRY = auto()
+    RESTORE = auto()
+
+
+@frozen
+class Step:
+    """The state after one log entry."""
+
+    #: The index that clients see.
+    index: int
+    #: When the first node applied the entry.
+    time: float
+    cause: Cause
+    state: State
+
+
+class Timeline:
+    """
+    The states of one cluster.
+
+    :ivar steps: the state that the cluster began with, at index 0, and one for each
+        command that it has applied.
+    """
+
+    def __init__(self, time: float, recovered: State | None = None) -> None:
+        self.is_recovered = recovered is not None
+        self.steps = [Step(0, time, Cause.RESTORE, recovered or State({}, 0, {}))]
+        self._by_log_index: dict[int, Step] = {}
+
+    @property
+    def latest(self) -> Step:
+        return self.steps[-1]
+
+    def add(self, log_index: int, step: Step) -> Step:
+        """Add a step unless its entry has one already, and return the entry's step."""
+        known = self._by_log_index.setdefault(log_index, step)
+        if known is step:
+            self.steps.append(step)
+        return known
+
+    def at(self, index: int) -> Step:
+        """Return the last step up to an index."""
+        return self.steps[bisect_right(self.steps, index, key=attrgetter("index")) - 1]
+
+    def transitions(self) -> Iterator[tuple[State, Step]]:
+        """Yield each step but the first, with the state before it."""
+        for before, step in pairwise(self.steps):
+            yield before.state, step
+
+    def since(self, time: float) -> list[Step]:
+        """Return the step that was the latest at this time, and all later ones."""
+        later = bisect_right(self.steps, time, key=attrgetter("time"))
+        return self.steps[max(later - 1, 0) :]
+
+    def as_model(self) -> Model:
+        """Return the history of each key."""
+        model = Model.of(self.steps[0].state.keys)
+        for before, step in self.transitions():
+            for key in step.state.changed_since(before):
+                model.record(key, step.index, step.state.keys.get(key))
+        return model

@@ -1,0 +1,88 @@
+"""Checks what watches, mirrors and listings have shown against the timelines."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import define, field, frozen
+
+from hraftd.simulator.whole.checks.timeline import Cause
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from hraftd.simulator.whole.checks.timeline import Timeline
+
+
+@frozen
+class Change:
+    index: int
+    key: str
+    #: ``None`` if the key was removed.
+    value: str | None
+    #: Whether the key has expired; never true in etcd's API, which does not say.
+    is_expiry: bool = False
+
+
+@define(eq=False)
+class Watched:
+    """The changes that one watch has yielded, through all its connections."""
+
+    who: str
+    timeline: Timeline
+    prefix: str
+    #: The index after which the watch began.
+    after: int
+    changes: list[Change] = field(factory=list)
+    #: Whether the watch is still meant to receive changes.
+    is_open: bool = True
+
+    def _expected(self) -> tuple[list[Change], bool]:
+        """Return the changes up to the next restore, and whether there is one."""
+        expected: list[Change] = []
+        for before, step in self.timeline.transitions():
+            if step.index <= self.after:
+                continue
+            if step.cause is Cause.RESTORE:
+                return expected, True
+            values = step.state.values(self.prefix)
+            expected += (
+                Change(step.index, key, values.get(key), step.cause is Cause.EXPIRY)
+                for key in step.state.changed_since(before)
+                if key.startswith(self.prefix)
+            )
+        return expected, False
+
+    def mistake(self) -> str | None:
+        """Return the first change that was missed, repeated or made up, if any."""
+        # The changes of one entry may come in any order.
+        remaining, _ = self._expected()
+        for change in self.changes:
+            if change not in remaining:
+                return f"{self.who} yielded {change!r:.200}, which is wrong or repeated"
+            if change.index != remaining[0].index:
+                return f"{self.who} missed {remaining[0]!r:.200}"
+            remaining.remove(change)
+        return None
+
+    def lag(self, current: Timeline) -> str | None:
+        """Return what an open watch has yet to report, if anything."""
+        if not self.is_open:
+            return None
+        expected, is_restored = self._expected()
+        if is_restored or self.timeline is not current:
+            return f"{self.who} has not noticed that writes were undone"
+        if len(self.changes) < len(expected):
+            return f"{self.who} has not yielded {expected[len(self.changes)]!r:.200}"
+        return None
+
+
+def has_existed(
+    contents: Mapping[str, str], prefix: str, timelines: Iterable[Timeline]
+) -> bool:
+    """Return whether the keys with a prefix ever had exactly these values."""
+    return any(
+        step.state.values(prefix) == contents
+        for timeline in timelines
+        for step in reversed(timeline.steps)
+    )

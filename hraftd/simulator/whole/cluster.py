@@ -1,0 +1,152 @@
+"""The machines of one schedule, their names, their health, and the shared checks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from hraftd.simulator.whole.checks.availability import Availability, Period
+from hraftd.simulator.whole.checks.history import History
+from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT, Machine, Moment
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from pathlib import Path
+    from random import Random
+
+    from hraftd.simulator.trace import Transcript
+    from hraftd.simulator.whole.checks.promises import Verdict
+    from hraftd.simulator.whole.machines import NodeOptions
+    from hraftd.simulator.whole.system.network import Network
+    from hraftd.simulator.whole.system.program import Program
+    from hraftd.simulator.world.clock import World
+
+
+@define(eq=False)
+class Trouble:
+    """A fault, or an operator's work, that impairs the cluster for a while."""
+
+    #: The member that does not count as healthy; ``None`` if nothing is expected of
+    #: the cluster at all.
+    machine: Machine | None
+    #: Other hosts that may be unable to serve requests because of it.
+    bystanders: tuple[str, ...] = ()
+    is_slow: bool = False
+
+
+@define(eq=False)
+class Cluster:
+    """Everything that the faults, the operator and the users have in common."""
+
+    network: Network
+    rng: Random
+    options: NodeOptions
+    verdict: Verdict
+    transcript: Transcript
+    #: Holds the machines' data directories.
+    directory: Path
+    #: The initial number of members, and the number of host names for them.
+    size: int
+    history: History = field(init=False)
+    availability: Availability = field(init=False)
+    #: All machines so far, and the ones that the operator wants as members.
+    machines: list[Machine] = field(factory=list)
+    members: list[Machine] = field(factory=list)
+    #: The programs of the users and of the operator.
+    clients: list[Program] = field(factory=list)
+    #: Whether the cluster would survive the loss of one member's disk.
+    is_redundant: bool = False
+    #: The member whose disk is lost, until the operator has replaced it.
+    lost: Machine | None = None
+    listeners: list[Callable[[Moment, Machine], None]] = field(factory=list)
+    _troubles: list[Trouble] = field(factory=list)
+    _counts: Counter[str] = field(factory=Counter)
+
+    def __attrs_post_init__(self) -> None:
+        self.history = History(self.world, self.verdict)
+        self.availability = Availability(self.world, self.verdict)
+
+    @property
+    def world(self) -> World:
+        return self.network.world
+
+    def _next(self, what: str) -> int:
+        self._counts[what] += 1
+        return self._counts[what]
+
+    def new_host(self) -> str:
+        """Return an unused IP address."""
+        number = self._next("host")
+        return f"10.0.{number // 250}.{number % 250 + 1}"
+
+    def new_machine(self, node_id: str | None = None) -> Machine:
+        """Return a machine without data, which is not a member yet."""
+        name = f"s{self._next('machine')}"
+        data_dir, timeline = self.directory / name, self.history.timeline
+        machine = Machine(self, node_id or name, self.new_host(), data_dir, timeline)
+        self.machines.append(machine)
+        return machine
+
+    @property
+    def endpoints(self) -> list[str]:
+        """Addresses that together always cover all members."""
+        return [f"n{number}.test:{HTTP_PORT}" for number in range(self.size)]
+
+    def set_members(self, members: Iterable[Machine]) -> None:
+        """Point the host names at these machines."""
+        self.members = list(members)
+        hosts = [member.host for member in self.members]
+        names = self.network.names
+        names[ALL_MEMBERS] = hosts
+        for number in range(self.size):
+            names[f"n{number}.test"] = hosts[number :: self.size] or hosts[:1]
+        self.disturb()
+
+    def announce(self, moment: Moment, machine: Machine) -> None:
+        if moment is not Moment.WRITE:
+            self.transcript.count(moment.value, machine.id, moment.value)
+        if moment is Moment.RESTORE:
+            self.disturb()
+        for listener in self.listeners:
+            listener(moment, machine)
+
+    # Health.
+
+    def is_troubled(self, machine: Machine) -> bool:
+        troubled = (trouble.machine for trouble in self._troubles)
+        return machine is self.lost or machine in troubled
+
+    @property
+    def can_spare_a_member(self) -> bool:
+        """Whether a majority would be healthy even with one more faulty member."""
+        return self._spare_members() > 0
+
+    def _spare_members(self) -> int:
+        troubled = sum(map(self.is_troubled, self.members))
+        return (len(self.members) - 1) // 2 - troubled
+
+    def begin_trouble(self, trouble: Trouble) -> Trouble:
+        self._troubles.append(trouble)
+        self.disturb()
+        return trouble
+
+    def end_trouble(self, trouble: Trouble) -> None:
+        self._troubles.remove(trouble)
+        self.disturb()
+
+    def disturb(self) -> None:
+        """Begin a new period, in which the cluster needs time to settle."""
+        troubles = self._troubles
+        is_down = any(trouble.machine is None for trouble in troubles)
+        impaired = {host for trouble in troubles for host in trouble.bystanders}
+        impaired |= {each.host for each in self.machines if self.is_troubled(each)}
+        self.availability.begin(
+            Period(
+                self.world.now,
+                is_healthy=not is_down and self._spare_members() >= 0,
+                impaired=frozenset(impaired),
+                is_slow=any(trouble.is_slow for trouble in troubles),
+            )
+        )

@@ -1,0 +1,236 @@
+"""
+The faults that strike machines: at random times, and just after particular events.
+
+Many bugs need a fault within a few milliseconds of something else, such as the first
+write or a restore. Random times would rarely hit such a window.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, TypeAlias
+
+from attrs import define, field
+
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.cluster import Trouble
+from hraftd.simulator.whole.machines import Moment
+from hraftd.simulator.whole.system.disk import FAST
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from random import Random
+
+    from hraftd.simulator.whole.cluster import Cluster
+    from hraftd.simulator.whole.machines import Machine, RunningNode
+    from hraftd.simulator.whole.system.network import Link
+
+#: Each kind is the name of a method of :class:`Faults`, with spaces for underscores.
+KINDS = (
+    *("kill", "stop", "power cut", "lost disk", "pause", "paused user"),
+    *("partition", "firewall", "reset", "slow link", "slow disk", "slow cpu"),
+)
+
+#: How many seconds a fault may last.
+_DURATIONS = 0.1, 0.5, 2.0, 4.0, 8.0, 14.0
+
+#: The seconds within which a node stops, as the manual promises.
+STOP_SECONDS = 2.0
+
+#: The probability that an event triggers a fault. There are many more writes than other
+#: events.
+_CHANCE, _CHANCE_FOR_WRITES = 0.5, 0.01
+
+#: Ends a fault.
+_Repair: TypeAlias = "Callable[[], object]"
+
+
+@define(eq=False)
+class Faults:
+    """The faults of one schedule."""
+
+    _cluster: Cluster
+    _rng: Random
+    kinds: Sequence[str]
+    #: The mean number of faults per second that strike at random times.
+    _rate: float
+    #: The events after which faults strike.
+    _triggers: Sequence[Moment]
+    _active: dict[Trouble, _Repair] = field(factory=dict)
+
+    def start(self) -> None:
+        if self.kinds:
+            self._cluster.listeners.append(self._after_event)
+            self._strike_later()
+
+    def heal(self) -> None:
+        """End all faults, and start no more."""
+        self.kinds = ()
+        for trouble in list(self._active):
+            self._end(trouble)
+
+    def _strike_later(self) -> None:
+        delay = self._rng.expovariate(self._rate)
+        self._cluster.world.after(delay, None, self._strike_at_random)
+
+    def _strike_at_random(self) -> None:
+        members = self._cluster.members
+        leaders = [one for one in members if one.running and one.running.leads]
+        is_aimed = leaders and self._rng.random() < 0.5
+        self._strike(self._rng.choice(leaders if is_aimed else members))
+        if self.kinds:
+            self._strike_later()
+
+    def _after_event(self, moment: Moment, machine: Machine) -> None:
+        rng = self._rng
+        chance = _CHANCE_FOR_WRITES if moment is Moment.WRITE else _CHANCE
+        if moment in self._triggers and rng.random() < chance:
+            if rng.random() < 0.4:
+                machine = rng.choice(self._cluster.members)
+            delay = rng.choice((0.0, 0.002, 0.02)) * rng.random()
+            self._cluster.world.after(delay, None, self._strike, machine)
+
+    def _strike(self, machine: Machine) -> None:
+        cluster, rng, running = self._cluster, self._rng, machine.running
+        is_struck = any(trouble.machine is machine for trouble in self._active)
+        if not self.kinds or running is None or is_struck:
+            return
+        # A majority stays healthy most of the time, since much is promised only then.
+        if not cluster.can_spare_a_member and rng.random() < 0.7:
+            return
+        kind, trouble = rng.choice(self.kinds), Trouble(machine)
+        role = " (the leader)" if running.leads else ""
+        repair = getattr(self, f"_{kind.replace(' ', '_')}")(machine, running, trouble)
+        if repair is None:
+            return
+        cluster.transcript.count(kind, "*", f"{kind}: {machine.id}{role}")
+        trouble.is_slow = kind.startswith("slow")
+        self._active[cluster.begin_trouble(trouble)] = repair
+        cluster.world.after(rng.choice(_DURATIONS), None, self._end, trouble)
+
+    def _end(self, trouble: Trouble) -> None:
+        if (repair := self._active.pop(trouble, None)) is not None:
+            victim = trouble.machine.id if trouble.machine else "a user"
+            self._cluster.transcript.say("*", f"the fault of {victim} ends")
+            repair()
+            self._cluster.end_trouble(trouble)
+
+    # Each of the following begins a fault, and returns the function that ends it, or
+    # ``None`` if the fault is impossible now.
+
+    def _kill(self, machine: Machine, *_: object) -> _Repair:
+        machine.kill()
+        return machine.restart
+
+    def _stop(self, machine: Machine, running: RunningNode, _: Trouble) -> _Repair:
+        def check() -> None:
+            if machine.running is running:
+                details = f"{machine.id} has not stopped within {STOP_SECONDS:g} s"
+                self._cluster.verdict.fail(Promise.CLEAN, details)
+
+        machine.stop()
+        self._cluster.world.after(STOP_SECONDS + 0.1, None, check)
+        # If it has not finished by then, its supervisor loses patience.
+        return machine.restart
+
+    def _power_cut(self, machine: Machine, *_: object) -> _Repair:
+        cluster = self._cluster
+        machine.kill(silently=True)
+        hosts = [each.host for each in cluster.machines]
+        hosts += [client.host for client in cluster.clients]
+        unblock = self._block((host, machine.host) for host in hosts)
+
+        def power_on() -> None:
+            unblock()
+            machine.restart()
+
+        return power_on
+
+    def _lost_disk(self, machine: Machine, *_: object) -> _Repair | None:
+        cluster = self._cluster
+        if not cluster.is_redundant or cluster.lost or machine not in cluster.members:
+            return None
+        machine.wipe()
+        cluster.lost = machine
+        # Only the operator can repair it.
+        return lambda: None
+
+    def _pause(self, _: Machine, running: RunningNode, __: Trouble) -> _Repair:
+        world, process = self._cluster.world, running.program.process
+        world.pause(process)
+        return lambda: world.resume(process)
+
+    def _paused_user(self, _: Machine, __: object, trouble: Trouble) -> _Repair | None:
+        cluster = self._cluster
+        if cluster.availability.user_paused_until == inf:
+            return None
+        process = self._rng.choice(cluster.clients).process
+        cluster.world.pause(process)
+        trouble.machine, cluster.availability.user_paused_until = None, inf
+
+        def resume() -> None:
+            cluster.world.resume(process)
+            cluster.availability.user_paused_until = cluster.world.now
+
+        return resume
+
+    def _partition(self, machine: Machine, _: object, trouble: Trouble) -> _Repair:
+        cluster, rng, host = self._cluster, self._rng, machine.host
+        others = [each.host for each in cluster.members if each is not machine]
+        match rng.choice(("members", "everyone", "one member", "one way")):
+            case "everyone":
+                others += [client.host for client in cluster.clients]
+            case "one member":
+                others = rng.sample(others, min(len(others), 1))
+                trouble.bystanders = tuple(others)
+            case "one way":
+                return self._block((other, host) for other in others)
+        return self._block(self._links(host, others))
+
+    def _firewall(self, machine: Machine, *_: object) -> _Repair:
+        """Make a node unreachable for clients only."""
+        clients = [client.host for client in self._cluster.clients]
+        return self._block(self._links(machine.host, clients))
+
+    def _reset(self, machine: Machine, running: RunningNode, _: Trouble) -> _Repair:
+        def reset() -> None:
+            for endpoint in list(running.program.endpoints.values()):
+                if self._rng.random() < 0.5:
+                    endpoint.reset()
+
+        reset()
+        return reset
+
+    def _slow_link(self, machine: Machine, *_: object) -> _Repair:
+        cluster, delays = self._cluster, self._cluster.network.delays
+        others = [each.host for each in cluster.members if each is not machine]
+        if self._rng.random() < 0.5:
+            others += [client.host for client in cluster.clients]
+        links = self._links(machine.host, others)
+        delays.update(dict.fromkeys(links, self._rng.choice((0.02, 0.1, 0.3))))
+        return lambda: delays.update(dict.fromkeys(links, 0.0))
+
+    def _slow_disk(self, _: Machine, running: RunningNode, __: Trouble) -> _Repair:
+        disk = running.storage.disk
+        disk.slowest = self._rng.choice((0.05, 0.5, 3.0))
+        return lambda: setattr(disk, "slowest", FAST)
+
+    def _slow_cpu(self, _: Machine, running: RunningNode, __: Trouble) -> _Repair:
+        program, usual = running.program, running.program.cost
+        program.cost = 0.001
+        return lambda: setattr(program, "cost", usual)
+
+    @staticmethod
+    def _links(host: str, others: Iterable[str]) -> list[Link]:
+        return [link for other in others for link in ((host, other), (other, host))]
+
+    def _block(self, links: Iterable[Link]) -> _Repair:
+        network, blocked = self._cluster.network, list(links)
+        for link in blocked:
+            network.block(link)
+
+        def unblock() -> None:
+            for link in blocked:
+                network.unblock(link)
+
+        return unblock

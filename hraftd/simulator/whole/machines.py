@@ -1,0 +1,306 @@
+"""A machine with a data directory, and the real node that may be running on it."""
+
+from __future__ import annotations
+
+import shutil
+from enum import Enum
+from typing import TYPE_CHECKING, Any, Protocol
+
+from attrs import define, evolve, field, frozen
+
+from hraftd.cli.node_options import Options
+from hraftd.kv.codec import kind_of
+from hraftd.kv.commands import BackupPiece
+from hraftd.kv.store import KeyValueStore
+from hraftd.node.listening import CannotStart
+from hraftd.node.node import Node
+from hraftd.node.system import System
+from hraftd.raft.configuration import Server
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.timeline import Cause, State, Step
+from hraftd.simulator.whole.system.disk import SimulatedStorage
+from hraftd.simulator.whole.system.reactor import SimulatedReactor
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+    from pathlib import Path
+    from random import Random
+
+    from hraftd.interfaces import Restoration
+    from hraftd.node.settings import Settings
+    from hraftd.simulator.trace import Transcript
+    from hraftd.simulator.whole.checks.history import History
+    from hraftd.simulator.whole.checks.promises import Verdict
+    from hraftd.simulator.whole.checks.timeline import Timeline
+    from hraftd.simulator.whole.system.network import Network
+    from hraftd.simulator.whole.system.program import Program
+
+HTTP_PORT, RAFT_PORT = 11000, 12000
+
+#: The name that resolves to all members.
+ALL_MEMBERS = "all.test"
+
+#: The time of day at which every simulation begins: January 2027.
+_EPOCH = 1_800_000_000.0
+
+
+class Moment(Enum):
+    """An event that opens a narrow window for a fault or a request."""
+
+    START = "started"
+    ELECTION = "elected"
+    MEMBERSHIP = "changed the members"
+    FIRST_WRITE = "applied the first write"
+    WRITE = "applied a write"
+    UPLOAD = "applied a chunk of a backup"
+    RESTORE = "restored a backup"
+    SNAPSHOT = "began to load a snapshot"
+
+
+@frozen
+class NodeOptions:
+    """How all nodes of one schedule are configured."""
+
+    #: Command-line options.
+    words: tuple[str, ...]
+    #: The seconds that a system call takes.
+    cost: float
+    #: Whether nodes run their main loop for Linux, instead of Twisted's.
+    is_optimized: bool
+    #: The arguments of :class:`~hraftd.kv.store.KeyValueStore`.
+    piece_bytes: int
+    many_keys: int
+    max_changes: int
+    #: The name of the replicated class, if the nodes are members with one.
+    application: str | None
+
+
+class Surroundings(Protocol):
+    """What a machine needs of its :class:`~hraftd.simulator.whole.cluster.Cluster`."""
+
+    network: Network
+    rng: Random
+    options: NodeOptions
+    history: History
+    verdict: Verdict
+    transcript: Transcript
+
+    def announce(self, moment: Moment, machine: Machine) -> None: ...
+
+
+def time_of_day(network: Network) -> float:
+    return _EPOCH + network.world.now
+
+
+@define(eq=False)
+class Machine:
+    """A host on the network, and the command line with which it starts its node."""
+
+    cluster: Surroundings
+    id: str
+    host: str
+    data_dir: Path
+    #: The timeline of the cluster that the node's data belongs to.
+    timeline: Timeline
+    #: Whether the node starts with ``--join``, and its ``--expect`` or 0.
+    joins: bool = True
+    expects: int = 0
+    #: Whether the node should be running, so that it restarts after a fault.
+    is_enabled: bool = False
+    running: RunningNode | None = None
+    #: The state that the node had reached when it last applied an entry.
+    applied: Step | None = field(default=None, repr=False)
+
+    @property
+    def address(self) -> str:
+        return f"{self.host}:{HTTP_PORT}"
+
+    @property
+    def as_member(self) -> Server:
+        return Server(self.id, f"{self.host}:{RAFT_PORT}", self.address)
+
+    def start(self) -> None:
+        """Start the node, unless it is running."""
+        self.is_enabled = True
+        if self.running is None:
+            self.running = RunningNode(self)
+            self.running.start()
+
+    def restart(self) -> None:
+        """Do what a supervisor does: kill the node, and start it if it should run."""
+        self.kill()
+        if self.is_enabled:
+            self.start()
+
+    def stop(self) -> None:
+        """Ask the node to stop, as SIGTERM does."""
+        if self.running is not None:
+            self.running.stop()
+
+    def kill(self, *, silently: bool = False) -> None:
+        """End the node's process at once; ``silently`` as in a power cut."""
+        running, self.running = self.running, None
+        if running is not None:
+            self.cluster.transcript.say(self.id, "exits")
+            running.program.kill(silently=silently)
+            running.storage.crash()
+
+    def shut_down(self) -> None:
+        """Kill the node, and keep it from restarting."""
+        self.is_enabled = False
+        self.kill()
+
+    def wipe(self) -> None:
+        """Shut the node down and delete its data, so that it has to join again."""
+        self.shut_down()
+        shutil.rmtree(self.data_dir, ignore_errors=True)
+        self.timeline, self.applied = self.cluster.history.timeline, None
+        self.joins, self.expects = True, 0
+
+    def settings(self) -> Settings:
+        member, shared = self.as_member, self.cluster.options
+        words = ["--id", self.id, "--haddr", member.http, "--raddr", member.raft]
+        if self.joins:
+            words += ["--join", f"{ALL_MEMBERS}:{HTTP_PORT}"]
+        if self.expects:
+            words += ["--expect", str(self.expects)]
+        options = Options()
+        options.parseOptions([*words, *shared.words, str(self.data_dir)])
+        assert options.settings is not None
+        return evolve(options.settings, application=shared.application)
+
+
+class RunningNode:
+    """One run of a node's process."""
+
+    storage: SimulatedStorage
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._cluster = cluster = machine.cluster
+        self.reactor = SimulatedReactor(cluster.network, machine.id, machine.host)
+        self.program: Program = self.reactor.program
+        self.program.cost = cluster.options.cost
+        if cluster.options.is_optimized:
+            self.reactor.use_optimized_loop()
+        system = System(
+            rng=cluster.rng,
+            time_of_day=lambda: time_of_day(cluster.network),
+            new_storage=self._new_storage,
+            new_store=lambda: _ObservedStore(machine),
+        )
+        self.node = Node(machine.settings(), self.reactor, self.fail, system)
+        #: Whether the node was the leader, and the members, when they last changed.
+        self._leads = False
+        self._members: object = None
+
+    @property
+    def leads(self) -> bool:
+        return bool(self.node.running) and self.node.server.leads
+
+    def _new_storage(self, data_dir: Path, name: str, _: object) -> SimulatedStorage:
+        self.storage = SimulatedStorage(data_dir, name, self.reactor)
+        return self.storage
+
+    def start(self) -> None:
+        with self.program.running():
+            try:
+                self.node.startService()
+            except CannotStart as error:
+                self.fail(f"cannot start: {error}")
+                return
+            self.node.server.on_change(self._server_changed)
+            self._cluster.announce(Moment.START, self._machine)
+
+    def stop(self) -> None:
+        def stop() -> None:
+            if self.node.running:
+                self.node.stopService().addCallback(self._exit)
+
+        self.reactor.callFromThread(stop)
+
+    def fail(self, reason: str) -> None:
+        self._cluster.verdict.fail(Promise.CLEAN, f"{self._machine.id}: {reason}")
+
+    def _exit(self, _: object) -> None:
+        self._cluster.network.world.after(0, self.program.process, self._machine.kill)
+
+    def _server_changed(self) -> None:
+        server = self.node.server
+        if server.leads and not self._leads:
+            self._cluster.announce(Moment.ELECTION, self._machine)
+        elif server.leads and server.configuration != self._members:
+            self._cluster.announce(Moment.MEMBERSHIP, self._machine)
+        self._leads, self._members = server.leads, server.configuration
+
+
+class _ObservedStore(KeyValueStore):
+    """A store that adds its states to the timeline, or compares them with it."""
+
+    def __init__(self, machine: Machine) -> None:
+        options = machine.cluster.options
+        super().__init__(options.piece_bytes, options.many_keys, options.max_changes)
+        self._machine = machine
+
+    def apply(self, index: int, command: bytes) -> object:
+        observe = self._observer(index, command)
+        result = super().apply(index, command)
+        observe()
+        return result
+
+    def apply_in_steps(
+        self, index: int, command: bytes
+    ) -> Generator[None, None, object] | None:
+        def observed(
+            steps: Generator[None, None, Any],
+        ) -> Generator[None, None, object]:
+            observe = self._observer(index, command)
+            result = yield from steps
+            observe()
+            return result
+
+        steps = super().apply_in_steps(index, command)
+        return None if steps is None else observed(steps)
+
+    def restore(self) -> Restoration:
+        self._machine.cluster.announce(Moment.SNAPSHOT, self._machine)
+        return super().restore()
+
+    def _observer(self, index: int, command: bytes) -> Callable[[], None]:
+        """Return a function to call once the command has been applied."""
+        epoch, expired = self.history.epoch, self.expired
+
+        def observe() -> None:
+            cause = Cause.EXPIRY if self.expired != expired else Cause.WRITE
+            if self.history.epoch != epoch:
+                cause = Cause.RESTORE
+            self._record(index, cause, is_upload=kind_of(command) is BackupPiece)
+
+        return observe
+
+    def _record(self, log_index: int, cause: Cause, *, is_upload: bool) -> None:
+        machine = self._machine
+        cluster, timeline = machine.cluster, machine.timeline
+        index, now = self.client_index(log_index), cluster.network.world.now
+        step, latest = Step(index, now, cause, State.of(self)), timeline.latest
+        known = machine.applied = timeline.add(log_index, step)
+        if (known.index, known.state) != (step.index, step.state):
+            keys = step.state.changed_since(known.state)
+            cluster.verdict.fail(
+                Promise.REPLICAS,
+                f"after entry {log_index}, {machine.id} differs from the others in "
+                f"{', '.join(keys) or 'its index or its TTLs'}",
+            )
+        if known is not step or timeline is not cluster.history.timeline:
+            return
+        if index <= latest.index:
+            details = f"{machine.id} applied index {index} after {latest.index}"
+            cluster.verdict.fail(Promise.INDEXES, details)
+        cluster.history.record_step(step)
+        if cause is Cause.RESTORE:
+            cluster.announce(Moment.RESTORE, machine)
+        elif is_upload:
+            cluster.announce(Moment.UPLOAD, machine)
+        elif step.state.keys != latest.state.keys:
+            is_first = latest.state.keys == {} and not timeline.is_recovered
+            cluster.announce(Moment.FIRST_WRITE if is_first else Moment.WRITE, machine)

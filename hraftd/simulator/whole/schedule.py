@@ -1,0 +1,347 @@
+"""
+A schedule of the whole product: one complete run, determined by its seed.
+
+The seed chooses the network, the nodes' options, the faults, the operator's actions and
+the users' tasks. After a while the faults end, and everything must come to rest: the
+operator finishes, the tasks end, keys expire, and replicas, watches and mirrors catch
+up. Finally the users and the nodes stop, and the history is checked.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogPublisher
+from zope.interface import implementer
+
+from hraftd.client.errors import HraftdError
+from hraftd.kv.history import MAX_CHANGES
+from hraftd.kv.records import MANY_KEYS
+from hraftd.kv.snapshot import PIECE_BYTES
+from hraftd.simulator.failures import command_line, explain
+from hraftd.simulator.trace import Transcript
+from hraftd.simulator.whole.checks.promises import Promise, Verdict
+from hraftd.simulator.whole.checks.timeline import State
+from hraftd.simulator.whole.checks.writes import check_writes
+from hraftd.simulator.whole.cluster import Cluster
+from hraftd.simulator.whole.faults import KINDS, STOP_SECONDS, Faults
+from hraftd.simulator.whole.machines import Moment, NodeOptions
+from hraftd.simulator.whole.operator import ACTIONS, Operator
+from hraftd.simulator.whole.system.network import Network
+from hraftd.simulator.whole.users.etcd import use_etcd, use_leases, watch_etcd
+from hraftd.simulator.whole.users.keys import use_keys, use_keys_in_crowds
+from hraftd.simulator.whole.users.locks import Locks
+from hraftd.simulator.whole.users.pipelining import use_http
+from hraftd.simulator.whole.users.replicated import APPLICATION, Guests
+from hraftd.simulator.whole.users.user import User
+from hraftd.simulator.whole.users.watches import mirror_keys, watch_keys
+from hraftd.simulator.world.clock import World
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from twisted.logger import LogEvent
+
+    from hraftd.simulator.whole.machines import Machine
+
+#: The default for :attr:`WholeSchedule.seconds`.
+SECONDS = 12.0
+
+#: Seconds that each stage may take after the faults have ended. The longest wait is for
+#: a watch to notice that its node has lost power.
+_PATIENCE = 60.0
+
+#: Seconds of virtual time between two runs of the garbage collector.
+_COLLECTION_INTERVAL = 30.0
+
+#: A file system in memory, on which syncing a file takes no time.
+_MEMORY = "/dev/shm"
+
+
+class _Broken(Exception):
+    """Ends a run, because a promise is broken."""
+
+
+@implementer(ILogObserver)
+@define(eq=False)
+class WholeSchedule:
+    """One run of real nodes and clients. It is also their log observer."""
+
+    seed: int
+    #: Seconds of virtual time before all faults end.
+    seconds: float = SECONDS
+    #: The initial number of nodes; ``None`` to let the seed decide.
+    servers: int | None = None
+    #: The fault kinds and operator actions to use; ``None`` to let the seed choose.
+    only: Sequence[str] | None = None
+    is_traced: bool = False
+    world: World = field(init=False, factory=World)
+    transcript: Transcript = field(init=False)
+    cluster: Cluster = field(init=False)
+    _verdict: Verdict = field(init=False)
+    _users: list[User] = field(init=False, factory=list)
+    _directory: str = field(init=False, default="")
+    _next_collection: float = field(init=False, default=_COLLECTION_INTERVAL)
+
+    def __attrs_post_init__(self) -> None:
+        self.transcript = Transcript(self.world, self.is_traced)
+        self._verdict = Verdict(self.world, self.transcript)
+
+    @property
+    def command(self) -> str:
+        """The command line that reproduces this run."""
+        command = command_line(self.seed, self.seconds, self.servers, self.only)
+        return f"{command} --whole"
+
+    @property
+    def requests(self) -> int:
+        """How many calls users have made."""
+        seen = self.transcript.seen
+        return sum(count for kind, count in seen.items() if kind.startswith("to "))
+
+    def run(self) -> None:
+        """Run the simulation. Raises ``ScheduleFailed`` if a promise is broken."""
+        command = f"{self.command} --trace FILE"
+        parent = _MEMORY if os.access(_MEMORY, os.W_OK) else None
+        # Finalizers close sockets, so they must not run at unpredictable times.
+        was_collecting = gc.isenabled()
+        gc.disable()
+        globalLogPublisher.addObserver(self)
+        with TemporaryDirectory(prefix="hraftd-", dir=parent) as self._directory:
+            try:
+                self._run()
+            except _Broken:
+                pass
+            except Exception as error:
+                raise explain(self.seed, self.world.now, error, command) from error
+            finally:
+                globalLogPublisher.removeObserver(self)
+                self.transcript.is_open = False
+                broken, time = self._verdict.broken, self._verdict.time
+                for machine in self.cluster.machines:
+                    machine.shut_down()
+                if was_collecting:
+                    gc.enable()
+        if broken is not None:
+            raise explain(self.seed, time, broken, command) from broken
+
+    def __call__(self, event: LogEvent) -> None:
+        """Add a log event to the transcript, and fail the run if it is an exception."""
+        level, failure = event["log_level"], event.get("log_failure")
+        who = self.world.current.name if self.world.current else "*"
+        if level >= LogLevel.error and failure is not None:
+            details = f"{who} logged {formatEvent(event)}\n{failure.getTraceback()}"
+            self._verdict.fail(Promise.CLEAN, details)
+        elif self.is_traced and level >= LogLevel.info:
+            text = formatEvent(event).replace(self._directory, "")
+            self.transcript.say(who, f"log: {text}")
+
+    # Setting up.
+
+    def _rng(self, purpose: str) -> Random:
+        """Return a separate generator, so that one part's choices affect no other's."""
+        return Random(f"{self.seed} {purpose}")
+
+    def _choose(self, names: Sequence[str], rng: Random, share: float) -> list[str]:
+        chosen = [name for name in names if rng.random() < share]
+        return chosen if self.only is None else [n for n in names if n in self.only]
+
+    def _new_cluster(self, actions: Sequence[str]) -> Cluster:
+        rng = self._rng("cluster")
+        network = Network(
+            self.world,
+            self._rng("network"),
+            latency=rng.choice((0.0001, 0.0005, 0.003)),
+            fragmentation=rng.choice((0.0, 0.05, 0.4)),
+            window=rng.choice((8192, 65536, 1 << 20)),
+        )
+        words = ["--on-follower", rng.choice(("error", "redirect", "forward"))]
+        if rng.random() < 0.5:
+            words += ["--snapshot-threshold", "30", "--snapshot-trailing", "5"]
+        if "replace" in actions:
+            words += ["--dead-after", "2s"]
+        options = NodeOptions(
+            tuple(words),
+            cost=rng.choice((5e-6, 2e-5, 1e-4)),
+            is_optimized=rng.random() < 0.7,
+            piece_bytes=rng.choice((PIECE_BYTES, 500)),
+            many_keys=rng.choice((MANY_KEYS, 3)),
+            max_changes=rng.choice((MAX_CHANGES, MAX_CHANGES, 32)),
+            application=APPLICATION.name if rng.random() < 0.2 else None,
+        )
+        size = rng.choice((1, 3, 3, 3, 3, 3, 3, 5))
+        return Cluster(
+            network,
+            self._rng("nodes"),
+            options,
+            self._verdict,
+            self.transcript,
+            Path(self._directory),
+            self.servers or size,
+        )
+
+    def _start_users(self) -> None:
+        rng, cluster = self._rng("users"), self.cluster
+        pause, is_bursty = rng.choice((0.4, 1.0, 1.5)), rng.random() < 0.3
+        optional = use_keys_in_crowds, use_http, use_etcd, use_leases, Locks().use
+        tasks = [use_keys, *(task for task in optional if rng.random() < 0.4)]
+        followers = [task for task in (watch_keys, mirror_keys) if rng.random() < 0.4]
+        if use_etcd in tasks and rng.random() < 0.5:
+            followers.append(watch_etcd)
+        for name in ("c1", "c2"):
+            user = User(cluster, name, self._rng(name))
+            user.pause, user.is_bursty = pause, is_bursty
+            self._users.append(user)
+            for number, task in enumerate(tasks + followers):
+                who = f"{name}.{number}"
+                user.start(who, task(user, who), in_background=task in followers)
+        if cluster.options.application is not None:
+            Guests(self._users[0])
+        urgent = [each for each in Moment if rng.random() < 0.4]
+
+        def hurry(moment: Moment, _: Machine) -> None:
+            if moment in urgent and moment is not Moment.WRITE:
+                for user in self._users:
+                    user.hurry()
+
+        cluster.listeners.append(hurry)
+
+    # Running.
+
+    def _run(self) -> None:
+        rng = self._rng("schedule")
+        kinds = self._choose(KINDS, rng, rng.choice((0.1, 0.25, 0.5)))
+        actions = self._choose(ACTIONS, rng, rng.choice((0.0, 0.15, 0.3)))
+        cluster = self.cluster = self._new_cluster(actions)
+        self.transcript.say("*", f"{kinds}, {actions}, {cluster.options}")
+        triggers = [moment for moment in Moment if rng.random() < 0.3]
+        rate = rng.choice((0.1, 0.25, 0.7))
+        faults = Faults(cluster, self._rng("faults"), kinds, rate, triggers)
+        self._start_users()
+        office = User(cluster, "ops", self._rng("operator"))
+        pause, expects = rng.choice((0.5, 1.5, 3.0)), rng.random() < 0.5
+        operator = Operator(office, actions, pause, expects=expects)
+        office.start("ops", operator.run())
+        faults.start()
+        self._advance(self.seconds)
+        self.transcript.say("*", "all faults end")
+        faults.heal()
+        office.is_done = True
+        self._wait(
+            Promise.OPERATIONS,
+            lambda: f"the operator cannot {operator.doing}" if office.tasks else None,
+        )
+        self._come_to_rest()
+        self._stop([*self._users, office])
+        self._check_history()
+
+    def _advance(self, seconds: float) -> None:
+        end = self.world.now + seconds
+        while self.world.now < end:
+            self.world.run_until(min(end, self.world.now + 0.1))
+            if self.world.now >= self._next_collection:
+                self._next_collection += _COLLECTION_INTERVAL
+                gc.collect()
+            if self._verdict.broken is not None:
+                raise _Broken
+
+    def _wait(
+        self,
+        promise: Promise,
+        problem: Callable[[], str | None],
+        seconds: float = _PATIENCE,
+    ) -> None:
+        """Run until there is no problem; blame ``promise`` if that takes too long."""
+        end = self.world.now + seconds
+        while (details := problem()) is not None:
+            if self.world.now > end:
+                self._verdict.fail(promise, f"after {seconds:g} s, {details}")
+            self._advance(0.1)
+
+    def _wait_for_tasks(self, users: Sequence[User]) -> None:
+        def problem() -> str | None:
+            tasks = [task for user in users for task in user.tasks]
+            return f"{tasks[0]} has not ended" if tasks else None
+
+        self._wait(Promise.CLEAN, problem)
+
+    def _come_to_rest(self) -> None:
+        for user in self._users:
+            user.is_done = True
+            user.hurry()
+        self._wait_for_tasks(self._users)
+        for user in self._users:
+            user.start(user.name, self._write_once_more(user))
+        self._wait_for_tasks(self._users)
+        self._wait(Promise.EXPIRY, self._unexpired_key)
+        self._wait(Promise.REPLICAS, self._lagging_replica)
+        lags = [lag for user in self._users for lag in user.lags.values()]
+        self._wait(
+            Promise.WATCHES, lambda: next(filter(None, (f() for f in lags)), None)
+        )
+
+    async def _write_once_more(self, user: User) -> None:
+        start = user.history.start()
+        try:
+            index = await user.client.set(f"last/{user.name}", "")
+        except HraftdError as error:
+            self._verdict.fail(Promise.AVAILABLE, f"the last write fails: {error!r}")
+        else:
+            user.history.record_new_index("the last write", index, start)
+
+    def _unexpired_key(self) -> str | None:
+        state = self.cluster.history.timeline.latest.state
+        expiring = [*state.deadlines, *state.values("etcd/key/leased/")]
+        return f"{expiring[0]} has not expired" if expiring else None
+
+    def _lagging_replica(self) -> str | None:
+        latest = self.cluster.history.timeline.latest.state
+        for member in self.cluster.members:
+            if member.running is None:
+                return f"{member.id} is not running"
+            state = State.of(member.running.node.requests.store)
+            if keys := state.changed_since(latest):
+                return f"{member.id} differs from the others in {', '.join(keys)}"
+        return None
+
+    def _stop(self, users: Sequence[User]) -> None:
+        """Close the clients and stop the nodes, which must leave nothing behind."""
+        cluster = self.cluster
+        for user in users:
+            user.start(user.name, user.close())
+        self._wait_for_tasks(users)
+
+        def open_connection() -> str | None:
+            hosts = {client.host for client in cluster.clients}
+            nodes = [each.running.program for each in cluster.members if each.running]
+            for program in (*cluster.clients, *nodes):
+                for endpoint in program.endpoints.values():
+                    if not hosts.isdisjoint(endpoint.link):
+                        return f"{program.process.name} keeps {endpoint.link} open"
+            return None
+
+        def running_node() -> str | None:
+            running = [each.id for each in cluster.members if each.running]
+            return f"{running[0]} has not stopped" if running else None
+
+        self._wait(Promise.CLEAN, open_connection)
+        for member in cluster.members:
+            member.stop()
+        self._wait(Promise.CLEAN, running_node, STOP_SECONDS)
+
+    def _check_history(self) -> None:
+        history = self.cluster.history
+        for timeline in history.timelines:
+            check_writes(timeline, history.requests, self._verdict)
+            history.check_order(timeline)
+        self.transcript.seen[f"of {len(self.cluster.members)}"] += 1
+        checksum = self.cluster.network.checksum
+        self.transcript.say("*", f"the checksum of all traffic is {checksum:08x}")
+        # Unhandled errors in Deferreds are logged when the Deferreds are collected.
+        gc.collect(0)

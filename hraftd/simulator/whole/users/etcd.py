@@ -1,0 +1,290 @@
+"""Tasks that use etcd's API: keys and transactions, leases, and watches."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode, b64encode
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from attrs import define, field
+
+from hraftd.client.request import Request, RequestKind
+from hraftd.etcd.layout import KEYS as STORED
+from hraftd.gateway.reads import ReadLevel
+from hraftd.interfaces import Applied
+from hraftd.kv.commands import Delete, DeletePrefix, Get, Set, Transaction
+from hraftd.kv.conditions import ChangedAt, Exists, HasValue
+from hraftd.kv.records import Versioned
+from hraftd.kv.results import TransactionResult
+from hraftd.simulator.checks.linearizability import Listed, Read
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.timeline import ETCD
+from hraftd.simulator.whole.checks.watches import Change, Watched
+from hraftd.simulator.whole.users.actions import Actions
+from hraftd.simulator.whole.users.connection import Connection, encode
+from hraftd.simulator.whole.users.pipelining import Exchange, pipeline
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hraftd.client.responses import Reply
+    from hraftd.kv.conditions import Condition
+    from hraftd.simulator.whole.checks.timeline import Timeline
+    from hraftd.simulator.whole.users.user import User
+
+#: The keys, by the names under which they are stored.
+_KEYS = f"{ETCD}a", f"{ETCD}b", f"{ETCD}c"
+
+#: In seconds.
+_LEASE_TTL = 2
+
+
+def _encoded(text: str) -> str:
+    return b64encode(text.removeprefix(STORED).encode()).decode()
+
+
+def _decoded(text: str) -> str:
+    return b64decode(text).decode()
+
+
+#: The fields that select all the keys.
+_ALL = {"key": _encoded(ETCD), "range_end": _encoded(f"{ETCD[:-1]}0")}
+
+
+def _post(path: str, **fields: object) -> Request:
+    body = json.dumps(fields).encode()
+    return Request(RequestKind.WRITE, "POST", f"/v3/{path}", body=body)
+
+
+def _revision(reply: Reply) -> int:
+    return int(reply.content["header"]["revision"])
+
+
+def _found(response: Mapping[str, Any]) -> dict[str, Versioned]:
+    return {
+        STORED + _decoded(each["key"]): Versioned(
+            _decoded(each["value"]), int(each["mod_revision"])
+        )
+        for each in response.get("kvs", ())
+    }
+
+
+# Keys.
+
+
+async def use_etcd(user: User, who: str) -> None:
+    await pipeline(user, who, _Exchanges(user, Actions(user, who)).choose)
+
+
+@define
+class _Exchanges:
+    _user: User
+    _actions: Actions
+
+    def choose(self) -> Exchange:
+        rng = self._user.rng
+        kinds = self._put, self._get, self._list, self._delete, self._transact
+        [kind] = rng.choices(kinds, (3, 3, 1, 1, 3))
+        return kind(rng.choice(_KEYS))
+
+    def _put(self, key: str) -> Exchange:
+        value = self._actions.new_value()
+        http = _post("kv/put", key=_encoded(key), value=_encoded(value))
+        command = Set(((key, value),))
+        return Exchange(
+            "etcd put", key, command, http, lambda it: Applied(_revision(it), None)
+        )
+
+    def _get(self, key: str) -> Exchange:
+        is_local = self._user.rng.random() < 0.3
+        level = ReadLevel.LOCAL if is_local else ReadLevel.LINEARIZABLE
+        http = _post("kv/range", key=_encoded(key), serializable=is_local)
+
+        def outcome(reply: Reply) -> Read:
+            _revision(reply)
+            return Read(_found(reply.content).get(key))
+
+        return Exchange("etcd range", key, level, http, outcome)
+
+    def _list(self, _: str) -> Exchange:
+        timeline = self._user.history.timeline
+
+        def outcome(reply: Reply) -> Listed:
+            return _listed(self._user, timeline, ETCD, reply, reply.content)
+
+        http = _post("kv/range", **_ALL)
+        return Exchange("etcd range", ETCD, ReadLevel.LINEARIZABLE, http, outcome)
+
+    def _delete(self, key: str) -> Exchange:
+        def outcome(reply: Reply) -> Applied | Listed:
+            # As in etcd, a request that changes nothing need not get a new revision.
+            if deleted := int(reply.content.get("deleted", 0)):
+                return Applied(_revision(reply), deleted)
+            return Listed(_revision(reply))
+
+        if self._user.rng.random() < 0.3:
+            http = _post("kv/deleterange", **_ALL)
+            return Exchange("etcd delete", ETCD, DeletePrefix(ETCD), http, outcome)
+        http = _post("kv/deleterange", key=_encoded(key))
+        return Exchange("etcd delete", key, Delete(key), http, outcome)
+
+    def _transact(self, key: str) -> Exchange:
+        """Compare and swap, or read the key if that fails."""
+        condition, value = self._actions.condition(key), self._actions.new_value()
+        name, timeline = _encoded(key), self._user.history.timeline
+        http = _post(
+            "kv/txn",
+            compare=[{"key": name, **_comparison(condition)}],
+            success=[{"request_put": {"key": name, "value": _encoded(value)}}],
+            failure=[{"request_range": {"key": name}}],
+        )
+
+        def outcome(reply: Reply) -> Applied | Listed:
+            [response] = reply.content["responses"]
+            if reply.content.get("succeeded"):
+                return Applied(_revision(reply), TransactionResult(True, (None,)))
+            return _listed(self._user, timeline, key, reply, response["response_range"])
+
+        command = Transaction((condition,), (Set(((key, value),)),), (Get(key),))
+        return Exchange("etcd txn", key, command, http, outcome)
+
+
+def _listed(
+    user: User, timeline: Timeline, prefix: str, reply: Reply, read: Mapping[str, Any]
+) -> Listed:
+    """Check that a range holds the keys as they were at the response's revision."""
+    state = timeline.at(_revision(reply)).state
+    expected = {key: state.keys[key] for key in state.values(prefix)}
+    if _found(read) != expected and timeline is user.history.timeline:
+        details = f"{reply.content!r:.300} should hold {expected!r:.300}"
+        user.verdict.fail(Promise.OWN_RESPONSE, details)
+    return Listed(_revision(reply))
+
+
+def _comparison(condition: Condition) -> dict[str, object]:
+    match condition:
+        case HasValue(value=value):
+            return {"target": "VALUE", "value": _encoded(value)}
+        case ChangedAt(indexes=(index,)):
+            return {"target": "MOD", "mod_revision": str(index)}
+        case Exists():
+            return {"target": "VERSION", "result": "GREATER", "version": 0}
+    return {"target": "CREATE", "create_revision": 0}
+
+
+# Leases.
+
+
+async def use_leases(user: User, who: str) -> None:
+    """Attach a key to a lease, renew it for a while, and revoke or abandon it."""
+    numbers = count()
+    while await user.continues():
+        key = f"{STORED}leased/{who}/{next(numbers)}"
+        start = user.history.start()
+        granted = await _call(user, "lease/grant", TTL=_LEASE_TTL)
+        if granted is None:
+            continue
+        lease, safe_until = granted["ID"], start.time + _LEASE_TTL
+        put = await _call(user, "kv/put", key=_encoded(key), value="", lease=lease)
+        for _ in range(user.rng.randint(1, 4)):
+            await user.sleep(user.rng.uniform(0.3, _LEASE_TTL))
+            is_safe = put is not None and user.now < safe_until
+            if is_safe and _exists(user, start.timeline, key) is False:
+                details = f"{key} is gone {safe_until - user.now:.3f} s early"
+                user.verdict.fail(Promise.EXPIRY, details)
+            asked = user.now
+            renewed = await _call(user, "lease/keepalive", ID=lease)
+            if renewed is not None and "TTL" in renewed["result"]:
+                safe_until = asked + _LEASE_TTL
+        if user.rng.random() < 0.5:
+            revoked = await _call(user, "lease/revoke", ID=lease)
+            if revoked is not None and _exists(user, start.timeline, key):
+                user.verdict.fail(Promise.EXPIRY, f"{key} has outlived its lease")
+
+
+def _exists(user: User, timeline: Timeline, key: str) -> bool | None:
+    """Return whether a key exists; ``None`` if its cluster has been replaced."""
+    if timeline is not user.history.timeline:
+        return None
+    return key in timeline.latest.state.keys
+
+
+async def _call(user: User, path: str, **fields: object) -> Mapping[str, Any] | None:
+    """Send one request to any node, and return the response if it succeeds."""
+    connection = await Connection.open(user)
+    if connection is None:
+        return None
+    reply = await connection.send(encode(_post(path, **fields), user.rng))
+    connection.close()
+    user.say(user.name, f"{path} {fields}: {reply and reply.content}")
+    user.cluster.transcript.seen["to use an etcd lease"] += 1
+    return reply.content if reply is not None and reply.status == 200 else None
+
+
+# Watches.
+
+
+async def watch_etcd(user: User, who: str) -> None:
+    """List the keys and watch from there, resuming on any node, as Patroni does."""
+    while True:
+        await user.continues()
+        timeline = user.history.timeline
+        listing = await _call(user, "kv/range", **_ALL)
+        if listing is None or timeline is not user.history.timeline:
+            continue
+        watched = Watched(who, timeline, ETCD, int(listing["header"]["revision"]))
+        user.lags[who] = lambda: watched.lag(user.history.timeline)  # noqa: B023
+        try:
+            await _Watch(user, watched).run()
+        finally:
+            watched.is_open = False
+            if (mistake := watched.mistake()) is not None:
+                user.verdict.fail(Promise.WATCHES, mistake)
+
+
+@define
+class _Watch:
+    _user: User
+    _watched: Watched
+    _is_cancelled: bool = False
+    _unparsed: bytearray = field(factory=bytearray)
+
+    async def run(self) -> None:
+        """Watch until a node cancels the watch, or the cluster is replaced."""
+        user, watched = self._user, self._watched
+        while not self._is_cancelled:
+            connection = await Connection.open(user)
+            # A client of etcd would notice by the cluster id in the responses.
+            if watched.timeline is not user.history.timeline:
+                self._is_cancelled = True
+            elif connection is not None:
+                await self._stream(connection)
+            if connection is not None:
+                connection.close()
+            await user.sleep(0.3)
+
+    async def _stream(self, connection: Connection) -> None:
+        watched = self._watched
+        last = watched.changes[-1].index if watched.changes else watched.after
+        http = _post("watch", create_request={**_ALL, "start_revision": last + 1})
+        self._unparsed.clear()
+        connection.on_chunk = lambda chunk: self._receive(connection, chunk)
+        await connection.send(encode(http, self._user.rng))
+
+    def _receive(self, connection: Connection, chunk: bytes) -> None:
+        *lines, self._unparsed = (self._unparsed + chunk).split(b"\n")
+        for line in lines:
+            message = json.loads(line).get("result", {})
+            if message.get("canceled"):
+                self._is_cancelled = True
+                connection.close()
+            for event in message.get("events", ()):
+                found, is_put = event["kv"], event.get("type") != "DELETE"
+                self._watched.changes.append(
+                    Change(
+                        int(found["mod_revision"]),
+                        STORED + _decoded(found["key"]),
+                        _decoded(found["value"]) if is_put else None,
+                    )
+                )

@@ -1,0 +1,109 @@
+"""Tasks that read and write keys through the real client."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext, suppress
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
+
+from hraftd.client.errors import (
+    Failed,
+    HraftdError,
+    OutcomeUnknown,
+    PreconditionFailed,
+    Refused,
+)
+from hraftd.interfaces import Applied
+from hraftd.kv.commands import Set, SetKeepingTTL, Transaction
+from hraftd.kv.conditions import Absent, HasValue
+from hraftd.kv.results import TransactionResult
+from hraftd.server.refusals import invalid
+from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
+
+if TYPE_CHECKING:
+    from hraftd.simulator.whole.checks.history import Request
+    from hraftd.simulator.whole.users.actions import Action
+    from hraftd.simulator.whole.users.user import User
+
+#: How many calls a crowd makes at once.
+_CROWDS = 2, 2, 5, 40
+
+
+async def use_keys(user: User, who: str) -> None:
+    """Make one call at a time."""
+    actions = Actions(user, who)
+    while await user.continues():
+        if user.rng.random() < 0.1:
+            await _update(user, who, actions)
+        else:
+            await _perform(user, who, actions.choose())
+
+
+async def use_keys_in_crowds(user: User, who: str) -> None:
+    """Make several calls at once, now and then."""
+    actions = Actions(user, who)
+    while await user.continues():
+        size = user.rng.choice(_CROWDS)
+        calls = [
+            Deferred.fromCoroutine(_perform(user, f"{who}.{number}", actions.choose()))
+            for number in range(size)
+        ]
+        await gatherResults(calls, consumeErrors=True)
+        await user.sleep(size / 10)
+
+
+async def _perform(user: User, who: str, action: Action) -> None:
+    """Make one call, or give it up after a moment, and record what came of it."""
+    rng, history = user.rng, user.history
+    request = history.begin(who, action.key, action.request)
+    patience = rng.choice((0.001, 0.05, 1.2)) if rng.random() < 0.08 else None
+    is_cancelled = patience is not None and rng.random() < 0.5
+    method = getattr(user.client, action.method)
+    timeout = None if is_cancelled else patience
+    is_judged = patience is None and not request.may_be_too_new
+    try:
+        with user.calling(who, action.method) if is_judged else nullcontext():
+            call = method(*action.arguments, **action.options, timeout=timeout)
+            if is_cancelled:
+                user.reactor.callLater(patience or 0.0, call.cancel)
+            result = await call
+    except PreconditionFailed as error:
+        history.end(request, ConditionFailed(as_versioned(error.found)))
+    except Failed as error:
+        if isinstance(error, Refused) and not is_for_version(request, error.status):
+            user.verdict.fail(Promise.OWN_RESPONSE, f"{request} was refused: {error}")
+        history.end(request, invalid(str(error)))
+    except OutcomeUnknown:
+        if request.command is None:
+            user.verdict.fail(Promise.OWN_RESPONSE, f"{request} has an unknown outcome")
+    except CancelledError:
+        if not is_cancelled:
+            raise
+    else:
+        history.end(request, action.outcome(result))
+        user.say(who, f"{action} from {request.invoked:.4f}: {result!r:.100}")
+
+
+async def _update(user: User, who: str, actions: Actions) -> None:
+    """Call ``update``, each of whose attempts is a conditional write."""
+    key, history = user.rng.choice(KEYS), user.history
+    attempts: list[Request] = []
+
+    def change(old: str | None) -> str:
+        if attempts:
+            history.end(attempts[-1], invalid("precondition failed"))
+        value = actions.new_value()
+        if old is None:
+            write = Transaction((Absent(key),), (Set(((key, value),)),))
+        else:
+            write = Transaction((HasValue(key, old),), (SetKeepingTTL(key, value),))
+        attempts.append(history.begin(who, key, write))
+        return value
+
+    with suppress(HraftdError), user.calling(who, "update", may_wait=True):
+        updated = await user.client.update(key, change)
+        result = TransactionResult(True, (None,))
+        history.end(attempts[-1], Applied(updated.index, result))

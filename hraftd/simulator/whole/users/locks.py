@@ -1,0 +1,88 @@
+"""A task that competes for locks through the real client."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from hraftd.client import Get
+from hraftd.client.errors import HraftdError, LockLost, NotAcquired
+from hraftd.simulator.whole.checks.availability import Call
+from hraftd.simulator.whole.checks.promises import Promise
+
+if TYPE_CHECKING:
+    from hraftd.client.locks import Lock
+    from hraftd.simulator.whole.checks.history import Start
+    from hraftd.simulator.whole.users.user import User
+
+
+@define(eq=False)
+class Locks:
+    """The lock tasks of all users."""
+
+    #: For each lock, its last holder and what was known when that one asked for it.
+    _holders: dict[str, tuple[Lock, Start]] = field(factory=dict)
+
+    async def use(self, user: User, who: str) -> None:
+        rng = user.rng
+        while await user.continues():
+            name = rng.choice(("lock/shared", "lock/shared", f"lock/{who}"))
+            ttl, wait = rng.choice((2, 6)), rng.choice((0, 0, 2, 8))
+            lock = user.client.lock(name, ttl, holder=who, wait=wait)
+            start = user.history.start()
+            try:
+                with user.calling(who, "lock", may_wait=True):
+                    await lock.__aenter__()
+            except NotAcquired:
+                self._check_was_taken(user, who, name, start)
+            except HraftdError:
+                continue
+            else:
+                user.say(who, f"holds {name} with token {lock.token}")
+                await self._hold(user, who, lock, start)
+
+    @staticmethod
+    def _check_was_taken(user: User, who: str, name: str, start: Start) -> None:
+        steps = start.timeline.since(start.time)
+        was_free = not any(step.state.values(name) for step in steps)
+        if was_free and not user.history.is_undone_since(start):
+            details = f"{who} did not get {name}, although it was free"
+            user.verdict.fail(Promise.LOCKS, details)
+
+    async def _hold(self, user: User, who: str, lock: Lock, start: Start) -> None:
+        history = user.history
+        history.record_new_index(f"the lock of {who}", lock.token, start)
+        if lock.is_held and not history.is_undone_since(start):
+            other, other_start = self._holders.get(lock.name, (lock, start))
+            if other is not lock and not history.is_undone_since(other_start):
+                self._check_successor(user, who, lock, other)
+            self._holders[lock.name] = lock, start
+        acquired = user.now
+        await user.sleep(user.rng.choice((0.01, 0.5, 3.0)))
+        with suppress(HraftdError):
+            ran = await user.client.transact([lock.condition], [Get(lock.name)])
+            if (
+                lock.is_held
+                and not ran.succeeded
+                and not history.is_undone_since(start)
+            ):
+                details = f"{who} believes that it holds {lock.name}, but it is gone"
+                user.verdict.fail(Promise.LOCKS, details)
+        error = None
+        try:
+            await lock.__aexit__(None, None, None)
+        except LockLost as lost:
+            error = lost
+        if not history.is_undone_since(start):
+            user.judge(Call(who, "keep a lock", acquired, error, may_wait=True))
+
+    @staticmethod
+    def _check_successor(user: User, who: str, lock: Lock, other: Lock) -> None:
+        if other.is_held:
+            details = f"{who} acquired {lock.name} while another program held it"
+            user.verdict.fail(Promise.LOCKS, details)
+        if lock.token <= other.token:
+            details = f"{who} got the token {lock.token} after {other.token}"
+            user.verdict.fail(Promise.INDEXES, details)

@@ -1,0 +1,173 @@
+"""
+A task that sends HTTP requests to any node itself, alone or pipelined.
+
+Unlike the client, it relies on the node to forward its writes, often sends them without
+an idempotency key, and never retries one without such a key.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from attrs import evolve, frozen
+from twisted.internet.defer import gatherResults
+
+from hraftd.client.keys import KeyMethods
+from hraftd.client.responses import InvalidResponse, parse_optional_value
+from hraftd.server.refusals import invalid
+from hraftd.simulator.whole.checks.availability import Call
+from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.users.actions import Actions, as_versioned
+from hraftd.simulator.whole.users.connection import Connection, encode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.client.request import Request as HttpRequest
+    from hraftd.client.responses import Reply
+    from hraftd.gateway.reads import ReadLevel
+    from hraftd.kv.commands import DeletePrefix, Write
+    from hraftd.simulator.whole.checks.history import Request
+    from hraftd.simulator.whole.users.actions import Action, Outcome
+    from hraftd.simulator.whole.users.user import User
+
+_IDEMPOTENCY_KEY = "Idempotency-Key"
+
+
+class ErrorResponse(Exception):
+    """A node responded with an error, or not at all."""
+
+
+@frozen
+class Exchange:
+    """An HTTP request, what it means, and how to read its successful response."""
+
+    name: str
+    key: str
+    request: Write | DeletePrefix | ReadLevel
+    http: HttpRequest
+    outcome: Callable[[Reply], Outcome]
+
+
+async def use_http(user: User, who: str) -> None:
+    actions = Actions(user, who)
+    await pipeline(user, who, lambda: _exchange_for(user, actions.choose()))
+
+
+def _exchange_for(user: User, action: Action) -> Exchange:
+    """Let the client build the request for an action, without sending it."""
+    method = vars(KeyMethods)[action.method]
+    call = method.function(user.client, *action.arguments, **action.options)
+    http = call.request.forwarded() if call.request.is_mutating else call.request
+    if user.rng.random() < 0.6:
+        headers = {k: v for k, v in http.headers.items() if k != _IDEMPOTENCY_KEY}
+        http = evolve(http, headers=headers)
+
+    def outcome(reply: Reply) -> Outcome:
+        return action.outcome(call.read_reply(reply))
+
+    return Exchange(
+        f"{action.method} by HTTP", action.key, action.request, http, outcome
+    )
+
+
+async def pipeline(user: User, who: str, choose: Callable[[], Exchange]) -> None:
+    """Send the chosen requests, up to a dozen at a time, until the user is done."""
+    rng, connection = user.rng, None
+    depth = rng.choice((1, 1, 4, 12))
+    while await user.continues():
+        if connection is not None and (connection.is_lost or rng.random() < 0.2):
+            connection.close()
+            connection = None
+        connection = connection or await Connection.open(user)
+        if connection is not None:
+            exchanges = [choose() for _ in range(rng.randint(1, depth))]
+            await _Batch(user, who, connection).run(exchanges)
+            await user.sleep(0.1 * (len(exchanges) - 1))
+    if connection is not None:
+        connection.close()
+
+
+@frozen
+class _Batch:
+    """Requests that are sent on one connection without waiting for responses."""
+
+    _user: User
+    _who: str
+    _connection: Connection
+
+    async def run(self, exchanges: list[Exchange]) -> None:
+        user, connection = self._user, self._connection
+        gap = user.rng.choice((0, 0.0005, 0.002))
+        sent: list[Any] = []
+        request = None
+        for exchange in exchanges:
+            request = user.history.begin(
+                self._who, exchange.key, exchange.request, previous=request
+            )
+            response = connection.send(encode(exchange.http, user.rng))
+            sent.append(response.addCallback(self._responded, exchange, request))
+            if gap:
+                await user.sleep(gap)
+        replies = await gatherResults(sent, consumeErrors=True)
+        if _IDEMPOTENCY_KEY in exchanges[-1].http.headers and request is not None:
+            await self._repeat(exchanges[-1], request, replies[-1])
+
+    def _responded(
+        self, reply: Reply | None, exchange: Exchange, request: Request
+    ) -> Reply | None:
+        """Record a response; return it if it says what came of the request."""
+        user, host = self._user, self._connection.host
+        status = None if reply is None else reply.status
+        is_definite = status in (*exchange.http.expected, 412)
+        content = reply and reply.content
+        user.say(self._who, f"{exchange.name} at {host}: {status} {content!r:.100}")
+        if request.previous is None and not request.may_be_too_new:
+            error = None if is_definite else ErrorResponse(status, content)
+            user.judge(
+                Call(self._who, exchange.name, request.invoked, error, host=host)
+            )
+        if reply is None or status == 504:
+            return None
+        if is_definite:
+            self._record(exchange, request, reply)
+            return reply
+        if status == 503 or is_for_version(request, reply.status):
+            user.history.end(request, invalid(reply.message))
+        else:
+            details = f"{request} got a {status} from {host}: {content}"
+            user.verdict.fail(Promise.OWN_RESPONSE, details)
+        return None
+
+    def _record(self, exchange: Exchange, request: Request, reply: Reply) -> None:
+        history = self._user.history
+        try:
+            if reply.status == 412 and request.command is not None:
+                found = as_versioned(parse_optional_value(reply.content))
+                history.end(request, ConditionFailed(found))
+            else:
+                history.end(request, exchange.outcome(reply))
+        except (InvalidResponse, LookupError):
+            details = f"{request} got a {reply.status}: {reply.content!r:.200}"
+            self._user.verdict.fail(Promise.OWN_RESPONSE, details)
+
+    async def _repeat(
+        self, exchange: Exchange, request: Request, first: Reply | None
+    ) -> None:
+        """Send a write again to any node, which must not carry it out again."""
+        user, is_undone = self._user, self._user.history.is_undone_since
+        connection = None if request.has_failed else await Connection.open(user)
+        if connection is None:
+            return
+        again = await connection.send(encode(exchange.http, user.rng))
+        connection.close()
+        if again is None or again.status in (409, 503, 504):
+            return
+        if first is None:
+            # It may be carried out only now, after requests that were sent later.
+            request.previous = None
+            self._record(exchange, request, again)
+        elif again.content != first.content and not is_undone(request.start):
+            details = f"{request} was repeated, and got {again.content!r:.200}"
+            user.verdict.fail(Promise.WRITES, details)

@@ -1,0 +1,119 @@
+"""Tasks that follow the keys through the real client's watches and mirrors."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred
+
+from hraftd.client.errors import Compacted, HraftdError
+from hraftd.simulator.whole.checks.availability import Call
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.timeline import OWN
+from hraftd.simulator.whole.checks.watches import Change, Watched, has_existed
+from hraftd.simulator.whole.users.actions import SUBTREE
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from hraftd.client.watching import Watch
+    from hraftd.simulator.whole.checks.history import Start
+    from hraftd.simulator.whole.users.user import User
+
+
+async def watch_keys(user: User, who: str) -> None:
+    """Watch from now on, and begin again whenever the watch fails."""
+    history = user.history
+    while True:
+        await user.continues()
+        prefix, start = user.rng.choice((OWN, OWN, SUBTREE)), history.start()
+        watch = user.client.watch(prefix)
+        try:
+            with user.calling(who, "watch", may_wait=True):
+                await watch.__aenter__()
+        except HraftdError:
+            continue
+        if start.timeline is not history.timeline:
+            await watch.close()
+            continue
+        watched = Watched(who, start.timeline, prefix, start.timeline.latest.index)
+        user.lags[who] = lambda: watched.lag(history.timeline)  # noqa: B023
+        try:
+            await _follow(user, watch, watched, start)
+        finally:
+            watched.is_open = False
+            if (mistake := watched.mistake()) is not None:
+                user.verdict.fail(Promise.WATCHES, mistake)
+
+
+async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> None:
+    """Record changes until the watch fails; now and then, resume it as a new watch."""
+    rng = user.rng
+    try:
+        while True:
+            event = await anext(watch)
+            # The node may have been behind the others when the watch began.
+            if not watched.changes:
+                watched.after = min(watched.after, event.index - 1)
+            is_expiry = event.kind == "expire"
+            watched.changes.append(
+                Change(event.index, event.key, event.value, is_expiry)
+            )
+            user.cluster.transcript.seen["Watched a change"] += 1
+            if rng.random() < 0.05:
+                await watch.close()
+                index, cluster = watch.index, watch.cluster
+                assert index is not None
+                # The changes of an entry that was not yielded completely come again.
+                watched.changes = [one for one in watched.changes if one.index <= index]
+                await user.sleep(rng.choice((0.0, 0.5, 2.0)))
+                watch = user.client.watch(watched.prefix, after=index, cluster=cluster)
+    except Compacted as error:
+        user.say(watched.who, f"the watch fails after {watch.index}: {error}")
+        if not user.history.is_undone_since(start):
+            _judge_compaction(user, watched.who, watch, error)
+    except HraftdError as error:
+        user.say(watched.who, f"the watch fails: {error!r}")
+    finally:
+        watch.close()
+
+
+def _judge_compaction(user: User, who: str, watch: Watch, error: Compacted) -> None:
+    """Count a compaction as a failure if a healthy member still has the changes."""
+    if watch.index is None:
+        return
+    for member in user.cluster.members:
+        if member.running is not None and member.running.node.running:
+            requests = member.running.node.requests
+            applied = requests.applied_index
+            if requests.history.complete_after(applied) <= watch.index <= applied:
+                call = Call(who, "resume a watch", user.now, error, host=member.host)
+                user.judge(call)
+
+
+async def mirror_keys(user: User, who: str) -> None:
+    """Keep a mirror, which must only ever show states that the cluster has had."""
+    history = user.history
+    prefix = user.rng.choice((OWN, OWN, SUBTREE))
+
+    def changed(contents: Mapping[str, str]) -> None:
+        user.cluster.transcript.seen["Mirrored a change"] += 1
+        if not has_existed(dict(contents), prefix, reversed(history.timelines)):
+            details = f"{who} shows {dict(contents)!r:.300}, which never existed"
+            user.verdict.fail(Promise.WATCHES, details)
+
+    def lag() -> str | None:
+        is_current = dict(mirror) == history.timeline.latest.state.values(prefix)
+        return None if is_current else f"{who} shows {dict(mirror)!r:.300}"
+
+    while True:
+        mirror = user.client.mirror(prefix, on_change=changed)
+        try:
+            with user.calling(who, "mirror", may_wait=True):
+                await mirror.start()
+        except HraftdError:
+            await user.continues()
+        else:
+            user.lags[who] = lag
+            # The mirror runs until the client is closed.
+            await Deferred()
