@@ -23,7 +23,7 @@ from hraftd.peers.client_commands import DECLINED
 from hraftd.peers.hello import Greeting, HelloRefused, Welcome
 from hraftd.peers.outbound import NotConnected, OutboundPeer
 from hraftd.raft.messages import TimeoutNow
-from tests.peers.network import (
+from tests.peers import (
     CLUSTER,
     append,
     install,

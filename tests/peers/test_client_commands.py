@@ -30,8 +30,7 @@ from hraftd.raft.errors import (
     NotLeader,
     TransferInProgress,
 )
-
-from .network import request_box, response_box
+from tests.peers import request_box, response_box
 
 LEADER = Server("n3", "127.0.0.1:12003", "127.0.0.1:11003")
 

@@ -18,8 +18,7 @@ from hraftd.peers.hello import Versions
 from hraftd.raft import messages
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.raft.messages import Entry, NoOp
-
-from .network import request_box, response_box
+from tests.peers import request_box, response_box
 
 ENTRIES = (
     Entry(8, 3, b"x" * (1 << 20)),

@@ -14,9 +14,8 @@ from hraftd.raft.messages import Call
 from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.tls import TlsLayer
+from tests.peers import CLUSTER, N2, N3, PeersTestCase, response_for, servers, vote
 from tests.security.authority import CLIENT, SERVER, Authority
-
-from .network import CLUSTER, PeersTestCase, response_for, servers, vote
 
 CA, KEY = new_authority()
 CERTIFICATE = new_certificate(CA, KEY, []).pem
@@ -74,7 +73,7 @@ class EncryptionTests(PeersTestCase):
         ]
         assert self.is_linked
         assert self.encrypted == [True]
-        assert len(self.network.wires) == 1
+        assert len(self.network.connections) == 1
 
     def test_server_with_optional_tls_connects_to_tls_and_plaintext_peers(self) -> None:
         """It uses TLS whenever the other side supports it."""
@@ -165,16 +164,16 @@ class EncryptionTests(PeersTestCase):
     def test_both_sides_give_up_on_a_stalled_handshake(self) -> None:
         _, factory = self.serve(security=Security())
         client = Protocol()
-        wire = self.network.join(client, factory.buildProtocol(None))
+        connection = self.network.join(client, N2)
         client.transport.write(b"\x16\x03\x01\x02\x00\x01")
         self.network.advance(HELLO_SECONDS + 0.1, 0.5)
-        assert wire.closed
+        assert connection.is_closed
         (line,) = self.logged()
         assert "did not send Hello within 10 s" in line
         assert not factory._peers
 
         links = self.links(security=Security(insecure_too=True))
-        self.network.listen(12003, Factory.forProtocol(Protocol))
+        self.network.sites[N3] = Factory.forProtocol(Protocol)
         links.configure(CLUSTER, servers(n3=12003))
         self.network.advance(HANDSHAKE_SECONDS + 0.1)
         (line,) = self.logged(LogLevel.warn)

@@ -29,8 +29,7 @@ from hraftd.peers.outbound import (
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import Call
-
-from .network import PeersTestCase, Wire, append, install, servers, vote
+from tests.peers import N2, PeersTestCase, append, install, servers, vote
 
 if TYPE_CHECKING:
     from hraftd.interfaces import LeaderRequest
@@ -65,15 +64,6 @@ class ForwardingTestCase(PeersTestCase):
         self.leader.serving[number].callback(outcome)
         self.network.settle()
 
-    @property
-    def wire(self) -> Wire:
-        [wire] = self.network.open_wires
-        return wire
-
-    @property
-    def timers(self) -> int:
-        return len(self.network.reactor.getDelayedCalls())
-
 
 class OutcomeTests(ForwardingTestCase):
     def test_every_kind_of_request_and_its_outcome_arrive_unchanged(self) -> None:
@@ -97,7 +87,7 @@ class OutcomeTests(ForwardingTestCase):
             failure = self.failureResultOf(self.ask(), type(error))
             assert str(failure.value) == str(error)
             assert getattr(failure.value, "leader", elsewhere) == elsewhere
-        assert len(self.network.wires) == 1
+        assert len(self.network.connections) == 1
         assert self.logged() == []
 
     def test_unexpected_error_is_logged_on_the_leader_and_hidden_from_the_caller(
@@ -128,7 +118,7 @@ class OutcomeTests(ForwardingTestCase):
             {amp.ERROR: b"2", amp.ERROR_CODE: b"KING", amp.ERROR_DESCRIPTION: b""},
         ):
             outcome = self.ask()
-            self.wire.server.write(amp.AmpBox(box).serialize())
+            self.connection.protocol.transport.write(amp.AmpBox(box).serialize())
             self.network.settle()
             failure = self.failureResultOf(outcome, NotConnected)
             assert "sent an invalid response" in str(failure.value)
@@ -148,7 +138,7 @@ class LeaderUnreachableTests(ForwardingTestCase):
         assert self.peer_links.is_linked("n2")
         for name in ("n1", "n3"):
             self.failureResultOf(self.ask(to=name), errors.LeaderUnreachable)
-        self.wire.cut(lost=True)
+        self.reset(self.connection)
         assert not self.peer_links.is_linked("n2")
         self.failureResultOf(
             self.peer_links.ask("n2", WRITE, 10), errors.LeaderUnreachable
@@ -187,27 +177,27 @@ class WaitingTests(ForwardingTestCase):
         self.leader.serving[0].errback(errors.LeadershipLost("it stepped down"))
         self.answer(1, Applied(2, None))
         assert self.successResultOf(other) == Applied(2, None)
-        assert len(self.network.wires) == 1
+        assert len(self.network.connections) == 1
         assert self.logged() == []
 
     def test_response_to_a_cancelled_request_is_dropped(self) -> None:
-        before = self.timers
+        before = len(self.timers)
         outcome = self.ask()
         outcome.cancel()
         self.failureResultOf(outcome, CancelledError)
-        assert self.timers == before
+        assert len(self.timers) == before
         self.answer(0, Applied(1, None))
         assert self.logged() == []
 
     def test_lost_connection_makes_all_pending_outcomes_unknown(self) -> None:
         """No request is sent twice (fluree 1839)."""
         outcomes = [self.ask(), self.ask()]
-        self.network.listen(12002, None)
-        self.wire.cut(lost=True)
+        del self.network.sites[N2]
+        self.reset(self.connection)
         for outcome in outcomes:
             self.failureResultOf(outcome, NotConnected)
-        assert self.timers == 1, "only the next attempt to connect"
-        self.network.listen(12002, self.factory)
+        assert len(self.timers) == 1, "only the next attempt to connect"
+        self.network.sites[N2] = self.factory
         self.network.advance(2)
         assert self.peer_links.is_linked("n2")
         assert self.leader.asked == [WRITE, WRITE]
@@ -281,7 +271,7 @@ class RaftTrafficTests(ForwardingTestCase):
             for serving in self.leader.serving:
                 if not serving.called:
                     serving.callback(Applied(1, None))
-        assert self.network.wires == self.network.open_wires
+        assert self.network.connections == self.network.open_connections
 
     def test_rpc_queued_after_a_large_request_gets_a_longer_timeout(self) -> None:
         self.leader.hold = True

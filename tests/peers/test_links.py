@@ -8,13 +8,11 @@ from attrs import evolve
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import (
-    IReactorPluggableNameResolver,
     IResolutionReceiver,
 )
 from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import LogLevel
 from twisted.protocols import amp
-from zope.interface import directlyProvides, providedBy
 from zope.interface.verify import verifyObject
 
 from hraftd.errors import OutdatedServer
@@ -25,17 +23,22 @@ from hraftd.peers.hello import Versions
 from hraftd.peers.links import NotConnected, PeerLinks, ProbeFailed
 from hraftd.raft.configuration import Server
 from hraftd.raft.messages import Call, RequestVoteResponse
-
-from .network import (
+from tests.network import LOCALHOST
+from tests.peers import (
     CLUSTER,
+    N2,
+    N3,
     PeersTestCase,
-    Wire,
     append,
     install,
     response_for,
     servers,
     vote,
 )
+
+#: The link to the servers, and a host that drops all packets.
+LOOPBACK = LOCALHOST, LOCALHOST
+SILENT = "192.0.2.9"
 
 
 class LinksTestCase(PeersTestCase):
@@ -44,6 +47,7 @@ class LinksTestCase(PeersTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.raft_server, self.factory = self.serve("n2", 12002)
+        self.network.tcp.block((LOCALHOST, SILENT))
 
     def linked(self, **options: Any) -> PeerLinks:
         links = self.links(*servers(n1=12001, n2=12002), **options)
@@ -54,11 +58,6 @@ class LinksTestCase(PeersTestCase):
         answer = links.call(Call(to, request))
         self.network.settle()
         return answer
-
-    @property
-    def wire(self) -> Wire:
-        [wire] = self.network.open_wires
-        return wire
 
 
 class Impostor(Protocol):
@@ -96,7 +95,7 @@ class VersionTests(LinksTestCase):
         self.factory.versions = lambda: Versions(newest=2)
         links = self.linked()
         assert not links.all_peers_support_user_tokens()
-        self.wire.cut(lost=True)
+        self.reset(self.connection)
         self.network.settle()
         assert not links.all_peers_support_user_tokens()
         self.factory.versions = Versions
@@ -208,7 +207,7 @@ class TimeLimitTests(LinksTestCase):
 
     def test_timeout_fails_all_rpcs_on_the_link_and_reconnects(self) -> None:
         """The timeout is two seconds."""
-        wire = self.wire
+        connection = self.connection
         answers = [self.ask(self.peer_links, vote(term=term)) for term in (1, 2)]
         self.network.advance(1.9)
         late = self.ask(self.peer_links, append())
@@ -218,7 +217,7 @@ class TimeLimitTests(LinksTestCase):
         for answer in [*answers, late]:
             failure = self.failureResultOf(answer, NotConnected)
             assert "did not respond within 2.0 s" in str(failure.value)
-        assert wire.client.aborted
+        assert connection.client.aborts
         assert self.logged() == [
             "no connection to n2: the server at 127.0.0.1:12002 did not respond "
             "within 2.0 s",
@@ -246,14 +245,14 @@ class TimeLimitTests(LinksTestCase):
     def test_heartbeats_use_a_separate_connection(self) -> None:
         """If a heartbeat times out there, both connections are closed."""
         entries = self.ask(self.peer_links, append(b"x"))
-        first, second = self.network.open_wires
+        first, second = self.network.open_connections
         heartbeat = self.peer_links.call(Call("n2", append(), may_overtake=True))
-        assert (bool(first.client.stream), bool(second.client.stream)) == (False, True)
+        assert (bool(first.client.unread), bool(second.client.unread)) == (False, True)
         self.network.advance(2.2)
         self.failureResultOf(heartbeat, NotConnected)
         self.failureResultOf(entries, NotConnected)
-        assert first.closed
-        assert second.closed
+        assert first.is_closed
+        assert second.is_closed
 
     def test_completed_large_rpc_does_not_extend_the_timeout_of_the_next_rpc(
         self,
@@ -268,15 +267,15 @@ class TimeLimitTests(LinksTestCase):
 
     def test_rpc_timeout_timer_stops_when_no_rpcs_are_pending(self) -> None:
         self.network.advance(2.1)
-        assert self.network.reactor.getDelayedCalls() == []
+        assert self.timers == []
         answers = [self.ask(self.peer_links, vote()) for _ in range(3)]
-        [timer] = self.network.reactor.getDelayedCalls()
+        [timer] = self.timers
         for held in self.raft_server.held:
             held.callback(response_for(vote()))
         self.network.settle()
-        assert self.network.reactor.getDelayedCalls() == [timer]
+        assert self.timers == [timer]
         self.network.advance(2.1)
-        assert self.network.reactor.getDelayedCalls() == []
+        assert self.timers == []
         self.raft_server.held.clear()
         answers += [self.ask(self.peer_links, vote()) for _ in range(3)]
         self.raft_server.held[0].callback(response_for(vote()))
@@ -286,7 +285,7 @@ class TimeLimitTests(LinksTestCase):
             self.successResultOf(answer)
         for answer in answers[4:]:
             self.failureResultOf(answer, NotConnected)
-        assert self.network.reactor.getDelayedCalls() == []
+        assert self.timers == []
 
 
 class ReconnectTests(LinksTestCase):
@@ -294,7 +293,7 @@ class ReconnectTests(LinksTestCase):
         links = self.linked()
         self.raft_server.hold = True
         answer = self.ask(links, vote())
-        self.wire.cut(lost=True)
+        self.reset(self.connection)
         failure = self.failureResultOf(answer, NotConnected)
         assert "was lost" in str(failure.value)
         self.failureResultOf(links.call(Call("n2", vote())), NotConnected)
@@ -307,7 +306,7 @@ class ReconnectTests(LinksTestCase):
 
     def test_reconnect_backoff_grows_with_jitter(self) -> None:
         """The delay grows from 0.05 s to 1 s, and is shortened by up to half."""
-        del self.network.listeners[12002]
+        del self.network.sites[N2]
         self.links(*servers(n2=12002))
         self.network.advance(20, step=0.005)
         pauses = [
@@ -330,32 +329,32 @@ class ReconnectTests(LinksTestCase):
         links = self.linked()
         self.network.advance(2)
         for _ in range(2):
-            del self.network.listeners[12002]
-            self.wire.cut()
+            del self.network.sites[N2]
+            self.connection.protocol.transport.loseConnection()
             self.network.advance(30)
-            self.network.listen(12002, self.factory)
+            self.network.sites[N2] = self.factory
             self.network.advance(1.1)
             self.successResultOf(self.ask(links, vote()))
             assert len(self.logged()) == 2
             self.network.advance(2)
         self.network.dialled.clear()
-        self.wire.cut()
+        self.connection.protocol.transport.loseConnection()
         self.network.advance(0.1)
         assert len(self.network.dialled) == 1
 
     def test_transfer_vote_request_reconnects_without_waiting_for_the_backoff(
         self,
     ) -> None:
-        del self.network.listeners[12002]
+        del self.network.sites[N2]
         links = self.links(*servers(n2=12002))
         self.network.advance(30)
         request = evolve(vote(), pre_vote=False, leadership_transfer=True)
         self.failureResultOf(self.ask(links, request), NotConnected)
-        self.network.listen(12002, self.factory)
+        self.network.sites[N2] = self.factory
         self.failureResultOf(self.ask(links, vote()), NotConnected)
         self.successResultOf(self.ask(links, request))
         self.network.advance(2)
-        assert len(self.network.open_wires) == 1
+        assert len(self.network.open_connections) == 1
         assert len(self.logged()) == 2
 
     def test_only_the_latest_vote_request_waits_for_the_connection(self) -> None:
@@ -373,8 +372,8 @@ class ReconnectTests(LinksTestCase):
         self.linked()
         self.network.dialled.clear()
         for _ in range(200):
-            for wire in self.network.open_wires:
-                wire.cut()
+            for connection in self.network.open_connections:
+                connection.protocol.transport.loseConnection()
             self.network.advance(0.05)
         assert len(self.network.dialled) < 30
         assert "12002 closed the connection" in self.logged()[0]
@@ -391,7 +390,7 @@ class ReconnectTests(LinksTestCase):
             "no connection to n2: the server at 127.0.0.1:12002 rejected the "
             "connection: n2 is in cluster-2",
         ]
-        assert self.network.open_wires == []
+        assert self.network.open_connections == []
         self.failureResultOf(self.ask(links, vote()), NotConnected)
         self.raft_server.cluster_id = CLUSTER
         self.network.advance(1.1)
@@ -422,14 +421,14 @@ class ReconnectTests(LinksTestCase):
         ):
             if isinstance(data, dict):
                 data = amp.AmpBox(data).serialize()
-            self.network.listen(12002, impostor(data))
+            self.network.sites[N2] = impostor(data)
             links = self.links(*servers(n2=12002))
             [line] = self.logged(LogLevel.warn, LogLevel.error, LogLevel.critical)
             assert reason in line, (reason, line)
-            self.network.listen(12002, self.factory)
+            self.network.sites[N2] = self.factory
             self.network.advance(0.2)
             self.successResultOf(self.ask(links, vote()))
-            assert len(self.network.open_wires) == 1
+            assert len(self.network.open_connections) == 1
             links.stopService()
             self.network.settle()
             self.logged()
@@ -451,14 +450,14 @@ class ConfigureTests(LinksTestCase):
 
     def test_adding_a_member_keeps_existing_connections(self) -> None:
         links = self.linked()
-        wire = self.wire
+        connection = self.connection
         with_http = Server("n2", "127.0.0.1:12002", http="127.0.0.1:11002")
         links.configure(CLUSTER, [with_http, *servers(n1=12001, n3=12003)])
         self.network.settle()
         for name in ("n2", "n3"):
             self.successResultOf(self.ask(links, vote(), to=name))
-        assert not wire.closed
-        assert len(self.network.wires) == 2
+        assert not connection.is_closed
+        assert len(self.network.connections) == 2
 
     def test_removing_a_member_closes_its_link_and_fails_rpcs_to_it(self) -> None:
         links = self.linked()
@@ -473,8 +472,8 @@ class ConfigureTests(LinksTestCase):
         self.failureResultOf(self.ask(links, vote()), NotConnected)
         self.successResultOf(self.ask(links, vote(), to="n3"))
         self.network.advance(3)
-        assert len(self.network.open_wires) == 1
-        assert len(self.network.wires) == 2
+        assert len(self.network.open_connections) == 1
+        assert len(self.network.connections) == 2
         assert self.logged() == [], "it was our own will"
 
     def test_link_is_reopened_when_the_address_or_cluster_changes(self) -> None:
@@ -486,7 +485,7 @@ class ConfigureTests(LinksTestCase):
             self.successResultOf(self.ask(links, vote()))
         assert moved.requests == [vote(), vote()]
         assert self.raft_server.requests == []
-        assert len(self.network.open_wires) == 1
+        assert len(self.network.open_connections) == 1
 
     def test_configured_links_do_not_connect_until_the_service_starts(
         self,
@@ -495,22 +494,24 @@ class ConfigureTests(LinksTestCase):
         links.configure(CLUSTER, servers(n2=12002))
         links.configure(CLUSTER, servers(n3=12003))
         self.network.settle()
-        assert self.network.wires == []
+        assert self.network.connections == []
         links.startService()
         self.network.settle()
         self.successResultOf(self.ask(links, vote(), to="n3"))
-        assert len(self.network.wires) == 1
+        assert len(self.network.connections) == 1
 
     def test_removing_a_member_while_connecting_leaks_no_socket_or_timer(self) -> None:
-        self.network.silent.add(12002)
-        del self.network.listeners[12003]
-        links = self.links(*servers(n2=12002, n3=12003))
+        del self.network.sites[N3]
+        links = self.links(*servers(n3=12003))
+        self.network.tcp.block(LOOPBACK)
+        links.configure(CLUSTER, servers(n2=12002, n3=12003))
+        self.network.settle()
         self.logged()
         links.configure(CLUSTER, ())
-        self.network.silent.clear()
+        self.network.tcp.unblock(LOOPBACK)
         self.network.advance(3)
-        assert self.network.wires == []
-        assert self.network.reactor.getDelayedCalls() == []
+        assert self.network.connections == []
+        assert self.timers == []
         assert self.logged() == []
 
     def test_errback_of_a_failed_rpc_can_reconfigure_the_links(self) -> None:
@@ -537,26 +538,25 @@ class StopTests(LinksTestCase):
 
     def assert_stops(self, links: PeerLinks) -> None:
         self.end(links)
-        self.network.silent.clear()
         self.network.dialled.clear()
         self.network.advance(3)
         assert self.network.dialled == []
-        assert self.network.open_wires == []
-        assert self.network.reactor.getDelayedCalls() == []
+        sockets = self.network.reactor.program.endpoints.values()
+        assert not any(each.remote[0] for each in sockets), "only ports are left"
+        assert self.timers == []
         assert self.logged() == []
 
     def test_stopping_fails_pending_rpcs_and_aborts_the_connection(self) -> None:
         links = self.linked()
         self.raft_server.hold = True
         answer = self.ask(links, append(b"x"))
-        for_entries, for_heartbeats = self.network.open_wires
-        for_entries.client.write(b"unread")
+        for_entries, for_heartbeats = self.network.open_connections
         stopped = links.stopService()
         self.failureResultOf(answer, NotConnected)
         self.assertNoResult(stopped)
-        assert for_entries.client.aborted
-        assert for_heartbeats.client.aborted
         self.network.settle()
+        assert for_entries.client.aborts
+        assert for_heartbeats.client.aborts
         self.successResultOf(stopped)
         self.failureResultOf(self.ask(links, vote()), NotConnected)
         self.assert_stops(links)
@@ -568,19 +568,10 @@ class StopTests(LinksTestCase):
     def test_stopping_cancels_connection_attempts_handshakes_and_backoff_timers(
         self,
     ) -> None:
-
-        def silent() -> None:
-            self.network.silent.add(12002)
-
-        def undecided() -> None:
-            self.raft_server.admission = Deferred()
-
-        def nobody() -> None:
-            del self.network.listeners[12002]
-
-        for prepare in (silent, undecided, nobody):
-            prepare()
-            links = self.links(*servers(n2=12002))
+        self.raft_server.admission = Deferred()
+        silent, undecided, nobody = f"{SILENT}:12002", N2, N3
+        for address in (silent, undecided, nobody):
+            links = self.links(Server("n2", address))
             self.logged()
             self.assert_stops(links)
 
@@ -594,8 +585,7 @@ class StopTests(LinksTestCase):
 
     def test_stopping_fails_a_pending_probe(self) -> None:
         links = self.linked()
-        self.network.silent.add(12003)
-        probe = links.probe(Server("n3", "127.0.0.1:12003"))
+        probe = links.probe(Server("n3", f"{SILENT}:12003"))
         self.network.settle()
         self.assertNoResult(probe)
         stopped = links.stopService()
@@ -613,8 +603,7 @@ class ProbeTests(LinksTestCase):
         self.newcomer, _ = self.serve("n3", 12003)
 
     def test_cancelled_probe_fails_with_cancelled_error(self) -> None:
-        self.network.silent.add(12004)
-        probe = self.probe("n4", "127.0.0.1:12004")
+        probe = self.probe("n4", f"{SILENT}:12004")
         probe.cancel()
         self.failureResultOf(probe, CancelledError)
 
@@ -652,38 +641,34 @@ class ProbeTests(LinksTestCase):
         assert sentence == "n1 does not belong to a cluster yet"
 
     def test_successful_probe_leaves_the_links_unchanged(self) -> None:
-        timers = len(self.network.reactor.getDelayedCalls())
+        timers = len(self.timers)
         assert self.successResultOf(self.probe()) is None
         self.network.settle()
-        assert len(self.network.reactor.getDelayedCalls()) == timers
-        assert len(self.network.open_wires) == 1
+        assert len(self.timers) == timers
+        assert len(self.network.open_connections) == 1
         assert self.newcomer.requests == []
         self.failureResultOf(self.ask(self.peer_links, vote(), to="n3"), NotConnected)
         self.successResultOf(self.ask(self.peer_links, vote()))
         assert self.logged() == []
 
     def test_probe_of_a_silent_server_times_out_within_three_seconds(self) -> None:
-
-        def unreachable() -> None:
-            self.network.silent.add(12003)
-
-        def mute() -> None:
-            self.network.silent.clear()
-            self.network.listen(12003, impostor())
-
-        def undecided() -> None:
-            newcomer, _ = self.serve("n3", 12003)
-            newcomer.admission = Deferred()
-
-        for prepare in (unreachable, mute, undecided):
-            prepare()
-            probe = self.probe()
-            self.network.advance(1.5)
+        unreachable, mute, undecided = f"{SILENT}:12003", "127.0.0.1:12004", N3
+        self.network.sites[mute] = impostor()
+        self.newcomer.admission = Deferred()
+        self.network.reactor.resolveHostName = lambda *_: None
+        for address, seconds in (
+            (unreachable, 1),
+            (mute, 2),
+            (undecided, 2),
+            ("hanging-lookup.example:12003", 3),
+        ):
+            probe = self.probe(raft=address)
+            self.network.advance(seconds - 0.1)
             self.assertNoResult(probe)
-            self.network.advance(1.6)
+            self.network.advance(0.2)
             assert "respond" in self.sentence(probe)
             assert self.logged(LogLevel.warn) == []
-            assert len(self.network.open_wires) == 1
+            assert len(self.network.open_connections) == 1
         self.successResultOf(self.ask(self.peer_links, vote()))
 
 
@@ -691,7 +676,6 @@ class NameTests(LinksTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.receivers: list[Any] = []
-        reactor: Any = self.network.reactor
 
         class Resolver:
             @staticmethod
@@ -699,8 +683,7 @@ class NameTests(LinksTestCase):
                 assert verifyObject(IResolutionReceiver, receiver)
                 self.receivers.append((receiver, portNumber))
 
-        reactor.nameResolver = Resolver()
-        directlyProvides(reactor, providedBy(reactor), IReactorPluggableNameResolver)
+        self.network.reactor.installNameResolver(Resolver())
         self.peer_links = self.links(Server("n2", "node2.example:12002"))
 
     def resolve(self, *hosts: str) -> None:

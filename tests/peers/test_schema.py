@@ -14,8 +14,7 @@ from hraftd.interfaces import ClientRequest
 from hraftd.peers import client_commands
 from hraftd.peers.arguments import Count, Name
 from hraftd.peers.schema import PeerCommand
-
-from .network import request_box
+from tests.peers import request_box
 
 QUESTION = client_commands.ClientRequest.question
 

@@ -18,8 +18,7 @@ from hraftd.peers.inbound import PeerFactory
 from hraftd.peers.links import PeerLinks
 from hraftd.raft.configuration import Server
 from hraftd.raft.messages import Call
-
-from .network import CLUSTER, FakeServer, append, response_for, vote
+from tests.peers import CLUSTER, FakeServer, append, response_for, vote
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
