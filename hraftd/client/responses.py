@@ -148,7 +148,7 @@ class Reply:
     ) -> Reply:
         """Create a reply from an HTTP response, parsing its body as JSON."""
         try:
-            content = json.loads(body)
+            content = json.loads(body.decode(errors="surrogatepass"))
         except (ValueError, RecursionError):
             content = {}
         if not isinstance(content, dict):

@@ -4,8 +4,8 @@ A client's session, and the retry logic for each of its requests.
 A request should not fail because one node is down, partitioned or not the leader, as
 long as another node can respond. The client therefore tries the nodes in turn, the
 leader first if it is known, then backs off and starts another round, until the request
-times out. A round leaves out the nodes that are known to hang, unless no other node
-responds (:mod:`hraftd.client.suspects`).
+times out. :mod:`hraftd.client.rounds` decides the order within a round, and each
+attempt first waits for a connection (:mod:`hraftd.client.connection_limit`).
 
 :class:`RetryingRequest` decides what is retried:
 
@@ -30,13 +30,12 @@ thread or event loop, so it must await nothing but its
 
 from __future__ import annotations
 
-from collections import deque
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
-from attrs import define, field, frozen
+from attrs import define, frozen
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
@@ -60,6 +59,7 @@ from hraftd.client.responses import (
     parse_optional_value,
     retry_after,
 )
+from hraftd.client.rounds import Round
 from hraftd.client.validation import checked_level, checked_timeout
 from hraftd.client.waiters import ReactorWaiter
 from hraftd.clock import steady_seconds
@@ -154,38 +154,11 @@ class _RedirectToLeader(Exception):
 
 
 @define
-class _Reroute(Exception):
-    """While the request was queued, the client has learned of a better node."""
-
-    address: str
-
-
-@define
 class _RetryLater(Exception):
     """The attempt failed, or its outcome is unknown. Try the next node."""
 
     #: The delay that the node requested, in seconds.
     seconds: float | None = None
-
-
-#: A node's address, and whether that node should forward the request because the client
-#: cannot reach the leader.
-_Target: TypeAlias = tuple[str, bool]
-
-
-@define
-class _Round:
-    """The state of one pass over the nodes."""
-
-    #: What remains to be tried, in order.
-    targets: deque[_Target]
-    asked: list[_Target] = field(factory=list)
-    #: For each leader that the client was redirected to, the node that named it.
-    named_by: dict[str, str] = field(factory=dict)
-    #: Whether any node has responded.
-    has_response: bool = False
-    #: The seconds that a node has asked the client to wait before the next round.
-    requested_delay: float = 0.0
 
 
 def backoff(rounds: int, rng: Random) -> float:
@@ -237,96 +210,65 @@ class RetryingRequest(Generic[_T]):
         session = self._session
         rounds = 0
         while True:
-            round_ = _Round(deque((address, False) for address in self._route()))
-            while (target := self._next_target(round_)) is not None:
-                address, _ = target
-                follower = round_.named_by.get(address)
-                others_left = bool(round_.targets) or follower is not None
+            requested_delay = 0.0
+            round_ = Round(session.endpoints, self._request.kind, session.seconds)
+            while (target := round_.next_target()) is not None:
+                address = target[0]
+                others_left = round_.has_alternative_to(address)
+                queue = self._waiter.limit.queue(address, self._is_renewal)
+                ticket = Ticket()
                 try:
-                    return await self._attempt_in_turn(target, round_, others_left)
+                    queue.enter(ticket, is_retry=self._is_retry)
+                    if not ticket.is_admitted and not (
+                        await self._wait_in(queue, ticket, address, others_left)
+                        and (target := round_.reconsider())
+                    ):
+                        continue
+                    return await self._attempt(*target, others_left)
                 except AskInstead as other:
                     self._request, self._read_reply = other.request, other.read_reply
-                    round_.asked.remove(target)
-                    round_.targets.appendleft(target)
-                except _Reroute as better:
-                    round_.asked.remove(target)
-                    round_.targets.extendleft([target, (better.address, False)])
-                    continue
+                    round_.repeat()
                 except _RedirectToLeader as redirect:
                     if redirect.leader is not None:
                         await self._follow(round_, address, redirect.leader)
                 except _RetryLater as outcome:
                     if outcome.seconds is not None:
-                        self._retry_after = round_.requested_delay = outcome.seconds
-                if follower is not None and self._leads_nowhere(address):
-                    round_.targets.append((follower, True))
+                        self._retry_after = requested_delay = outcome.seconds
+                finally:
+                    queue.leave(ticket)
+                if self._leads_nowhere(address):
+                    round_.record_unreachable(address)
+                else:
+                    round_.has_response = True
             rounds += 1
-            if rounds >= _ROUNDS_WITHOUT_NODES and all(
-                map(self._is_permanent_failure, dict(round_.asked))
-            ):
-                self._give_up()
-            await session.prober.probe(self._waiter, self._route(), URGENT_INTERVAL)
-            await self._back_off(rounds, round_.requested_delay)
+            await self._end_round(round_, rounds, requested_delay)
 
-    def _route(self) -> list[str]:
-        by_leader = self._request.kind is not RequestKind.LOCAL
-        return self._session.endpoints.route(by_leader=by_leader)
-
-    def _next_target(self, round_: _Round) -> _Target | None:
-        """Return the round's next target that is worth trying, if any."""
-        while round_.targets:
-            address, forward = round_.targets.popleft()
-            target = address, forward or self._should_forward(address)
-            if target not in round_.asked and not (
-                round_.has_response and self._skip_if_hanging(address)
-            ):
-                round_.asked.append(target)
-                return target
-        return None
-
-    async def _back_off(self, rounds: int, requested_delay: float) -> None:
-        """Wait before the next round, for at most half of the remaining time."""
+    async def _end_round(
+        self, round_: Round, rounds: int, requested_delay: float
+    ) -> None:
+        """Give up, or back off for at most half of the remaining time."""
         session = self._session
+        for address, reason in round_.skipped.items():
+            self._record(address, self._reasons.get(address, reason))
+        if rounds >= _ROUNDS_WITHOUT_NODES and all(
+            self._is_permanent_failure(address) for address, _ in round_.asked
+        ):
+            self._give_up()
+        await session.prober.probe(self._waiter, round_.route(), URGENT_INTERVAL)
         left = self._deadline - session.seconds()
         if left / 2 < _SHORTEST_ATTEMPT:
             self._give_up("timed out")
         delay = min(max(backoff(rounds, session.rng), requested_delay), left / 2)
         await self._waiter.run_in_reactor(partial(deferLater, session.reactor, delay))
 
-    def _should_forward(self, address: str) -> bool:
-        """
-        Return whether to ask a node to forward a write without first being redirected.
-
-        This stops whenever the unreachable leader is due for a probe. The redirect then
-        shows whether that node is still the leader.
-        """
-        endpoints = self._session.endpoints
-        leader = endpoints.leader
-        if leader is None or leader == address:
-            return False
-        suspect = endpoints.suspects.get(leader)
-        return (
-            suspect is not None
-            and self._request.kind is RequestKind.WRITE
-            and suspect.was_probed(self._session.seconds(), RELAXED_INTERVAL)
-        )
-
-    async def _follow(self, round_: _Round, follower: str, leader: str) -> None:
-        """Go to the leader next or, if it is unreachable, have the follower forward."""
-        if self._leads_nowhere(leader) or leader in self._session.endpoints.suspects:
-            round_.targets.appendleft((follower, True))
-            await self._session.prober.probe(self._waiter, [leader], RELAXED_INTERVAL)
+    async def _follow(self, round_: Round, follower: str, leader: str) -> None:
+        """Follow a redirect, and probe the leader if that takes a detour."""
+        session = self._session
+        if self._leads_nowhere(leader) or leader in session.endpoints.suspects:
+            round_.follow(follower, leader, is_reachable=False)
+            await session.prober.probe(self._waiter, [leader], RELAXED_INTERVAL)
         else:
-            round_.targets.appendleft((leader, False))
-            round_.named_by[leader] = follower
-
-    def _skip_if_hanging(self, address: str) -> bool:
-        """Return whether a node is known to hang, and if so record why."""
-        suspect = self._session.endpoints.suspects.get(address)
-        if suspect is None or not suspect.may_hang:
-            return False
-        self._record(address, self._reasons.get(address, suspect.reason))
-        return True
+            round_.follow(follower, leader, is_reachable=True)
 
     def _leads_nowhere(self, address: str) -> bool:
         """Return whether the latest attempt at an address did not reach a node."""
@@ -348,50 +290,30 @@ class RetryingRequest(Generic[_T]):
         :raises HraftdError: the same errors as :meth:`make`.
         """
         self._head_timeout = inf
+        queue = self._waiter.limit.queue(address, self._is_renewal)
+        ticket = Ticket()
         try:
-            return await self._attempt_in_turn((address, False))
+            queue.enter(ticket, is_retry=False)
+            await self._wait_in(queue, ticket, address, False)
+            return await self._attempt(address, False, False)
         except _RedirectToLeader as outcome:
             self._record(address, f"not the leader (the leader is {outcome.leader})")
         except _RetryLater as outcome:
             self._retry_after = outcome.seconds
-        self._give_up()
-
-    async def _attempt_in_turn(
-        self, target: _Target, round_: _Round | None = None, others_left: bool = False
-    ) -> _T:
-        """
-        Wait until the node has a connection to spare, then make an :meth:`_attempt`.
-
-        :param round_: ``None`` if no other node will do.
-        :raises _Reroute: if the request should go to another node first.
-        """
-        address, forward = target
-        queue = self._waiter.limit.queue(address, self._is_renewal)
-        ticket = Ticket()
-        try:
-            queue.enter(ticket, is_retry=self._is_retry)
-            if not ticket.is_admitted:
-                await self._wait_in(queue, ticket, address, others_left)
-                if round_ is not None:
-                    self._check_route(address, round_)
-                    forward = forward or self._should_forward(address)
-            self._is_retry = True
-            try:
-                return await self._attempt(address, forward, others_left)
-            finally:
-                if round_ is not None and not self._leads_nowhere(address):
-                    round_.has_response = True
         finally:
             queue.leave(ticket)
+        self._give_up()
 
     async def _wait_in(
         self, queue: RequestQueue, ticket: Ticket, address: str, others_left: bool
-    ) -> None:
+    ) -> bool:
         """
-        Wait until a ticket is admitted.
+        Wait until the node has a connection to spare, and return whether it has.
 
-        :raises _RetryLater: if the queue has stood still for half of the remaining
-            time, and there are other nodes to try.
+        If there are other nodes to try, the wait ends once the queue has stood still
+        for half of the remaining time.
+
+        :raises HraftdError: if the request times out.
         """
         seconds = self._session.seconds
         now = seconds()
@@ -404,22 +326,10 @@ class RetryingRequest(Generic[_T]):
                 self._record(address, self._reasons.get(address, _ALL_BUSY))
                 if until == last_chance:
                     self._give_up("timed out")
-                raise _RetryLater
+                return False
             await self._waiter.wait_for_admission(ticket, max(until - now, _TICK))
             now = seconds()
-
-    def _check_route(self, address: str, round_: _Round) -> None:
-        """
-        Benefit from what other calls have found out while this one was queued.
-
-        :raises _Reroute: if a node that this round has not asked is now preferable.
-        :raises _RetryLater: if the node hangs, and another one has responded.
-        """
-        best = self._route()[0]
-        if (best, False) not in round_.asked and (best, True) not in round_.asked:
-            raise _Reroute(best)
-        if round_.has_response and self._skip_if_hanging(address):
-            raise _RetryLater
+        return True
 
     async def _attempt(self, address: str, forward: bool, others_left: bool) -> _T:
         """
@@ -452,6 +362,7 @@ class RetryingRequest(Generic[_T]):
             sending = len(request.body or b"") / _BYTES_PER_SECOND
             head_timeout = min(share, self._head_timeout + sending)
         sent = request.forwarded() if forward else request
+        self._is_retry = True
         self._refusals.pop(address, None)
         timeout = AttemptTimeout(head_timeout, share, left)
         try:
@@ -471,9 +382,10 @@ class RetryingRequest(Generic[_T]):
             self._record(address, reason)
             raise _RetryLater from None
         self._unreached.pop(address, None)
-        session.endpoints.record_response(address)
-        if reply.status >= 500 and not others_left:
-            session.connections.discard_connections(address)
+        if reply.status != 200:
+            session.endpoints.record_response(address)
+            if reply.status >= 500 and not others_left:
+                session.connections.discard_connections(address)
         try:
             result = self._result(address, reply)
         except InvalidResponse as error:
