@@ -108,6 +108,10 @@ class CallerWaiter(ABC):
         ticket.wake = woken.release
         if not ticket.is_admitted:
             woken.acquire(timeout=min(seconds, _LONGEST_BLOCK))
+        if self._background.abandon_if_inherited():
+            # Under gevent, a child inherits the queued requests of all greenlets. They
+            # must not use the parent's connections.
+            self._background.check_usable()
         self._check_interrupted()
 
     def _check_interrupted(self) -> None:

@@ -449,9 +449,7 @@ class RetryingRequest(Generic[_T]):
         """Try elsewhere or later after a proxy's own 3xx or 4xx, or else give up."""
         endpoints = self._session.endpoints
         self._record(address, reply.message)
-        # Some proxies respond with a 404 while the nodes restart. If the path is wrong,
-        # no request has ever succeeded.
-        if reply.is_temporary or (reply.status == 404 and endpoints.has_succeeded):
+        if not endpoints.is_final(reply):
             raise _RetryLater(retry_after(reply))
         self._refusals[address] = reply
         endpoints.forget_leader(address)

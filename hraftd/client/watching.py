@@ -139,6 +139,8 @@ class Watch:
         #: their chance to deliver them. Both are reset when the watch makes progress.
         self._compacted: Compacted | None = None
         self._asked: set[str] = set()
+        #: The addresses at which a proxy has rejected the first connection.
+        self._rejected_at: set[str] = set()
         #: Whether to begin with a list of all keys.
         self.lists_first = False
         #: The latest such list, until the stream has passed its last page's index.
@@ -461,14 +463,24 @@ class Watch:
             response.deliverBody(self._body)
             [self._cluster] = response.headers.getRawHeaders(_CLUSTER, [after.cluster])
             return EventStreamParser()
-        _raise_for_status(await self._session.connections.read(response, OPEN_SECONDS))
+        reply = await self._session.connections.read(response, OPEN_SECONDS)
+        # A watch that has been running waits until its proxies work again.
+        if reply.is_proxy_rejection and not self._address:
+            self._record_rejection(address, reply)
+        _raise_for_status(reply)
+
+    def _record_rejection(self, address: str, reply: Reply) -> None:
+        """Raise ``Refused`` once the proxies at all addresses have refused for good."""
+        endpoints = self._session.endpoints
+        if endpoints.is_final(reply):
+            self._rejected_at.add(address)
+            if self._rejected_at.issuperset(endpoints.given):
+                raise refusal(f"{address}: {reply.message}", reply.status)
 
 
 def _raise_for_status(reply: Reply) -> NoReturn:
     """Raise the appropriate error for a response that is not an event stream."""
-    code = reply.content.get("code")
-    if not isinstance(code, str):
-        code = None
+    code = reply.code
     if reply.status == 410 and reply.is_error:
         first = None
         if "first" in reply.content:

@@ -13,6 +13,7 @@ import pytest
 from twisted.internet.defer import gatherResults
 
 from hraftd.client import Closed, Unavailable, aio, blocking
+from hraftd.client.background import Background
 from hraftd.client.connection_limit import MAX_IN_FLIGHT, ConnectionLimit, Ticket
 from tests.client import LOST, SILENT, A, B, World, done, found, led_by
 from tests.client.test_sockets import DEADLINE, Listener, answer, read_head
@@ -195,6 +196,18 @@ def test_closing_the_client_ends_the_queued_calls(
         finally:
             close(client)
         assert {type(error) for error in crowd.result(DEADLINE)} == {Closed}
+
+
+def test_queued_call_that_a_child_process_inherits_is_not_sent() -> None:
+    """Under gevent, a fork copies the greenlets that wait for a connection."""
+    client = blocking.Client()
+    thread = Background()
+    thread._process = os.getpid() + 1
+    waiter = client._waiter_class(thread, client._twisted()._session)
+    ticket = Ticket()
+    ticket.is_admitted = True
+    with pytest.raises(RuntimeError, match="parent process"):
+        waiter.wait_for_admission(ticket, 1).send(None)
 
 
 @pytest.mark.skipif(os.name == "nt", reason="the background thread makes all calls")

@@ -26,6 +26,7 @@ from tests.client import (
     FakeResponse,
     World,
     busy,
+    chunk,
     done,
     found,
     led_by,
@@ -137,6 +138,18 @@ def test_renewal_outlasts_a_proxys_rejections() -> None:
     world = World(A)
     world[A].script.extend([*[page(403)] * 5, done(2)])
     assert world.result_of(world.client._renew("k", "v", 30, 1, None)) == 2
+
+
+def test_only_a_new_watch_fails_when_the_proxies_reject_it() -> None:
+    world = World(A, B)
+    world[A].script.append(HEAD + chunk(b""))
+    world[A].otherwise = world[B].otherwise = page(403)
+    running = world.client.watch().__anext__()
+    world.pass_time(20)
+    assert not running.called
+    running.addErrback(lambda _: None).cancel()
+    with pytest.raises(NotAllowed, match="status 403"):
+        world.result_of(world.client.watch().__aenter__(), 0.01)
 
 
 def test_backup_and_restore_report_a_proxys_answer() -> None:
