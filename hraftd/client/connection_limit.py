@@ -6,8 +6,8 @@ threads of a blocking client together. A loop that is blocked or abandoned there
 never holds up another loop, or the background thread.
 
 Like :mod:`hraftd.client.pool`, this module has no lock, because a signal handler may
-use the client in the middle of another call. Threads that race may exceed the limit
-briefly, but never leave a request waiting while there is room for it.
+use the client in the middle of another call.
+It relies on the atomic operations of sets and dictionaries instead.
 """
 
 from __future__ import annotations
@@ -63,14 +63,10 @@ class RequestQueue:
         :param is_retry: whether the request has already made an attempt. It then does
             not have to wait for the whole queue a second time.
         """
-        is_full = len(self._admitted) >= MAX_IN_FLIGHT
-        if is_full or self._retries or self._others:
+        if self._retries or self._others or not self._admit(ticket):
             (self._retries if is_retry else self._others)[ticket] = None
             # Another thread may have made room since the check.
             self._admit_next()
-        else:
-            self._admitted.add(ticket)
-            ticket.is_admitted = True
 
     def leave(self, ticket: Ticket) -> None:
         """Remove a ticket, whether or not it was admitted."""
@@ -81,6 +77,15 @@ class RequestQueue:
             self._others.pop(ticket, None)
             self._admit_next()
 
+    def _admit(self, ticket: Ticket) -> bool:
+        # Adding before counting keeps two threads from both taking the last place.
+        self._admitted.add(ticket)
+        if len(self._admitted) > MAX_IN_FLIGHT:
+            self._admitted.discard(ticket)
+            return False
+        ticket.is_admitted = True
+        return True
+
     def _admit_next(self) -> None:
         while len(self._admitted) < MAX_IN_FLIGHT:
             try:
@@ -90,9 +95,11 @@ class RequestQueue:
                     # Another thread took the last retry.
                     continue
                 return
-            self._admitted.add(ticket)
+            if not self._admit(ticket):
+                # Another thread took the room.
+                self._retries[ticket] = None
+                continue
             self.admissions += 1
-            ticket.is_admitted = True
             if ticket.has_left:
                 # Its own thread gave up just now.
                 self._admitted.discard(ticket)
