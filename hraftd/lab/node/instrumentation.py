@@ -24,6 +24,7 @@ from hraftd.lab.node.labels import (
     seen,
 )
 from hraftd.node import node
+from hraftd.node.system import System
 from hraftd.peers.links import PROBE_SECONDS, PeerLinks, ProbeFailed
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
 from hraftd.raft.messages import RequestVote
@@ -74,7 +75,7 @@ class Instrumentation:
         node_module: Any = cast("Any", node)
         node_module.PeerLinks = partial(_Links, self)
         node_module.RaftServer = partial(_Server, self)
-        node_module.SqliteStorage = partial(_Storage, self)
+        node_module.System = partial(System, new_storage=partial(_Storage, self))
         cast("Any", raft_server).Distances = partial(_Distances, self)
 
     def apply_change(
@@ -302,8 +303,8 @@ class _Storage(SqliteStorage):
         node_id: str,
         reactor: IReactorFromThreads,
     ) -> None:
-        super().__init__(data_dir, node_id, reactor)
-        self._thread = _DiskThread(lab.disk, reactor, self._database.sweep)
+        new_thread = partial(_DiskThread, lab.disk, reactor)
+        super().__init__(data_dir, node_id, reactor, new_thread)
         self._lab = lab
         self._node = node_id
 
