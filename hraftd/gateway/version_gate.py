@@ -56,6 +56,11 @@ class VersionGate:
         )
         return max(self._store.version, self._accepted, for_indexes)
 
+    @property
+    def is_informed(self) -> bool:
+        """Whether this server has caught up, and so knows what the cluster requires."""
+        return self._server.has_caught_up
+
     def allows(self, version: int) -> bool:
         """Return whether commands of a wire version may be used now."""
         return version <= self._store.version or not self.outdated_members(version)
