@@ -22,10 +22,10 @@ from twisted.internet.task import deferLater
 
 from hraftd.client.bodies import ResponseBody
 from hraftd.client.connections import NotSent, ResponseLost
-from hraftd.client.errors import Compacted, Unavailable, refusal
+from hraftd.client.errors import Compacted, HraftdError, Unavailable, refusal
 from hraftd.client.request import Request, RequestKind
-from hraftd.client.responses import InvalidResponse, index_in, pages
-from hraftd.client.retry import backoff
+from hraftd.client.responses import InvalidResponse, index_in, pages, read
+from hraftd.client.retry import Call, backoff
 from hraftd.client.sse import Event, EventStreamParser
 from hraftd.client.validation import checked_timeout, query, utf8
 
@@ -141,6 +141,8 @@ class Watch:
         self._asked: set[str] = set()
         #: The addresses at which a proxy has rejected the first connection.
         self._rejected_at: set[str] = set()
+        #: The members' own addresses, once the client's have failed to deliver them.
+        self._members: list[str] | None = None
         #: Whether to begin with a list of all keys.
         self.lists_first = False
         #: The latest such list, until the stream has passed its last page's index.
@@ -318,7 +320,7 @@ class Watch:
     def _record_compaction(self, error: Compacted, asked: Iterable[str]) -> None:
         """Record that a node lacks the next changes, and which nodes to skip."""
         if self._compacted is None:
-            self._compacted, self._asked = error, set(asked)
+            self._compacted, self._asked, self._members = error, set(asked), None
 
     def _buffer(self, events: Sequence[Event], index: int) -> None:
         """Buffer changes, and record that all changes up to ``index`` have arrived."""
@@ -368,7 +370,7 @@ class Watch:
                     self._prefix, after=after, limit=PAGE_KEYS, level="linearizable"
                 )
             except Unavailable as error:
-                await self._wait(str(error))
+                await self._wait(str(error), error.code)
             else:
                 self._reset_backoff()
                 return page
@@ -382,10 +384,11 @@ class Watch:
         """
         self._disconnect()
         reasons = {"": "the connection was lost again"} if self._rounds else {}
+        code = None
         while True:
             if reasons and self._compacted is None:
                 texts = (f"{name}: {text}" for name, text in reasons.items())
-                await self._wait("; ".join(texts).removeprefix(": "))
+                await self._wait("; ".join(texts).removeprefix(": "), code)
                 reasons.clear()
             for address in self._route():
                 if self._compacted is not None and address in self._asked:
@@ -397,6 +400,7 @@ class Watch:
                 except (NotSent, ResponseLost, InvalidResponse, Unavailable) as error:
                     self._session.has_failed(address, error)
                     reasons[address] = str(error)
+                    code = error.code if isinstance(error, Unavailable) else code
                 else:
                     self._address = address
                     self._asked.add(address)
@@ -405,12 +409,33 @@ class Watch:
                     self._reconnect_timeout = self._later_reconnect_timeout
                     return
                 self._asked.add(address)
-            if self._compacted is not None:
+            if self._compacted is None:
+                continue
+            # With resync, listing the keys again is cheaper than searching further.
+            may_be_elsewhere = self._compacted.code == "compacted" and not self._resync
+            if not may_be_elsewhere or self._members is not None:
                 raise self._compacted
+            self._members = await self._ask_for_members()
+
+    async def _ask_for_members(self) -> list[str]:
+        """Return the members' addresses, which the client's own may not all cover."""
+
+        def addresses(reply: Reply) -> list[str]:
+            members = read(reply.content.get("nodes"), list[dict[str, Any]])
+            return [read(each["http"], str) for each in members if each.get("http")]
+
+        request = Request(RequestKind.LOCAL, "GET", "/nodes")
+        call = Call(request, addresses, OPEN_SECONDS, endpoint=self._route()[0])
+        try:
+            return await self._session.send(call)
+        except HraftdError:
+            return []
 
     def _route(self) -> list[str]:
         """
         Return the nodes to try: the configured ones, then the leader if known.
+
+        While the watch searches for discarded changes, the other members follow.
 
         The node whose stream was just lost comes last. A node that is partitioned from
         its cluster still accepts new streams, so if it came first, the watch would keep
@@ -418,16 +443,19 @@ class Watch:
         """
         endpoints = self._session.endpoints
         known = [*endpoints.route(by_leader=False), *endpoints.route(by_leader=True)]
+        if self._compacted is not None:
+            known += self._members or ()
         return sorted(dict.fromkeys(known), key=lambda one: one == self._failed_at)
 
     def _reset_backoff(self) -> None:
         """Reset the backoff and the reconnect timeout after a success."""
         self._rounds, self._failing_since = 0, None
 
-    async def _wait(self, reason: str) -> None:
+    async def _wait(self, reason: str, code: str | None) -> None:
         """
         Back off before trying all nodes again.
 
+        :param code: the code of the last error response, if there was one.
         :raises Unavailable: if attempts have been failing for longer than the reconnect
             timeout.
         """
@@ -440,7 +468,7 @@ class Watch:
             left = self._failing_since + self._reconnect_timeout - now
             if left <= 0:
                 self._reset_backoff()
-                raise Unavailable(f"cannot watch: {reason}")
+                raise Unavailable(f"cannot watch: {reason}", code=code)
             delay = min(delay, left)
         await deferLater(self._session.reactor, delay)
 

@@ -210,8 +210,33 @@ def test_watch_raises_compacted_after_asking_each_node_once(
     with pytest.raises(Compacted) as raised:
         world.result_of(world.client.watch("p/", after=3).__anext__())
     assert (raised.value.first, raised.value.code) == (90, "compacted")
-    assert len(world[A].asked) == 1
-    assert 1 <= len(world[B].asked) <= (1 if other == SILENT else 2)
+    watches = {
+        node: sum(each.target.startswith("/watch") for each in world[node].asked)
+        for node in nodes
+    }
+    assert watches[A] == 1
+    assert 1 <= watches[B] <= (1 if other == SILENT else 2)
+
+
+def test_watch_gets_compacted_changes_from_a_member_that_it_was_not_given() -> None:
+    """One name may stand for all nodes."""
+    world = World(A, B)
+    world.client = world.new_client((A,))
+    members = {"nodes": [{"http": A}, {"http": None}, {"http": B}]}
+    world[A].script.extend([FakeResponse(410, GONE), FakeResponse(200, members)])
+    world[B].otherwise = HEAD
+    _, seen = watched(world, after=3)
+    tell(world[B], event("set", "p/a", "1", 4))
+    world.pass_time()
+    assert seen == [Event("set", "p/a", "1", 4)]
+
+
+def test_watch_that_gives_up_reports_the_last_code() -> None:
+    world = World(A)
+    world[A].otherwise = FakeResponse(503, {"error": "no", "code": "no_leader"})
+    with pytest.raises(Unavailable) as raised:
+        world.result_of(world.client.watch().__anext__())
+    assert raised.value.code == "no_leader"
 
 
 def test_resync_lists_all_keys_and_then_continues_with_changes() -> None:
