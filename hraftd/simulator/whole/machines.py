@@ -108,8 +108,8 @@ class Machine:
     #: Whether the node should be running, so that it restarts after a fault.
     is_enabled: bool = False
     running: RunningNode | None = None
-    #: The state that the node had reached when it last applied an entry.
-    applied: Step | None = field(default=None, repr=False)
+    #: The node's term when it last applied a command, and the state that it reached.
+    applied: tuple[int, Step] | None = field(default=None, repr=False)
 
     @property
     def address(self) -> str:
@@ -283,7 +283,9 @@ class _ObservedStore(KeyValueStore):
         cluster, timeline = machine.cluster, machine.timeline
         index, now = self.client_index(log_index), cluster.network.world.now
         step, latest = Step(index, now, cause, State.of(self)), timeline.latest
-        known = machine.applied = timeline.add(log_index, step)
+        known = timeline.add(log_index, step)
+        if machine.running is not None:
+            machine.applied = machine.running.node.server.consensus.current_term, known
         if (known.index, known.state) != (step.index, step.state):
             keys = step.state.changed_since(known.state)
             cluster.verdict.fail(

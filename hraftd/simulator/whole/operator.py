@@ -136,6 +136,13 @@ class Operator:
                 return False
         return True
 
+    @staticmethod
+    def _is_voter(machine: Machine) -> bool:
+        running = machine.running
+        return running is not None and (
+            machine.as_member in running.node.server.configuration.voters
+        )
+
     async def _remove_member(self, node_id: str) -> None:
         while True:
             try:
@@ -223,8 +230,10 @@ class Operator:
                 new if each is old else each for each in cluster.members
             )
             new.start()
-            await self._until_whole()
+            while not self._is_voter(new):
+                await self._user.sleep(_POLL)
             await self._remove_member(old.id)
+            await self._until_whole()
         return True
 
     async def _move(self) -> bool:
@@ -280,9 +289,9 @@ class Operator:
             count = min(self._rng.choice((1, 1, 2, 3)), len(members))
             survivors = self._rng.sample(members, count)
             survivors.sort(key=_position, reverse=True)
-            applied = survivors[0].applied
+            saved = _saved_state(survivors[0])
             state = self._run_recovery(survivors)
-            for key, found in applied.state.keys.items() if applied else ():
+            for key, found in saved.keys.items() if saved else ():
                 kept = state.keys.get(key)
                 if kept is not None and kept.index < found.index:
                     details = f"the recovery took {key} back from {found} to {kept}"
@@ -343,6 +352,16 @@ class Operator:
         cluster.set_members(survivors + joining)
         await self._start(joining)
         await self._until_whole()
+
+
+def _saved_state(machine: Machine) -> State | None:
+    """Return the last state of a stopped node, if its disk has all entries for it."""
+    if machine.applied is None:
+        return None
+    term, step = machine.applied
+    with stopped_node(machine.data_dir) as node:
+        is_saved = node.last_term == term and node.client_index >= step.index
+    return step.state if is_saved else None
 
 
 def _position(machine: Machine) -> Position:
