@@ -71,6 +71,8 @@ class SimulatedSystem:
 
 @pytest.fixture(params=["real", "simulated"])
 def system(request: pytest.FixtureRequest) -> Iterator[Any]:
+    if request.param == "real" and sys.platform != "linux":
+        pytest.skip("the simulator imitates Linux")
     with ExitStack() as stack:
         yield RealSystem(stack) if request.param == "real" else SimulatedSystem()
 
@@ -140,7 +142,7 @@ def test_half_closed_connection_still_carries_the_response(system: Any) -> None:
 
 def test_abort_resets_the_connection(system: Any) -> None:
     client, server = connect(system)
-    linger = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+    linger = struct.pack("ii", 1, 0)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
     client.close()
     with pytest.raises(ConnectionResetError):
