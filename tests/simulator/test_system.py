@@ -49,8 +49,8 @@ class RealSystem:
 class SimulatedSystem:
     def __init__(self) -> None:
         self._world = World()
-        network = Network(self._world, Random(0), fragmentation=0.9)
-        self._program = Program(network, "test", LOCALHOST, lambda: None)
+        self.network = Network(self._world, Random(0), fragmentation=0.9)
+        self._program = Program(self.network, "test", LOCALHOST, lambda: None)
         self._port = Endpoint(self._program)
         self._port.listen()
         self.address = self._port.local
@@ -172,3 +172,13 @@ def test_only_later_writes_to_a_closed_peer_fail(system: Any) -> None:
 
     with pytest.raises(ConnectionError):
         keep_writing()
+
+
+def test_slow_link_takes_as_long_as_its_rate_requires() -> None:
+    system = SimulatedSystem()
+    client, server = connect(system)
+    system.network.rates[LOCALHOST, LOCALHOST] = len(DATA) / 3
+    began = system.network.world.now
+    client.send(DATA)
+    assert read(system, server, len(DATA)) == DATA
+    assert system.network.world.now - began == pytest.approx(3, abs=0.01)

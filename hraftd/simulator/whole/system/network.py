@@ -40,6 +40,8 @@ class Network:
     names: dict[str, list[str]] = field(factory=dict)
     #: Extra seconds that packets take on a link.
     delays: defaultdict[Link, float] = field(factory=lambda: defaultdict(float))
+    #: The bytes per second of each connection on a slow link.
+    rates: dict[Link, float] = field(factory=dict)
     #: The links on which a firewall refuses new connections.
     refused: set[Link] = field(factory=set)
     #: For each open port, the function that takes a socket that connects to it.

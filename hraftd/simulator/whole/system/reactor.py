@@ -14,8 +14,10 @@ from twisted.internet import tcp
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IReactorFDSet
 from twisted.internet.posixbase import PosixReactorBase
 from twisted.logger import Logger
+from zope.interface import implementer
 
 from hraftd.common.reactor_patches import OptimizedLoop
 from hraftd.simulator.whole.system.program import Program
@@ -37,6 +39,7 @@ _UPTIME = 1000.0
 _log = Logger()
 
 
+@implementer(IReactorFDSet)
 class SimulatedReactor(PosixReactorBase):
     """The reactor of one simulated program. It is running from the start."""
 

@@ -24,6 +24,9 @@ READABLE, WRITABLE = 0x01, 0x04
 #: The longest gap between two pieces of the same data, in seconds.
 _LONGEST_GAP = 0.001
 
+#: On a slow link, data arrives in pieces of this many bytes.
+_SEGMENT = 1460
+
 
 class _Packet(Enum):
     CONNECT = auto()
@@ -108,6 +111,12 @@ class Endpoint:
         size, gap = len(rest), 0.0
         self.unread += size
         network.record(self.descriptor, self.program.now, size)
+        if (rate := network.rates.get(self.link)) is not None:
+            self._last_arrival = max(self._last_arrival, self.program.now)
+            for start in range(0, size, _SEGMENT):
+                segment = rest[start : start + _SEGMENT]
+                self._transmit(_Packet.DATA, segment, len(segment) / rate)
+            return size
         while len(rest) > 1 and rng.random() < network.fragmentation:
             cut = rng.randrange(1, len(rest))
             self._transmit(_Packet.DATA, rest[:cut], gap)
@@ -287,7 +296,8 @@ class Socket:
     def connect_ex(self, address: SocketAddress) -> int:
         endpoint = self._system_call()
         if not endpoint.remote[0]:
-            endpoint.connect(address)
+            # An IPv6 address has two more fields.
+            endpoint.connect(address[:2])
         return errno.EISCONN if endpoint.is_connected else errno.EINPROGRESS
 
     def send(self, data: bytes | bytearray | memoryview) -> int:
