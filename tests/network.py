@@ -15,8 +15,9 @@ from attrs import frozen
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
+from twisted.web.client import Agent
 
-from hraftd.common.addresses import parse_address
+from hraftd.common.addresses import Address, parse_address
 from hraftd.simulator.whole.system import network as system
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 from hraftd.simulator.world.clock import World
@@ -33,6 +34,7 @@ class Network:
 
     :ivar tcp: the simulator's network, whose links a test may block or slow down.
     :ivar reactor: the reactor of ``localhost``, where clients run.
+    :ivar agent: makes HTTP requests from there.
     :ivar sites: the factory that listens at each ``host:port``. Deleting one closes its
         port, but not its connections.
     :ivar connections: every connection that a site has accepted.
@@ -42,12 +44,13 @@ class Network:
     def __init__(self, clock: Any = None) -> None:
         self.clock = clock or Clock()
         self.tcp = system.Network(World(), Random(0), latency=0.0)
-        self.tcp.names["localhost"] = [LOCALHOST]
+        self.tcp.names.update({"localhost": [LOCALHOST], "::1": ["::1"]})
         self.sites = _Sites(self)
         self.connections: list[Connection] = []
         self.dialled: list[float] = []
         self._reactors: dict[str, _Reactor] = {}
         self.reactor = self.reactor_of(LOCALHOST)
+        self.agent = Agent.usingEndpointFactory(self.clock, self)
 
     def reactor_of(self, host: str) -> _Reactor:
         """Return the reactor of a host, given its name or its IP address."""
@@ -64,6 +67,9 @@ class Network:
         ip = self.reactor_of(to.host).program.host
         return TCP4ClientEndpoint(self.reactor_of(source), ip, to.port, timeout=None)
 
+    def endpointForURI(self, uri: Any) -> TCP4ClientEndpoint:
+        return self.endpoint(str(Address(uri.host.decode(), uri.port)))
+
     def join(self, client: Any, address: str, source: str = LOCALHOST) -> Connection:
         """Connect a protocol to a site that accepts it."""
         count = len(self.connections)
@@ -73,20 +79,9 @@ class Network:
 
     def settle(self, *seconds: float) -> None:
         """Deliver all data in flight, now and after each of the given delays."""
-        world = self.tcp.world
         for step in (0.0, *seconds):
             self.clock.advance(step)
-            for _ in range(10_000):
-                events = world.events
-                for reactor in self._reactors.values():
-                    if reactor.program.poll():
-                        reactor.wakeUp()
-                world.run_until(self.clock.seconds())
-                if world.events == events:
-                    break
-                self.clock.advance(0)
-            else:
-                raise AssertionError("the network does not come to rest")
+            self.tcp.world.run_until(self.clock.seconds())
 
     def advance(self, seconds: float, step: float = 0.05) -> None:
         """Advance the clock in steps, delivering data along the way."""
@@ -117,7 +112,19 @@ class _Reactor(SimulatedReactor):
         super().__init__(network.tcp, ip, ip)
         self._network = network
         self.seconds = network.clock.seconds
-        self.callLater = network.clock.callLater
+
+    def callLater(self, delay: float, *call: Any, **named: Any) -> Any:
+        if delay:
+            return self._network.clock.callLater(delay, *call, **named)
+        # Transports need such calls to connect and to abort, which must not have to
+        # wait until the test advances its clock.
+        self.wakeUp()
+        return super().callLater(0, *call, **named)
+
+    def _update(self, descriptor: int) -> None:
+        # Unlike a real program, a test uses transports from outside the reactor's loop.
+        super()._update(descriptor)
+        self.wakeUp()
 
     def connectTCP(self, *arguments: Any, **options: Any) -> Any:
         self._network.dialled.append(self.seconds())

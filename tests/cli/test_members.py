@@ -6,7 +6,7 @@ import json
 import re
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.protocol import Factory, Protocol
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
@@ -110,12 +110,7 @@ def test_status_reports_problems_that_an_administrator_should_fix() -> None:
 
 def test_status_waits_only_two_seconds_for_a_hanging_member() -> None:
     shell = Shell()
-    connect = shell.network.connect
-
-    def hanging(address: str, factory: object) -> Deferred:
-        return Deferred() if address == "localhost:11001" else connect(address, factory)
-
-    shell.network.connect = hanging
+    shell.network.sites["localhost:11001"] = Factory.forProtocol(Protocol)
     before = shell.group.clock.seconds()
     ran = shell.run("status --timeout 30s")
     assert ran.status == 0
@@ -362,25 +357,24 @@ def test_transfer_moves_leadership_with_or_without_a_named_target() -> None:
 def test_remove_exits_with_status_4_when_the_response_is_lost() -> None:
     """The member may have been removed before the connection broke."""
     shell = Shell()
-    connect = shell.network.connect
-    writes = []
+    site = shell.network.sites["localhost:11000"]
+    build, writes = site.buildProtocol, []
 
-    def breaking(address: str, factory: object) -> Deferred:
-        found = connect(address, factory)
-        if found.called and not isinstance(found.result, Exception):
-            protocol = found.result
-            write = protocol.transport.write
+    def breaking(address: object) -> Protocol:
+        channel = build(address)
+        receive = channel.dataReceived
 
-            def then_break(data: bytes) -> None:
-                write(data)
-                if b"DELETE /nodes" in data:
-                    writes.append(data)
-                    protocol.transport.abortConnection()
+        def receive_or_break(data: bytes) -> None:
+            if b"DELETE /nodes" in data:
+                writes.append(data)
+                channel.transport.abortConnection()
+            else:
+                receive(data)
 
-            protocol.transport.write = then_break
-        return found
+        channel.dataReceived = receive_or_break
+        return channel
 
-    shell.network.connect = breaking
+    site.buildProtocol = breaking
     ran = shell.run("remove node2 --timeout 2s")
     assert writes
     assert ran.status == 4, ran

@@ -35,7 +35,6 @@ from tests.client import (
     found,
     led_by,
 )
-from tests.client.memory_sockets import use_memory_sockets
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -319,9 +318,8 @@ def test_response_without_content_length_is_accepted_up_to_the_size_limit() -> N
     world.pass_time()
     world[A].open[-1].say(LOST)
     assert world.result_of(asked) == {"a": 1}
-    connections = Connections(world.clock, world.network.agent, max_answer_bytes=7)
-    if world.transport == "sockets":
-        use_memory_sockets(connections, world.network, max_answer_bytes=7)
+    agent = world.network.agent if world.transport == "treq" else None
+    connections = Connections(world.network.reactor, agent, max_answer_bytes=7)
     with pytest.raises(ResponseLost, match="too long"):
         world.result_of(connections.ask(A, STATUS, 5.0))
 
@@ -367,7 +365,7 @@ def test_slow_response_body_is_allowed_the_full_request_timeout() -> None:
 def test_ipv6_and_international_hosts_and_keys_are_encoded() -> None:
     """The client does not ask for compressed responses."""
     for address, host in (
-        ("[::1]:11000", "::1"),
+        ("[::1]:11000", "[::1]"),
         ("my_node:11000", "my_node"),
         ("b\u00fccher.example:11000", "xn--bcher-kva.example"),
     ):

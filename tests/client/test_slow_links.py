@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import socket
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
-from twisted.internet.task import LoopingCall
-from twisted.test.iosim import FakeTransport
 
 from hraftd.client.sockets import Connection
-from tests.client import A, B, World, done, found
-from tests.client.memory_sockets import MemorySocket, SocketClock
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from tests.client import B, World, done, found
+from tests.network import LOCALHOST
 
 pytestmark = pytest.mark.usefixtures("both_transports")
 
@@ -25,64 +20,17 @@ VALUE = "x" * 600_000
 BUFFER = 128_000
 
 
-class SlowLink:
-    """Limits the speed of the connections to A, in both directions."""
-
-    def __init__(self, world: World, patch: pytest.MonkeyPatch, rate: int) -> None:
-        #: In bytes per second.
-        self.rate = rate
-        self._world = world
-        self._allowance: dict[FakeTransport, int] = {}
-        link, get_output = self, FakeTransport.getOutBuffer
-
-        def output(transport: FakeTransport) -> bytes | None:
-            return link._pass_on(transport, get_output)
-
-        def write(transport: FakeTransport, data: bytes) -> None:
-            transport.stream.append(data)
-            if transport.producer is not None and queued(transport) >= BUFFER:
-                transport.producer.pauseProducing()
-
-        def send(sock: MemorySocket, data: bytes) -> int:
-            room = BUFFER - queued(sock.transport)
-            if room <= 0:
-                raise BlockingIOError
-            sock.transport.write(bytes(data[:room]))
-            return len(data[:room])
-
-        def add_writer(clock: SocketClock, writer: Any) -> None:
-            clock.callLater(0.01, writer.doWrite)
-
-        patch.setattr(FakeTransport, "getOutBuffer", output)
-        patch.setattr(FakeTransport, "write", write)
-        patch.setattr(MemorySocket, "send", send)
-        patch.setattr(SocketClock, "addWriter", add_writer, raising=False)
-        patch.setattr(SocketClock, "removeWriter", lambda *_: None, raising=False)
-        ticking = LoopingCall(self._allowance.clear)
-        ticking.clock = world.clock
-        ticking.start(0.1)
-
-    def _pass_on(
-        self, transport: FakeTransport, get_output: Callable[..., bytes | None]
-    ) -> bytes | None:
-        data = get_output(transport) or b""
-        ends = [
-            (pump.clientIO, pump.serverIO)
-            for pump in self._world.network._pumps
-            if pump.server in self._world[A].connections
-        ]
-        if any(transport in pair for pair in ends):
-            allowed = self._allowance.get(transport, self.rate // 10)
-            data, rest = data[:allowed], data[allowed:]
-            self._allowance[transport] = allowed - len(data)
-            transport.stream = [rest] if rest else []
-        if transport.producer is not None and queued(transport) < BUFFER:
-            transport.producer.resumeProducing()
-        return data or None
+#: A node on another host, and the links to and from it.
+A = "192.0.2.1:11000"
+UP, DOWN = (LOCALHOST, "192.0.2.1"), ("192.0.2.1", LOCALHOST)
 
 
-def queued(transport: FakeTransport) -> int:
-    return sum(map(len, transport.stream))
+def slow_world(rate: int, *addresses: str) -> World:
+    """Return a world whose links to and from A carry ``rate`` bytes per second."""
+    world = World(*addresses)
+    world.network.tcp.window = BUFFER
+    world.network.tcp.rates.update({UP: rate, DOWN: rate})
+    return world
 
 
 def transfer(world: World, direction: str) -> Any:
@@ -103,32 +51,25 @@ both_directions = pytest.mark.parametrize("direction", ["upload", "download"])
 @both_directions
 @pytest.mark.parametrize("nodes", [[A], [A, B]], ids=["one node", "two nodes"])
 def test_slow_transfer_succeeds_on_its_first_connection(
-    monkeypatch: pytest.MonkeyPatch, direction: str, nodes: list[str]
+    direction: str, nodes: list[str]
 ) -> None:
-    world = World(*nodes)
-    SlowLink(world, monkeypatch, 100_000)
+    world = slow_world(100_000, *nodes)
     assert world.result_of(transfer(world, direction)) == 1
     assert len(world[A].connections) == 1
     assert world.clock.seconds() > 5.5
 
 
 @both_directions
-def test_transfer_that_cannot_end_in_time_moves_to_another_node(
-    monkeypatch: pytest.MonkeyPatch, direction: str
-) -> None:
-    world = World(A, B)
-    SlowLink(world, monkeypatch, 25_000)
+def test_transfer_that_cannot_end_in_time_moves_to_another_node(direction: str) -> None:
+    world = slow_world(25_000, A, B)
     assert world.result_of(transfer(world, direction)) == 2
 
 
-def test_upload_that_stalls_moves_to_another_node(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    world = World(A, B)
-    link = SlowLink(world, monkeypatch, 100_000)
+def test_upload_that_stalls_moves_to_another_node() -> None:
+    world = slow_world(100_000, A, B)
     writing = transfer(world, "upload")
     world.pass_time(1)
-    link.rate = 0
+    world.network.tcp.block(UP)
     assert world.result_of(writing, 3) == 2
 
 

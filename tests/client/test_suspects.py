@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
-from unittest.mock import Mock
 
 import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import gatherResults
-from twisted.internet.protocol import Factory
 
 from hraftd.client import Client, Unavailable
-from hraftd.client.connector import CONNECT_SECONDS
 from hraftd.client.probes import RELAXED_INTERVAL
-from hraftd.client.sockets import Connection
 from hraftd.client.suspects import MAX_ADDRESSES
-from hraftd.common.addresses import Host
 from tests.client import (
     HEAD,
     SILENT,
@@ -30,7 +25,7 @@ from tests.client import (
     done,
     led_by,
 )
-from tests.client.memory_sockets import MemorySocket, use_memory_sockets
+from tests.network import LOCALHOST
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -135,11 +130,7 @@ def test_records_of_former_leaders_are_bounded() -> None:
 
 
 class OneName(World):
-    """
-    A world whose client knows one host name, with a node at each of its IP addresses.
-
-    An IP address without a node drops all packets.
-    """
+    """A world whose client knows one host name, with a node at each IP address."""
 
     def __init__(self, count: int, *, rotates: bool = False) -> None:
         super().__init__(A)
@@ -147,13 +138,13 @@ class OneName(World):
         self._rotates = rotates
         self.nodes = {f"{ip}:1": FakeNode(f"{ip}:1") for ip in self._ips}
         self.network.sites.update(self.nodes)
-        self.clock.nameResolver = self
-        self.clock.connectTCP = self._connect_tcp
-        self.client = Client("nodes:1", reactor=self.clock)
-        if self.transport == "sockets":
-            connections = self.client._session.connections
-            use_memory_sockets(connections, self.network)
-            connections._sockets._connect = self._connect_socket
+        reactor = self.network.reactor
+        reactor.installNameResolver(self)
+        if self.transport == "treq":
+            # The client uses treq on a reactor that cannot wait for sockets.
+            self.clock.nameResolver, self.clock.connectTCP = self, reactor.connectTCP
+            reactor = self.clock
+        self.client = Client("nodes:1", reactor=reactor)
 
     def resolveHostName(self, receiver: Any, name: str, port: int) -> None:
         for ip in self._ips:
@@ -161,16 +152,6 @@ class OneName(World):
         if self._rotates:
             self._ips.append(self._ips.pop(0))
         receiver.resolutionComplete()
-
-    def _connect_tcp(self, ip: str, port: int, factory: Any, **_: Any) -> Any:
-        factory.startedConnecting(Mock())
-        if f"{ip}:{port}" in self.network.sites:
-            self.network.connect(f"{ip}:{port}", factory)
-
-    async def _connect_socket(self, address: str, peer: Any) -> Connection:
-        host = Host(self.clock, "nodes", 1, CONNECT_SECONDS, peer)
-        sock = await host.connect(Factory.forProtocol(MemorySocket))
-        return Connection(sock, address, self.clock.seconds)
 
     def writes(self, count: int) -> Deferred[list[int]]:
         return gatherResults([self.client.set("k", "v") for _ in range(count)])
@@ -202,8 +183,8 @@ def test_ip_address_that_hangs_on_a_reused_connection_is_left() -> None:
 
 def test_ip_address_that_drops_packets_delays_only_the_first_connection() -> None:
     world = OneName(2)
-    dropping, healthy = world.nodes.values()
-    del world.network.sites[dropping.address]
+    _, healthy = world.nodes.values()
+    world.network.tcp.block((LOCALHOST, "192.0.2.1"))
     healthy.otherwise = done(1)
     world.result_of(world.writes(1), 0.2)
     assert world.result_of(world.writes(10), 0.01) == [1] * 10

@@ -43,10 +43,11 @@ from hraftd.raft.configuration import (
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
 from hraftd.server.bootstrap import node_of
 from hraftd.web.site import HttpSite
+from tests.network import Network
 from tests.security.test_directory import Reactor
 from tests.servers import Group
 from tests.servers import member as member_of_group
-from tests.web import LEADER, ME, OTHER, Network, ScriptedServer
+from tests.web import LEADER, ME, OTHER, ScriptedServer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -121,7 +122,7 @@ async def as_typed(targets: Sequence[str]) -> Sequence[str]:
 
 
 class Joining(SynchronousTestCase):
-    """A new node, and an in-memory network with members."""
+    """A new node, and a simulated network with members."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -161,7 +162,7 @@ class Joining(SynchronousTestCase):
         """Stop the joiner, and check that it leaves nothing behind."""
         self.successResultOf(joiner.stopService())
         self.network.settle()
-        assert self.network.open_connections == 0
+        assert self.network.open_connections == []
         ours = [
             call for call in self.clock.getDelayedCalls() if "joining" in str(call.func)
         ]
@@ -356,7 +357,7 @@ class JoinedTests(Joining):
             self.newcomer,
             self.clock,
         )
-        self.network.sites |= {"all:1": itself, "10.0.0.2:1": itself}
+        self.network.sites.update({"all:1": itself, "10.0.0.2:1": itself})
         member = self.member()
         looks = [["all:1", "10.0.0.2:1"], ["all:1", "10.0.0.2:1", ME.http]]
 
@@ -795,17 +796,9 @@ class MemberTests(Joining):
 class PauseTests(Joining):
     def times(self, seconds: int) -> list[float]:
         """Return the times of the attempts to connect to a target that refuses them."""
-        dialled: list[float] = []
-        connect = self.network.connect
-
-        def noting(address: str, factory: object) -> Deferred:
-            dialled.append(self.clock.seconds())
-            return connect(address, factory)
-
-        self.network.connect = noting
         self.joiner()
         self.network.settle(*[0.05] * (seconds * 20))
-        return dialled
+        return self.network.dialled
 
     def test_join_retries_back_off_up_to_ten_seconds(self) -> None:
         times = self.times(120)
@@ -836,7 +829,7 @@ class StopTests(Joining):
         ):
             self.network.sites[ME.http] = site
             joiner = self.joiner()
-            assert self.network.open_connections == 1
+            assert len(self.network.open_connections) == 1
             self.stop(joiner)
             assert self.clock.getDelayedCalls() == []
             assert self.warnings == []

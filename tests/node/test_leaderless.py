@@ -11,9 +11,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.gateway.client_requests import Gateway
 from hraftd.node.leaderless import LONG, PATIENCE, LeaderlessDiagnosis, conclude
 from hraftd.web.site import HttpSite
+from tests.network import Network
 from tests.servers import Group
 from tests.servers import member as member_of_group
-from tests.web import LEADER, ME, OTHER, Network
+from tests.web import LEADER, ME, OTHER
 
 from .test_joining import SilentAgent
 

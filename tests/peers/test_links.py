@@ -538,11 +538,11 @@ class StopTests(LinksTestCase):
 
     def assert_stops(self, links: PeerLinks) -> None:
         self.end(links)
+        sockets = self.network.reactor.program.endpoints.values()
+        assert not any(each.remote[0] for each in sockets), "only ports are left"
         self.network.dialled.clear()
         self.network.advance(3)
         assert self.network.dialled == []
-        sockets = self.network.reactor.program.endpoints.values()
-        assert not any(each.remote[0] for each in sockets), "only ports are left"
         assert self.timers == []
         assert self.logged() == []
 

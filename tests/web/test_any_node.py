@@ -17,8 +17,9 @@ from hraftd.interfaces import Applied
 from hraftd.server.snapshots import SnapshotPolicy
 from hraftd.server.timers import TICK
 from hraftd.web.site import HttpSite
+from tests.network import Network
 from tests.servers import Group, member
-from tests.web import Answer, Network
+from tests.web import Answer, send
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -59,7 +60,7 @@ class Cluster:
         return self.created_at + self.group.clock.seconds()
 
     def start(self, name: str, *request: object) -> Deferred[Answer]:
-        return self.network.start(member(name).http, *request)
+        return send(self.network, member(name).http, *request)
 
     def wait(self, answer: Deferred[Answer]) -> Answer:
         def answered() -> bool:

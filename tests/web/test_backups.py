@@ -45,6 +45,8 @@ class BackupTests(SynchronousTestCase):
     def test_every_node_serves_a_complete_backup(self) -> None:
         cluster = filled()
         for name in "abc":
+            # The leader's clock adds an entry now and then, because a key has a TTL.
+            before = cluster.group.servers[name].last_applied
             answer = cluster.ask(name, "GET", "/backup")
             assert answer.code == 200
             assert answer.headers["Content-Type"] == "application/octet-stream"
@@ -54,7 +56,8 @@ class BackupTests(SynchronousTestCase):
             assert len(pieces) > 1
             status = cluster.group.servers[name].status()
             header = reader.header
-            assert (header.index, header.term) == (status.last_applied, status.term)
+            assert before <= header.index <= status.last_applied
+            assert header.term == status.term
             assert header.cluster == status.cluster_id
             expected = f'attachment; filename="hraftd-{header.index}.backup"'
             assert answer.headers["Content-Disposition"] == expected

@@ -35,7 +35,7 @@ class OneNodeTestCase(SynchronousTestCase):
     def ask(self, *request: object, **more: object) -> Answer:
         """Make one request, and give the node the time it needs."""
         pending = self.browser.start(*request, **more)
-        self.browser.network.finish_steps()
+        self.browser.finish_steps()
         self.browser.network.settle(0.0, 0.025, 0.025)
         answer = self.successResultOf(pending)
         assert answer.headers["Content-Type"] == "application/json"

@@ -43,7 +43,7 @@ class WithNode(SynchronousTestCase):
 
     def ask(self, method: str, **fields: object) -> Answer:
         pending = self.begin(method, **fields)
-        self.browser.network.finish_steps()
+        self.browser.finish_steps()
         self.browser.network.settle(0.0, 0.025, 0.025)
         return self.successResultOf(pending)
 

@@ -64,7 +64,7 @@ class KeyTests(WithNode):
         names = [f"etcd/key/k{number:05}" for number in range(count)]
         self.propose(Set(tuple((name, "x") for name in names)))
         self.browser.network.settle(0.025)
-        self.browser.network.finish_steps()
+        self.browser.finish_steps()
         return names
 
     def test_long_range_read_returns_a_consistent_snapshot(self) -> None:
@@ -198,7 +198,7 @@ class KeyTests(WithNode):
             assert problem in answer.json["message"]
         for body in (b"{", b"[]", b'{"success":[{"request_txn":' * 5000):
             pending = self.browser.start("POST", "/v3/kv/txn", body)
-            self.browser.network.finish_steps()
+            self.browser.finish_steps()
             assert self.successResultOf(pending).code == 400
 
     def test_unsupported_method_returns_501(self) -> None:

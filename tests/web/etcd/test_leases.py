@@ -44,7 +44,7 @@ class LeaseTests(WithNode):
         self.clock.advance(0.025)
         for _ in range(60):
             self.browser.network.settle(0.025)
-            self.browser.network.finish_steps()
+            self.browser.finish_steps()
         assert self.keys() == ["z"]
 
     def test_revoking_a_lease_deletes_its_keys(self) -> None:
@@ -72,7 +72,7 @@ class LeaseTests(WithNode):
                 self.response_to("lease/revoke", ID=lease)
             for _ in range(60):
                 self.browser.network.settle(0.1)
-                self.browser.network.finish_steps()
+                self.browser.finish_steps()
                 assert len(self.keys()) in (0, 1500)
                 assert bool(self.keys()) == bool(self.node.store.deadlines)
             _, ended = map(json.loads, stream.text.splitlines())
