@@ -26,7 +26,9 @@ Suggested reading order:
 and :mod:`hraftd.simulator.page` builds an interactive page. See ``docs/simulator.rst``
 for how to use them.
 
-What is not simulated:
+With ``--whole``, the command runs :mod:`hraftd.simulator.whole` instead: complete nodes
+and clients on a simulated operating system. That level covers SQLite, AMP, HTTP and
+joining. The first level does not simulate:
 
 - SQLite: disk contents are kept in the in-memory storage, which follows the same rules.
   Torn files and flipped bits are tested against the real storage. Disk reads never

@@ -221,7 +221,11 @@ def main(arguments: Sequence[str]) -> int:
     began = monotonic()
     result: Result | None = None
     is_interrupted = False
-    with nullcontext() if options.trace is None else options.trace.open("w") as file:
+    with (
+        nullcontext()
+        if options.trace is None
+        else options.trace.open("w", encoding="utf-8") as file
+    ):
         try:
             for result in run_many(
                 make, first, schedules, options.minutes, options.jobs

@@ -63,6 +63,9 @@ def main(arguments: Sequence[str]) -> int:
         for mutant in MUTANTS
         if not options.names or any(name in mutant.name for name in options.names)
     ]
+    if options.tests:
+        # Most of those take a whole cluster to find.
+        mutants = [mutant for mutant in mutants if not mutant.is_whole]
     if options.some is not None:
         chosen = random.Random(options.first_seed)
         mutants = chosen.sample(mutants, min(options.some, len(mutants)))

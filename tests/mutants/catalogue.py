@@ -9,26 +9,8 @@ if the code changes, a test reports that the catalogue is out of date.
 
 from __future__ import annotations
 
-from attrs import frozen
-
-
-@frozen
-class Mutant:
-    #: What is wrong, in half a sentence.
-    name: str
-    #: The module, and which part of its text is replaced by what.
-    module: str
-    right: str
-    wrong: str
-    #: Which implementation had it, or the section that says why it matters.
-    source: str
-    #: The only events that its schedules may have, if the bug shows only in a rare
-    #: combination of them; ``None`` to let each seed choose.
-    only: tuple[str, ...] | None = None
-    #: Whether all its schedules start with nodes that negotiate which of them creates
-    #: the cluster; ``None`` to let each seed choose.
-    agrees: bool | None = None
-
+from tests.mutants.mutant import Mutant
+from tests.mutants.whole import WHOLE_MUTANTS
 
 _BATCHING = "hraftd.gateway.batching"
 _CONSENSUS = "hraftd.raft.consensus"
@@ -621,4 +603,5 @@ MUTANTS = (
         ("take snapshot", "partition"),
         agrees=True,
     ),
+    *WHOLE_MUTANTS,
 )

@@ -138,13 +138,17 @@ def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
     """Run schedules in this process until one fails."""
     from hraftd.simulator.runs import reduce_gc_frequency, silence
     from hraftd.simulator.schedule import Schedule, ScheduleFailed
+    from hraftd.simulator.whole.schedule import WholeSchedule
 
     silence()
     reduce_gc_frequency()
     for seed in range(first_seed, first_seed + schedules):
         gc.collect()
         try:
-            Schedule(seed, only=mutant.only, agrees=mutant.agrees).run()
+            if mutant.is_whole:
+                WholeSchedule(seed, only=mutant.only).run()
+            else:
+                Schedule(seed, only=mutant.only, agrees=mutant.agrees).run()
         except ScheduleFailed as failure:
             wrong = failure.__cause__
             sentence = f"{type(wrong).__name__}: {wrong}"

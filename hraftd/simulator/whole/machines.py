@@ -110,6 +110,8 @@ class Machine:
     running: RunningNode | None = None
     #: The node's term when it last applied a command, and the state that it reached.
     applied: tuple[int, Step] | None = field(default=None, repr=False)
+    #: Earlier runs. If they were collected, their coroutines would run once more.
+    _ended: list[RunningNode] = field(factory=list, repr=False)
 
     @property
     def address(self) -> str:
@@ -144,6 +146,7 @@ class Machine:
             self.cluster.transcript.say(self.id, "exits")
             running.program.kill(silently=silently)
             running.storage.crash()
+            self._ended.append(running)
 
     def shut_down(self) -> None:
         """Kill the node, and keep it from restarting."""

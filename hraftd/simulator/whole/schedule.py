@@ -135,10 +135,12 @@ class WholeSchedule:
         """Add a log event to the transcript, and fail the run if it is an exception."""
         level, failure = event["log_level"], event.get("log_failure")
         who = self.world.current.name if self.world.current else "*"
+        # Twisted's own lines hold memory addresses, which differ from run to run.
+        is_ours = event["log_namespace"].startswith("hraftd")
         if level >= LogLevel.error and failure is not None:
             details = f"{who} logged {formatEvent(event)}\n{failure.getTraceback()}"
             self._verdict.fail(Promise.CLEAN, details)
-        elif self.is_traced and level >= LogLevel.info:
+        elif self.is_traced and level >= LogLevel.info and is_ours:
             text = formatEvent(event).replace(self._directory, "")
             self.transcript.say(who, f"log: {text}")
 

@@ -1,0 +1,25 @@
+"""The description of one bug to plant."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+
+@frozen
+class Mutant:
+    #: What is wrong, in half a sentence.
+    name: str
+    #: The module, and which part of its text is replaced by what.
+    module: str
+    right: str
+    wrong: str
+    #: Which implementation had it, or the section that says why it matters.
+    source: str
+    #: The only events that its schedules may have, if the bug shows only in a rare
+    #: combination of them; ``None`` to let each seed choose.
+    only: tuple[str, ...] | None = None
+    #: Whether all its schedules start with nodes that negotiate which of them creates
+    #: the cluster; ``None`` to let each seed choose.
+    agrees: bool | None = None
+    #: Whether it takes complete nodes and clients (``--whole``) to find it.
+    is_whole: bool = False

@@ -1,0 +1,144 @@
+"""
+``python -m hraftd.simulator --whole``.
+
+``tests/mutants`` shows that its checks can fail, and ``.ci/run`` runs a larger sample.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from hraftd.gateway.forwarding import Forwarding
+from hraftd.interfaces import Applied
+from hraftd.simulator import __main__ as command
+from hraftd.simulator.runs import run
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.faults import KINDS
+from hraftd.simulator.whole.operator import ACTIONS
+from hraftd.simulator.whole.schedule import WholeSchedule
+
+ROOT = Path(__file__).parent.parent.parent
+
+pytestmark = pytest.mark.usefixtures("_keep_the_log")
+
+not_on_windows = pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX")
+
+#: Runs the command, and exits if a simulation touches the real network or a thread.
+SEALED = """
+import sys
+from hraftd.simulator.__main__ import main
+
+def forbid(event, _):
+    if event in ("socket.__new__", "socket.getaddrinfo", "_thread.start_new_thread"):
+        sys.exit(event)
+
+sys.addaudithook(forbid)
+sys.exit(main(sys.argv[1:]))
+"""
+
+
+@not_on_windows
+def test_successful_run_reports_faults_and_calls(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    options = "--whole --seed 1 --schedules 1 --seconds 3 --servers 3 --only none"
+    assert command.main(options.split()) == 0
+    said = capsys.readouterr().out
+    assert said.startswith("seeds 1 to 1: nothing wrong in ")
+    for kind in KINDS:
+        assert re.search(rf"^ +0 {kind}$", said, re.M), kind
+    assert re.search(r"^ +[1-9]\d* Succeeded$", said, re.M)
+
+
+@not_on_windows
+def test_failure_names_the_promise_and_a_command_that_repeats_it(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def too_high(_: object, applied: Applied) -> Applied:
+        return Applied(applied.index + 1000, applied.result)
+
+    monkeypatch.setattr(Forwarding, "_with_own_offset", too_high)
+    assert command.main(["--whole", "--seed", "1", "--seconds", "2"]) == 1
+    error, repeat, *_ = capsys.readouterr().out.splitlines()
+    assert any(f'BrokenPromise: "{promise.value}": ' in error for promise in Promise)
+    trace = tmp_path / "trace"
+    assert command.main([*shlex.split(repeat)[3:-1], str(trace)]) == 1
+    assert capsys.readouterr().out.splitlines()[0] == error
+    assert re.search(r'^ +[\d.]+  ! +"', trace.read_text("utf-8"), re.M)
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        pytest.param("--whole --only power", "unknown fault", marks=not_on_windows),
+        pytest.param("--whole --clock-drift 5", "cannot be used", marks=not_on_windows),
+        ("--only firewall", "unknown fault"),
+    ],
+)
+def test_option_of_the_other_level_is_rejected(
+    words: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit):
+        command.main(words.split())
+    assert message in capsys.readouterr().err
+
+
+def test_windows_gets_a_clear_message(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys, "platform", "win32")
+    with pytest.raises(SystemExit):
+        command.read_options(["--whole"])
+    assert "--whole does not work on Windows" in capsys.readouterr().err
+
+
+def test_manual_lists_every_promise_once() -> None:
+    text = (ROOT / "docs/simulator.rst").read_text("utf-8")
+    listed = re.findall(r"^\*\*(.+)\.\*\*$", text.partition("The promises\n")[2], re.M)
+    assert [each.lower() for each in listed] == [each.value for each in Promise]
+
+
+@not_on_windows
+@pytest.mark.slow
+def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(
+    tmp_path: Path,
+) -> None:
+    def traces(first: int, hash_seed: str) -> list[str]:
+        path = tmp_path / hash_seed
+        words = f"--whole --seed {first} --schedules {24 - first} --trace".split()
+        done = subprocess.run(
+            [sys.executable, "-c", SEALED, *words, str(path)],
+            cwd=ROOT,
+            env={**os.environ, "PYTHONHASHSEED": hash_seed},
+            capture_output=True,
+            text=True,
+            timeout=300,
+            check=False,
+        )
+        assert (done.returncode, done.stderr) == (0, ""), done.stdout
+        return re.split(r"^seed \d+\n", path.read_text("utf-8"), flags=re.M)[1:]
+
+    one, other = traces(20, "1"), traces(21, "2")
+    assert all("the checksum of all traffic" in trace for trace in one)
+    assert one[1:] == other
+
+
+@not_on_windows
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [*KINDS, *ACTIONS])
+def test_each_fault_and_action_happens_and_is_survived(kind: str) -> None:
+    counted = kind if kind in KINDS else f"{kind}: done"
+    for seed in range(10):
+        result = run(partial(WholeSchedule, seconds=8, servers=3, only=[kind]), seed)
+        assert result.failure is None
+        if result.seen[counted]:
+            return
+    pytest.fail(f"no schedule has {counted!r}")
