@@ -15,7 +15,7 @@ WHOLE_MUTANTS = (
         "a recovered cluster keeps its id, so former members can return",
         "node.recovery",
         "[], str(cluster), snapshot=snapshot)",
-        "[], self.cluster_id if len(members) == 1 else str(cluster), snapshot=snapshot)",
+        "[], str(cluster) if members[1:] else self.cluster_id, snapshot=snapshot)",
     ),
     _bug(
         "a restore adds a fixed billion, so a second one repeats indexes",
@@ -45,9 +45,9 @@ WHOLE_MUTANTS = (
         "new bytes overtake pipelined requests that are waiting for their turn",
         "web.channel",
         "        self._unread += data\n",
-        "        self._unread = (\n"
-        "            data + self._unread if self._is_postponed else self._unread + data\n"
-        "        )\n",
+        "        if self._is_postponed:\n"
+        "            self._unread, data = data, self._unread\n"
+        "        self._unread += data\n",
     ),
     _bug(
         "the founder acknowledges writes before the others have joined",
@@ -60,6 +60,18 @@ WHOLE_MUTANTS = (
         "server.forwarded",
         "if core.now != self._due:",
         "if True:",
+    ),
+    _bug(
+        "concurrent calls return to the hung address of a name",
+        "client.suspects",
+        "return known.suspects.split(others + declined)",
+        "return list(resolved), []",
+    ),
+    _bug(
+        "every write waits for a leader that clients cannot reach",
+        "client.retry",
+        "if self._leads_nowhere(leader) or leader in session.endpoints.suspects:",
+        "if self._leads_nowhere(leader):",
     ),
     _bug(
         "a lock that does not wait gives up on the cluster after a second",
