@@ -23,7 +23,7 @@ from hraftd.simulator.schedule import SECONDS, Schedule, ScheduleFailed
 from hraftd.simulator.specification.steps import run_as_tla
 from hraftd.simulator.summary import Summary, duration
 from hraftd.simulator.whole import faults as whole_faults
-from hraftd.simulator.whole import operator as whole_operator
+from hraftd.simulator.whole.operations import operator as whole_operator
 from hraftd.simulator.whole.schedule import SECONDS as WHOLE_SECONDS
 from hraftd.simulator.whole.schedule import WholeSchedule
 

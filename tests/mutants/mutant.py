@@ -23,3 +23,5 @@ class Mutant:
     agrees: bool | None = None
     #: Whether it takes complete nodes and clients (``--whole``) to find it.
     is_whole: bool = False
+    #: How long the faults of such a schedule must go on, if longer than usual.
+    seconds: float | None = None

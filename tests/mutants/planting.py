@@ -138,7 +138,7 @@ def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
     """Run schedules in this process until one fails."""
     from hraftd.simulator.runs import reduce_gc_frequency, silence
     from hraftd.simulator.schedule import Schedule, ScheduleFailed
-    from hraftd.simulator.whole.schedule import WholeSchedule
+    from hraftd.simulator.whole.schedule import SECONDS, WholeSchedule
 
     silence()
     reduce_gc_frequency()
@@ -146,7 +146,7 @@ def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
         gc.collect()
         try:
             if mutant.is_whole:
-                WholeSchedule(seed, only=mutant.only).run()
+                WholeSchedule(seed, mutant.seconds or SECONDS, only=mutant.only).run()
             else:
                 Schedule(seed, only=mutant.only, agrees=mutant.agrees).run()
         except ScheduleFailed as failure:

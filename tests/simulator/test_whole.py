@@ -22,7 +22,7 @@ from hraftd.simulator import __main__ as command
 from hraftd.simulator.runs import run
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.faults import KINDS
-from hraftd.simulator.whole.operator import ACTIONS
+from hraftd.simulator.whole.operations.operator import ACTIONS
 from hraftd.simulator.whole.schedule import WholeSchedule
 
 ROOT = Path(__file__).parent.parent.parent

@@ -92,7 +92,7 @@ class _Order:
     def _read_writes(self, index: int, command: Command) -> None:
         """Replay the writes of one log entry in the model."""
         writes = _writes_in(command)
-        _check_independent(index, [write for _, write in writes])
+        check_independent(index, [write for _, write in writes])
         budget = command.result_bytes if isinstance(command, Batch) else inf
         for token, write in writes:
             is_retry = token in self.tokens
@@ -155,7 +155,7 @@ def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
             )
 
 
-def _check_independent(index: int, writes: Sequence[Write]) -> None:
+def check_independent(index: int, writes: Sequence[Write]) -> None:
     """Check that no write changes a key used by another write in the same entry."""
     for one, other in permutations(writes, 2):
         shared = _keys_of(one, changed_only=True) & _keys_of(other, changed_only=False)

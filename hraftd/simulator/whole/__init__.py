@@ -7,9 +7,9 @@ replicated classes and the Twisted client all run unchanged, in one thread.
 
 Suggested reading order:
 
-1. :mod:`.schedule`: how one schedule is built from a seed and run.
+1. :mod:`.plan` and :mod:`.schedule`: how one schedule is built from a seed and run.
 2. :mod:`.machines` and :mod:`.cluster`: the nodes, and what is known about them.
-3. :mod:`.faults` and :mod:`.operator`: what happens to the nodes.
+3. :mod:`.faults` and :mod:`.operations`: what happens to the nodes.
 4. :mod:`.users`: the programs that use the cluster.
 5. :mod:`.checks`: the manual's promises, and how each is checked.
 

@@ -105,7 +105,7 @@ class Cluster:
         self.disturb()
 
     def announce(self, moment: Moment, machine: Machine) -> None:
-        if moment is not Moment.WRITE:
+        if not moment.is_frequent:
             self.transcript.count(moment.value, machine.id, moment.value)
         if moment is Moment.RESTORE:
             self.disturb()

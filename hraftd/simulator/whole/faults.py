@@ -10,7 +10,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.cluster import Trouble
@@ -18,7 +18,7 @@ from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.system.disk import FAST
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable
     from random import Random
 
     from hraftd.simulator.whole.cluster import Cluster
@@ -31,18 +31,29 @@ KINDS = (
     *("partition", "firewall", "reset", "slow link", "slow disk", "slow cpu"),
 )
 
-#: How many seconds a fault may last.
-_DURATIONS = 0.1, 0.5, 2.0, 4.0, 8.0, 14.0
-
 #: The seconds within which a node stops, as the manual promises.
 STOP_SECONDS = 2.0
 
-#: The probability that an event triggers a fault. There are many more writes than other
-#: events.
-_CHANCE, _CHANCE_FOR_WRITES = 0.5, 0.01
+#: The probability that an event triggers a fault, for those that are not rare.
+_CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1}
 
 #: Ends a fault.
 _Repair: TypeAlias = "Callable[[], object]"
+
+
+@frozen
+class FaultPlan:
+    kinds: tuple[str, ...]
+    #: The mean number of faults per second that strike at random times.
+    rate: float
+    #: The events after which faults strike.
+    triggers: tuple[Moment, ...]
+    #: How many seconds a fault may last.
+    durations: tuple[float, ...] = (0.1, 0.5, 2.0, 4.0, 8.0, inf)
+    #: The time of the first fault that strikes at random, at the earliest.
+    not_before: float = 0.0
+    #: The maximum number of faults.
+    limit: float = inf
 
 
 @define(eq=False)
@@ -51,40 +62,38 @@ class Faults:
 
     _cluster: Cluster
     _rng: Random
-    kinds: Sequence[str]
-    #: The mean number of faults per second that strike at random times.
-    _rate: float
-    #: The events after which faults strike.
-    _triggers: Sequence[Moment]
+    _plan: FaultPlan
     _active: dict[Trouble, _Repair] = field(factory=dict)
+    #: How many more faults may begin.
+    _remaining: float = 0
 
     def start(self) -> None:
-        if self.kinds:
+        if self._plan.kinds:
+            self._remaining = self._plan.limit
             self._cluster.listeners.append(self._after_event)
-            self._strike_later()
+            self._cluster.world.at(self._plan.not_before, None, self._strike_later)
 
     def heal(self) -> None:
         """End all faults, and start no more."""
-        self.kinds = ()
+        self._remaining = 0
         for trouble in list(self._active):
             self._end(trouble)
 
     def _strike_later(self) -> None:
-        delay = self._rng.expovariate(self._rate)
+        delay = self._rng.expovariate(self._plan.rate)
         self._cluster.world.after(delay, None, self._strike_at_random)
 
     def _strike_at_random(self) -> None:
         members = self._cluster.members
         leaders = [one for one in members if one.running and one.running.leads]
-        is_aimed = leaders and self._rng.random() < 0.5
+        is_aimed = leaders and self._rng.random() < 0.6
         self._strike(self._rng.choice(leaders if is_aimed else members))
-        if self.kinds:
+        if self._remaining:
             self._strike_later()
 
     def _after_event(self, moment: Moment, machine: Machine) -> None:
         rng = self._rng
-        chance = _CHANCE_FOR_WRITES if moment is Moment.WRITE else _CHANCE
-        if moment in self._triggers and rng.random() < chance:
+        if moment in self._plan.triggers and rng.random() < _CHANCES.get(moment, 0.6):
             if rng.random() < 0.4:
                 machine = rng.choice(self._cluster.members)
             delay = rng.choice((0.0, 0.002, 0.02)) * rng.random()
@@ -93,20 +102,21 @@ class Faults:
     def _strike(self, machine: Machine) -> None:
         cluster, rng, running = self._cluster, self._rng, machine.running
         is_struck = any(trouble.machine is machine for trouble in self._active)
-        if not self.kinds or running is None or is_struck:
+        if not self._remaining or running is None or is_struck:
             return
         # A majority stays healthy most of the time, since much is promised only then.
         if not cluster.can_spare_a_member and rng.random() < 0.7:
             return
-        kind, trouble = rng.choice(self.kinds), Trouble(machine)
+        kind, trouble = rng.choice(self._plan.kinds), Trouble(machine)
         role = " (the leader)" if running.leads else ""
         repair = getattr(self, f"_{kind.replace(' ', '_')}")(machine, running, trouble)
         if repair is None:
             return
         cluster.transcript.count(kind, "*", f"{kind}: {machine.id}{role}")
+        self._remaining -= 1
         trouble.is_slow = kind.startswith("slow")
         self._active[cluster.begin_trouble(trouble)] = repair
-        cluster.world.after(rng.choice(_DURATIONS), None, self._end, trouble)
+        cluster.world.after(rng.choice(self._plan.durations), None, self._end, trouble)
 
     def _end(self, trouble: Trouble) -> None:
         if (repair := self._active.pop(trouble, None)) is not None:

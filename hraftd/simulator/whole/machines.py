@@ -17,7 +17,7 @@ from hraftd.node.node import Node
 from hraftd.node.system import System
 from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.checks.timeline import Cause, State, Step
+from hraftd.simulator.whole.checks.timeline import LOCKS, Cause, State, Step
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 
@@ -52,9 +52,14 @@ class Moment(Enum):
     MEMBERSHIP = "changed the members"
     FIRST_WRITE = "applied the first write"
     WRITE = "applied a write"
+    LOCK = "applied a change to a lock"
     UPLOAD = "applied a chunk of a backup"
     RESTORE = "restored a backup"
     SNAPSHOT = "began to load a snapshot"
+
+    @property
+    def is_frequent(self) -> bool:
+        return self in (Moment.WRITE, Moment.LOCK)
 
 
 @frozen
@@ -105,6 +110,8 @@ class Machine:
     #: Whether the node starts with ``--join``, and its ``--expect`` or 0.
     joins: bool = True
     expects: int = 0
+    #: Whether it starts with ``--nonvoter``, which matters only for its first join.
+    is_nonvoter: bool = False
     #: Whether the node should be running, so that it restarts after a fault.
     is_enabled: bool = False
     running: RunningNode | None = None
@@ -158,7 +165,7 @@ class Machine:
         self.shut_down()
         shutil.rmtree(self.data_dir, ignore_errors=True)
         self.timeline, self.applied = self.cluster.history.timeline, None
-        self.joins, self.expects = True, 0
+        self.joins, self.expects, self.is_nonvoter = True, 0, False
 
     def settings(self) -> Settings:
         member, shared = self.as_member, self.cluster.options
@@ -167,6 +174,8 @@ class Machine:
             words += ["--join", f"{ALL_MEMBERS}:{HTTP_PORT}"]
         if self.expects:
             words += ["--expect", str(self.expects)]
+        if self.is_nonvoter:
+            words.append("--nonvoter")
         options = Options()
         options.parseOptions([*words, *shared.words, str(self.data_dir)])
         assert options.settings is not None
@@ -307,5 +316,9 @@ class _ObservedStore(KeyValueStore):
         elif is_upload:
             cluster.announce(Moment.UPLOAD, machine)
         elif step.state.keys != latest.state.keys:
-            is_first = latest.state.keys == {} and not timeline.is_recovered
-            cluster.announce(Moment.FIRST_WRITE if is_first else Moment.WRITE, machine)
+            moment = Moment.WRITE
+            if latest.state.keys == {} and not timeline.is_recovered:
+                moment = Moment.FIRST_WRITE
+            elif step.state.changed_since(latest.state)[0].startswith(LOCKS):
+                moment = Moment.LOCK
+            cluster.announce(moment, machine)

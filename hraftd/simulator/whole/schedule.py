@@ -1,10 +1,10 @@
 """
 A schedule of the whole product: one complete run, determined by its seed.
 
-The seed chooses the network, the nodes' options, the faults, the operator's actions and
-the users' tasks. After a while the faults end, and everything must come to rest: the
-operator finishes, the tasks end, keys expire, and replicas, watches and mirrors catch
-up. Finally the users and the nodes stop, and the history is checked.
+The seed chooses the network, the nodes' options and a :mod:`.plan`. After a while the
+faults end, and everything must come to rest: the operator finishes, the tasks end, keys
+expire, and replicas, watches and mirrors catch up.
+Finally the users and the nodes stop, and the history is checked.
 """
 
 from __future__ import annotations
@@ -30,14 +30,15 @@ from hraftd.simulator.whole.checks.promises import Promise, Verdict
 from hraftd.simulator.whole.checks.timeline import State
 from hraftd.simulator.whole.checks.writes import check_writes
 from hraftd.simulator.whole.cluster import Cluster
-from hraftd.simulator.whole.faults import KINDS, STOP_SECONDS, Faults
+from hraftd.simulator.whole.faults import STOP_SECONDS, Faults
 from hraftd.simulator.whole.machines import Moment, NodeOptions
-from hraftd.simulator.whole.operator import ACTIONS, Operator
+from hraftd.simulator.whole.operations.operator import Operator
+from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.users.etcd import use_etcd, use_leases, watch_etcd
 from hraftd.simulator.whole.users.keys import use_keys, use_keys_in_crowds
 from hraftd.simulator.whole.users.locks import Locks
-from hraftd.simulator.whole.users.pipelining import use_http
+from hraftd.simulator.whole.users.pipelining import poll_key, use_http
 from hraftd.simulator.whole.users.replicated import APPLICATION, Guests
 from hraftd.simulator.whole.users.user import User
 from hraftd.simulator.whole.users.watches import mirror_keys, watch_keys
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
     from twisted.logger import LogEvent
 
     from hraftd.simulator.whole.machines import Machine
+    from hraftd.simulator.whole.plan import Plan
 
 #: The default for :attr:`WholeSchedule.seconds`.
 SECONDS = 12.0
@@ -150,11 +152,7 @@ class WholeSchedule:
         """Return a separate generator, so that one part's choices affect no other's."""
         return Random(f"{self.seed} {purpose}")
 
-    def _choose(self, names: Sequence[str], rng: Random, share: float) -> list[str]:
-        chosen = [name for name in names if rng.random() < share]
-        return chosen if self.only is None else [n for n in names if n in self.only]
-
-    def _new_cluster(self, actions: Sequence[str]) -> Cluster:
+    def _new_cluster(self, plan: Plan) -> Cluster:
         rng = self._rng("cluster")
         network = Network(
             self.world,
@@ -166,7 +164,7 @@ class WholeSchedule:
         words = ["--on-follower", rng.choice(("error", "redirect", "forward"))]
         if rng.random() < 0.5:
             words += ["--snapshot-threshold", "30", "--snapshot-trailing", "5"]
-        if "replace" in actions:
+        if "replace" in plan.actions:
             words += ["--dead-after", "2s"]
         options = NodeOptions(
             tuple(words),
@@ -177,7 +175,6 @@ class WholeSchedule:
             max_changes=rng.choice((MAX_CHANGES, MAX_CHANGES, 32)),
             application=APPLICATION.name if rng.random() < 0.2 else None,
         )
-        size = rng.choice((1, 3, 3, 3, 3, 3, 3, 5))
         return Cluster(
             network,
             self._rng("nodes"),
@@ -185,51 +182,54 @@ class WholeSchedule:
             self._verdict,
             self.transcript,
             Path(self._directory),
-            self.servers or size,
+            self.servers or plan.size,
         )
 
-    def _start_users(self) -> None:
-        rng, cluster = self._rng("users"), self.cluster
-        pause, is_bursty = rng.choice((0.4, 1.0, 1.5)), rng.random() < 0.3
-        optional = use_keys_in_crowds, use_http, use_etcd, use_leases, Locks().use
-        tasks = [use_keys, *(task for task in optional if rng.random() < 0.4)]
-        followers = [task for task in (watch_keys, mirror_keys) if rng.random() < 0.4]
-        if use_etcd in tasks and rng.random() < 0.5:
-            followers.append(watch_etcd)
+    def _start_users(self, plan: Plan) -> None:
+        cluster = self.cluster
+        tasks = {
+            "crowds": use_keys_in_crowds,
+            "http": use_http,
+            "poll": poll_key,
+            "etcd": use_etcd,
+            "leases": use_leases,
+            "locks": Locks(cluster).use,
+        }
+        followers = {
+            "watch": watch_keys,
+            "mirror": mirror_keys,
+            "etcd watch": watch_etcd,
+        }
         for name in ("c1", "c2"):
             user = User(cluster, name, self._rng(name))
-            user.pause, user.is_bursty = pause, is_bursty
+            user.pause, user.is_bursty = plan.user_pause, plan.is_bursty
             self._users.append(user)
-            for number, task in enumerate(tasks + followers):
-                who = f"{name}.{number}"
-                user.start(who, task(user, who), in_background=task in followers)
+            user.start(f"{name}.keys", use_keys(user, f"{name}.keys"))
+            for task in plan.tasks:
+                who = f"{name}.{task.replace(' ', '_')}"
+                running = (tasks | followers)[task](user, who)
+                user.start(who, running, in_background=task in followers)
         if cluster.options.application is not None:
             Guests(self._users[0])
-        urgent = [each for each in Moment if rng.random() < 0.4]
 
-        def hurry(moment: Moment, _: Machine) -> None:
-            if moment in urgent and moment is not Moment.WRITE:
+        def alert(moment: Moment, _: Machine) -> None:
+            if moment in plan.alerts and not moment.is_frequent:
                 for user in self._users:
                     user.hurry()
 
-        cluster.listeners.append(hurry)
+        cluster.listeners.append(alert)
 
     # Running.
 
     def _run(self) -> None:
-        rng = self._rng("schedule")
-        kinds = self._choose(KINDS, rng, rng.choice((0.1, 0.25, 0.5)))
-        actions = self._choose(ACTIONS, rng, rng.choice((0.0, 0.15, 0.3)))
-        cluster = self.cluster = self._new_cluster(actions)
-        self.transcript.say("*", f"{kinds}, {actions}, {cluster.options}")
-        triggers = [moment for moment in Moment if rng.random() < 0.3]
-        rate = rng.choice((0.1, 0.25, 0.7))
-        faults = Faults(cluster, self._rng("faults"), kinds, rate, triggers)
-        self._start_users()
+        plan = choose_plan(self._rng("plan"), self.only)
+        cluster = self.cluster = self._new_cluster(plan)
+        self.transcript.say("*", f"{plan}, {cluster.options}")
+        self._start_users(plan)
         office = User(cluster, "ops", self._rng("operator"))
-        pause, expects = rng.choice((0.5, 1.5, 3.0)), rng.random() < 0.5
-        operator = Operator(office, actions, pause, expects=expects)
-        office.start("ops", operator.run())
+        operator = Operator(office, expects=plan.expects)
+        office.start("ops", operator.run(plan.actions, plan.operator_pause))
+        faults = Faults(cluster, self._rng("faults"), plan.faults)
         faults.start()
         self._advance(self.seconds)
         self.transcript.say("*", "all faults end")

@@ -8,7 +8,6 @@ judged only if a majority was healthy from shortly before it began until it ende
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter
 from itertools import pairwise
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -29,7 +28,8 @@ SETTLING = 2.5
 _LONGEST_WAIT = 5.0
 
 #: A call that takes this many seconds in a settled cluster has waited for a bad node.
-#: This may happen to each task twice in a period, once for reads and once for writes.
+#: This may happen to each client twice in a period, for example once for an address of
+#: a name and once for the leader's own. Calls that wait at the same time count as one.
 _DELAY, _DELAYS = 0.9, 2
 
 #: A call may end this many seconds before or after its timeout.
@@ -51,6 +51,7 @@ class Period:
 class Call:
     """A call that has ended."""
 
+    #: The name of the user, a dot, and the name of the task.
     who: str
     what: str
     began: float
@@ -71,8 +72,8 @@ class Availability:
     _world: World
     _verdict: Verdict
     _periods: list[Period] = field(factory=lambda: [Period(-SETTLING, False)])
-    #: How many slow calls each task has made in the current period.
-    _delays: Counter[str] = field(factory=Counter)
+    #: For each client, when each of its delays in the current period ended.
+    _delays: dict[str, list[float]] = field(factory=dict)
     #: When a user's program was last paused, which stops its timeouts too.
     user_paused_until: float = -1.0
 
@@ -107,10 +108,15 @@ class Availability:
         elif has_hung and not is_slow:
             self._verdict.fail(Promise.AVAILABLE, details)
         elif is_calm and took > _DELAY and not call.may_wait:
-            self._delays[call.who] += 1
-            if self._delays[call.who] > _DELAYS:
-                self._verdict.fail(Promise.ONE_DELAY, f"{details}, like the last ones")
+            self._record_delay(call, details)
         return True
+
+    def _record_delay(self, call: Call, details: str) -> None:
+        ends = self._delays.setdefault(call.who.partition(".")[0], [])
+        if not ends or call.began >= ends[-1]:
+            ends.append(self._world.now)
+        if len(ends) > _DELAYS:
+            self._verdict.fail(Promise.ONE_DELAY, f"{details}, like earlier calls")
 
     def _longest_wait(self, call: Call) -> float:
         """Return the longest time that a call has spent within one period."""

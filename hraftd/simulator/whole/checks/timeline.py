@@ -33,6 +33,9 @@ OWN = "k/"
 ETCD = f"{ETCD_KEYS}e/"
 TRACKED = OWN, ETCD
 
+#: The prefix of the locks.
+LOCKS = "lock/"
+
 
 @frozen
 class State:

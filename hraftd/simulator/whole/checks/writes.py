@@ -10,12 +10,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from itertools import pairwise
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias, cast
 
 from attrs import define, field, frozen
 
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
+from hraftd.raft.invariants import InvariantViolated
+from hraftd.simulator.checks.histories import check_independent
 from hraftd.simulator.checks.linearizability import Listed
 from hraftd.simulator.checks.model import Model
 from hraftd.simulator.whole.checks.promises import Promise
@@ -24,6 +26,7 @@ from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, State
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from hraftd.kv.commands import Write
     from hraftd.kv.records import Versioned
     from hraftd.simulator.whole.checks.history import Request
     from hraftd.simulator.whole.checks.promises import Verdict
@@ -122,6 +125,12 @@ class _Replay:
 
     def _check_step(self, before: State, step: Step, writes: list[Request]) -> None:
         unexplained = _changes(before, step.state)
+        try:
+            check_independent(
+                step.index, [cast("Write", one.request) for one in writes]
+            )
+        except InvariantViolated as error:
+            self._verdict.fail(Promise.WRITES, str(error))
         for write in writes:
             assert isinstance(write.outcome, Applied)
             effect = _Effect.of(write, before, step)

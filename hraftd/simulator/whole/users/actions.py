@@ -122,7 +122,9 @@ class Actions:
     # Reads.
 
     def get(self) -> Action:
-        key, level = self._user.rng.choice(KEYS), self._level()
+        return self.read(self._user.rng.choice(KEYS), self._level())
+
+    def read(self, key: str, level: ReadLevel) -> Action:
         options = {"level": level.value}
         return Action(
             key, level, "get", (key,), options, lambda found: Read(as_versioned(found))
@@ -162,7 +164,10 @@ class Actions:
     # Writes.
 
     def set(self) -> Action:
-        key, value, ttl = self._user.rng.choice(KEYS), self.new_value(), self._ttl()
+        return self.write(self._user.rng.choice(KEYS), self._ttl())
+
+    def write(self, key: str, ttl: int | None = None) -> Action:
+        value = self.new_value()
         options = {"ttl": _seconds(ttl)}
         command = Set(((key, value),), ttl)
         return Action(key, command, "set", (key, value), options, _applied)

@@ -14,7 +14,7 @@ from hraftd.client.responses import Reply
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable, Generator, Mapping
     from random import Random
 
     from hraftd.client.request import Request
@@ -144,3 +144,14 @@ class Connection(Protocol):
         data = bytes(self._buffer[:size])
         del self._buffer[:size]
         return data
+
+
+async def request_once(user: User, request: Request) -> Mapping[str, Any] | None:
+    """Send one request to any node, and return the response's JSON if it succeeds."""
+    connection = await Connection.open(user)
+    if connection is None:
+        return None
+    reply = await connection.send(encode(request, user.rng))
+    connection.close()
+    user.say(user.name, f"{request.path} {request.body!r}: {reply and reply.content}")
+    return reply.content if reply is not None and reply.status == 200 else None

@@ -22,7 +22,7 @@ from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import ETCD
 from hraftd.simulator.whole.checks.watches import Change, Watched
 from hraftd.simulator.whole.users.actions import Actions
-from hraftd.simulator.whole.users.connection import Connection, encode
+from hraftd.simulator.whole.users.connection import Connection, encode, request_once
 from hraftd.simulator.whole.users.pipelining import Exchange, pipeline
 
 if TYPE_CHECKING:
@@ -84,8 +84,15 @@ class _Exchanges:
 
     def choose(self) -> Exchange:
         rng = self._user.rng
-        kinds = self._put, self._get, self._list, self._delete, self._transact
-        [kind] = rng.choices(kinds, (3, 3, 1, 1, 3))
+        kinds = (
+            self._put,
+            self._get,
+            self._list,
+            self._delete,
+            self._swap,
+            self._compare,
+        )
+        [kind] = rng.choices(kinds, (3, 2, 1, 1, 3, 2))
         return kind(rng.choice(_KEYS))
 
     def _put(self, key: str) -> Exchange:
@@ -129,7 +136,7 @@ class _Exchanges:
         http = _post("kv/deleterange", key=_encoded(key))
         return Exchange("etcd delete", key, Delete(key), http, outcome)
 
-    def _transact(self, key: str) -> Exchange:
+    def _swap(self, key: str) -> Exchange:
         """Compare and swap, or read the key if that fails."""
         condition, value = self._actions.condition(key), self._actions.new_value()
         name, timeline = _encoded(key), self._user.history.timeline
@@ -148,6 +155,19 @@ class _Exchanges:
 
         command = Transaction((condition,), (Set(((key, value),)),), (Get(key),))
         return Exchange("etcd txn", key, command, http, outcome)
+
+    def _compare(self, key: str) -> Exchange:
+        """Read a key in a transaction that changes nothing."""
+        name, timeline = _encoded(key), self._user.history.timeline
+        read = [{"request_range": {"key": name}}]
+        compare = [{"key": name, **_comparison(self._actions.condition(key))}]
+        http = _post("kv/txn", compare=compare, success=read, failure=read)
+
+        def outcome(reply: Reply) -> Listed:
+            [response] = reply.content["responses"]
+            return _listed(self._user, timeline, key, reply, response["response_range"])
+
+        return Exchange("etcd txn", key, ReadLevel.LINEARIZABLE, http, outcome)
 
 
 def _listed(
@@ -211,15 +231,8 @@ def _exists(user: User, timeline: Timeline, key: str) -> bool | None:
 
 
 async def _call(user: User, path: str, **fields: object) -> Mapping[str, Any] | None:
-    """Send one request to any node, and return the response if it succeeds."""
-    connection = await Connection.open(user)
-    if connection is None:
-        return None
-    reply = await connection.send(encode(_post(path, **fields), user.rng))
-    connection.close()
-    user.say(user.name, f"{path} {fields}: {reply and reply.content}")
-    user.cluster.transcript.seen["to use an etcd lease"] += 1
-    return reply.content if reply is not None and reply.status == 200 else None
+    user.cluster.transcript.seen[f"to etcd {path}"] += 1
+    return await request_once(user, _post(path, **fields))
 
 
 # Watches.

@@ -39,7 +39,7 @@ async def use_keys(user: User, who: str) -> None:
         if user.rng.random() < 0.1:
             await _update(user, who, actions)
         else:
-            await _perform(user, who, actions.choose())
+            await perform(user, who, actions.choose())
 
 
 async def use_keys_in_crowds(user: User, who: str) -> None:
@@ -48,14 +48,14 @@ async def use_keys_in_crowds(user: User, who: str) -> None:
     while await user.continues():
         size = user.rng.choice(_CROWDS)
         calls = [
-            Deferred.fromCoroutine(_perform(user, f"{who}.{number}", actions.choose()))
+            Deferred.fromCoroutine(perform(user, f"{who}.{number}", actions.choose()))
             for number in range(size)
         ]
         await gatherResults(calls, consumeErrors=True)
         await user.sleep(size / 10)
 
 
-async def _perform(user: User, who: str, action: Action) -> None:
+async def perform(user: User, who: str, action: Action) -> None:
     """Make one call, or give it up after a moment, and record what came of it."""
     rng, history = user.rng, user.history
     request = history.begin(who, action.key, action.request)

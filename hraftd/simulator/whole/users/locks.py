@@ -5,30 +5,41 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from attrs import define, field
-
 from hraftd.client import Get
 from hraftd.client.errors import HraftdError, LockLost, NotAcquired
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.timeline import LOCKS
 
 if TYPE_CHECKING:
     from hraftd.client.locks import Lock
     from hraftd.simulator.whole.checks.history import Start
+    from hraftd.simulator.whole.cluster import Cluster
     from hraftd.simulator.whole.users.user import User
 
 
-@define(eq=False)
 class Locks:
     """The lock tasks of all users."""
 
-    #: For each lock, its last holder and what was known when that one asked for it.
-    _holders: dict[str, tuple[Lock, Start]] = field(factory=dict)
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        #: For each lock, its last holder and what was known when that one asked for it.
+        self._holders: dict[str, tuple[Lock, Start]] = {}
+        cluster.listeners.append(lambda *_: self._check_holders())
+
+    def _check_holders(self) -> None:
+        """Check that no program believes that it holds a lock whose key is gone."""
+        history = self._cluster.history
+        for name, (lock, start) in self._holders.items():
+            is_gone = name not in history.timeline.latest.state.keys
+            if is_gone and not history.is_undone_since(start) and lock.is_held:
+                details = f"the holder of {name} has not noticed that it has expired"
+                self._cluster.verdict.fail(Promise.LOCKS, details)
 
     async def use(self, user: User, who: str) -> None:
         rng = user.rng
         while await user.continues():
-            name = rng.choice(("lock/shared", "lock/shared", f"lock/{who}"))
+            name = LOCKS + rng.choice(("shared", "shared", who))
             ttl, wait = rng.choice((2, 6)), rng.choice((0, 0, 2, 8))
             lock = user.client.lock(name, ttl, holder=who, wait=wait)
             start = user.history.start()

@@ -15,11 +15,13 @@ from twisted.internet.defer import gatherResults
 from hraftd.client.keys import KeyMethods
 from hraftd.client.responses import InvalidResponse, parse_optional_value
 from hraftd.server.refusals import invalid
+from hraftd.simulator.checks.linearizability import FRESH
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.history import ConditionFailed, is_for_version
 from hraftd.simulator.whole.checks.promises import Promise
-from hraftd.simulator.whole.users.actions import Actions, as_versioned
+from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
 from hraftd.simulator.whole.users.connection import Connection, encode
+from hraftd.simulator.whole.users.keys import perform
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -53,6 +55,27 @@ class Exchange:
 async def use_http(user: User, who: str) -> None:
     actions = Actions(user, who)
     await pipeline(user, who, lambda: _exchange_for(user, actions.choose()))
+
+
+async def poll_key(user: User, who: str) -> None:
+    """Write a key through the client, and keep reading it from one node."""
+    actions, rng = Actions(user, who), user.rng
+    key, level = rng.choice(KEYS), rng.choice(FRESH)
+    exchange = _exchange_for(user, actions.read(key, level))
+    # Only identical requests can be answered from a cache.
+    data = encode(exchange.http, rng)
+    connection = None
+    while await user.continues():
+        if connection is None or connection.is_lost:
+            connection = await Connection.open(user)
+        for _ in range(4):
+            if rng.random() < 0.5:
+                await perform(user, who, actions.write(key))
+            if connection is not None:
+                await _Batch(user, who, connection).send_one(exchange, data)
+            await user.sleep(0.1)
+    if connection is not None:
+        connection.close()
 
 
 def _exchange_for(user: User, action: Action) -> Exchange:
@@ -113,6 +136,13 @@ class _Batch:
         replies = await gatherResults(sent, consumeErrors=True)
         if _IDEMPOTENCY_KEY in exchanges[-1].http.headers and request is not None:
             await self._repeat(exchanges[-1], request, replies[-1])
+
+    async def send_one(self, exchange: Exchange, data: bytes) -> None:
+        if not self._connection.is_lost:
+            request = self._user.history.begin(
+                self._who, exchange.key, exchange.request
+            )
+            self._responded(await self._connection.send(data), exchange, request)
 
     def _responded(
         self, reply: Reply | None, exchange: Exchange, request: Request

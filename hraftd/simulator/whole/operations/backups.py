@@ -18,8 +18,9 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.users.user import User
 
-#: Seconds without progress after which a backup or a restore is given up.
-_TIMEOUT = 6.0
+#: Seconds without progress after which a backup or a restore is given up. A node itself
+#: gives up a restore after 30 seconds without a leader.
+_TIMEOUTS = 6.0, 40.0
 
 
 @define(eq=False)
@@ -45,7 +46,8 @@ class Backups:
         if not self._is_worth_saving():
             return False
         try:
-            await user.client.backup(file.write, level="linearizable", timeout=_TIMEOUT)
+            timeout = _TIMEOUTS[0]
+            await user.client.backup(file.write, level="linearizable", timeout=timeout)
         except HraftdError as error:
             user.say("ops", f"the backup fails: {error}")
             return False
@@ -75,7 +77,9 @@ class Backups:
 
         self._pending.append(contents)
         try:
-            restored = await user.client.restore(read, timeout=_TIMEOUT)
+            restored = await user.client.restore(
+                read, timeout=user.rng.choice(_TIMEOUTS)
+            )
         except HraftdError as error:
             user.say("ops", f"the restore fails: {error!r}")
             if isinstance(error, Failed):

@@ -1,0 +1,138 @@
+"""The procedures after the loss of all members: a new cluster, or a recovery."""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING
+
+from hraftd.node.recovery import stopped_node
+from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.checks.timeline import State
+from hraftd.simulator.whole.machines import time_of_day
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from hraftd.server.cluster_ids import Position
+    from hraftd.simulator.whole.machines import Machine
+    from hraftd.simulator.whole.operations.backups import Backups
+    from hraftd.simulator.whole.operations.upkeep import Upkeep
+    from hraftd.simulator.whole.users.user import User
+
+
+class Disasters:
+    def __init__(self, user: User, upkeep: Upkeep, backups: Backups) -> None:
+        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._upkeep, self._backups = upkeep, backups
+        #: The id of a node, and a copy of its data directory.
+        self._copy: tuple[str, Path] | None = None
+
+    async def _lose_all_members(self) -> list[Machine]:
+        """Kill the members one after another, so that their logs differ."""
+        members = self._cluster.members
+        for machine in self._rng.sample(members, len(members)):
+            machine.shut_down()
+            await self._user.sleep(self._rng.uniform(0, 0.4))
+        return members
+
+    async def replace_cluster(self) -> bool:
+        if not await self._backups.ensure() or self._cluster.lost:
+            return False
+        with self._upkeep.working_on(None):
+            members = await self._lose_all_members()
+            self._cluster.history.begin_timeline(None)
+            for machine in members:
+                machine.wipe()
+            await self._upkeep.create(members)
+            self._cluster.is_redundant = False
+            # Clients are already writing to the empty cluster.
+            await self._user.sleep(self._rng.choice((0.0, 0.0, 2.0)))
+            while not await self._backups.restore():
+                await self._user.sleep(0.3)
+            await self._upkeep.until_whole()
+        return True
+
+    async def recover(self) -> bool:
+        with self._upkeep.working_on(None):
+            members = await self._lose_all_members()
+            count = min(self._rng.choice((1, 1, 2, 3)), len(members))
+            survivors = self._rng.sample(members, count)
+            survivors.sort(key=_position, reverse=True)
+            saved = _saved_state(survivors[0])
+            state = self._run_recovery(survivors)
+            for key, found in saved.keys.items() if saved else ():
+                kept = state.keys.get(key)
+                if kept is not None and kept.index < found.index:
+                    details = f"the recovery took {key} back from {found} to {kept}"
+                    self._user.verdict.fail(Promise.BACKUPS, details)
+            await self._rebuild(survivors, members)
+        return True
+
+    async def start_from_copy(self) -> bool:
+        cluster = self._cluster
+        if self._copy is None:
+            machine = self._rng.choice(cluster.members)
+            with self._upkeep.working_on(machine):
+                await self._upkeep.stop(machine)
+                copy = shutil.copytree(machine.data_dir, cluster.directory / "copy")
+                self._copy = machine.id, copy
+                machine.start()
+                await self._upkeep.until_whole()
+            return False
+        with self._upkeep.working_on(None):
+            members = await self._lose_all_members()
+            node_id, copy = self._copy
+            machine = cluster.new_machine(node_id)
+            shutil.copytree(copy, machine.data_dir)
+            self._run_recovery([machine])
+            await self._rebuild([machine], members)
+        return True
+
+    def _run_recovery(self, survivors: list[Machine]) -> State:
+        """Do what ``hraftd recover`` does on each machine; return the new state."""
+        cluster, states = self._cluster, []
+        members = [machine.as_member for machine in survivors]
+        for machine in survivors:
+            with stopped_node(machine.data_dir) as node:
+                node.replace_members(members, time_of_day(cluster.network), self._rng)
+                states.append(State.of(node.store))
+        cluster.history.begin_timeline(states[0])
+        for machine in survivors:
+            machine.timeline, machine.applied = cluster.history.timeline, None
+        return states[0]
+
+    async def _rebuild(self, survivors: list[Machine], former: list[Machine]) -> None:
+        """Start a recovered cluster, and let the former members join it."""
+        cluster, rng = self._cluster, self._rng
+        lost = [machine for machine in former if machine not in survivors]
+        cluster.set_members(survivors)
+        # Some of them boot again with their old data, out of the clients' reach.
+        returning = [machine for machine in lost if rng.random() < 0.6]
+        links = {(one.host, other.host) for one in cluster.clients for other in lost}
+        cluster.network.refused |= links
+        await self._upkeep.start(survivors + returning)
+        await self._user.sleep(rng.choice((0.0, 1.5, 3.0)))
+        taken = {machine.id for machine in survivors}
+        joining = [machine for machine in lost if machine.id not in taken]
+        joining = joining[: len(former) - len(survivors)]
+        for machine in lost:
+            machine.wipe()
+        cluster.network.refused -= links
+        cluster.set_members(survivors + joining)
+        await self._upkeep.start(joining)
+        await self._upkeep.until_whole()
+
+
+def _saved_state(machine: Machine) -> State | None:
+    """Return the last state of a stopped node, if its disk has all entries for it."""
+    if machine.applied is None:
+        return None
+    term, step = machine.applied
+    with stopped_node(machine.data_dir) as node:
+        is_saved = node.last_term == term and node.client_index >= step.index
+    return step.state if is_saved else None
+
+
+def _position(machine: Machine) -> Position:
+    with stopped_node(machine.data_dir) as node:
+        return node.position

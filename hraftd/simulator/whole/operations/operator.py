@@ -1,0 +1,104 @@
+"""The operator, who creates the cluster and then does one thing at a time to it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from hraftd.client.errors import HraftdError
+from hraftd.simulator.whole.operations.backups import Backups
+from hraftd.simulator.whole.operations.disasters import Disasters
+from hraftd.simulator.whole.operations.members import Members
+from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from hraftd.simulator.whole.users.user import User
+
+#: Each action, as a function of the operator.
+ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
+    "transfer": lambda operator: operator.transfer(),
+    "take snapshot": lambda operator: operator.take_snapshot(),
+    "add": lambda operator: operator.members.add(),
+    "add nonvoter": lambda operator: operator.members.add_nonvoter(),
+    "demote": lambda operator: operator.members.demote(),
+    "remove": lambda operator: operator.members.remove(),
+    "replace": lambda operator: operator.members.replace(),
+    "move": lambda operator: operator.members.move(),
+    "move all": lambda operator: operator.members.move_all(),
+    "back up": lambda operator: operator.backups.take(),
+    "restore": lambda operator: operator.restore(),
+    "replace cluster": lambda operator: operator.disasters.replace_cluster(),
+    "recover": lambda operator: operator.disasters.recover(),
+    "start from copy": lambda operator: operator.disasters.start_from_copy(),
+}
+
+
+class Operator:
+    """
+    Runs the cluster, from the machine of a user.
+
+    :ivar doing: what the operator is doing now.
+    """
+
+    members: Members
+    backups: Backups
+    disasters: Disasters
+
+    def __init__(self, user: User, *, expects: bool) -> None:
+        """:param expects: whether new clusters are created with ``--expect``."""
+        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._upkeep = Upkeep(user, expects=expects)
+        self.members = Members(user, self._upkeep)
+        self.backups = Backups(user)
+        self.disasters = Disasters(user, self._upkeep, self.backups)
+        self.doing = "create the cluster"
+
+    async def run(self, actions: Sequence[str], pause: float) -> None:
+        """
+        Create the cluster, and carry out random actions until the user is done.
+
+        :param pause: the mean number of seconds between two actions.
+        """
+        user, cluster, upkeep = self._user, self._cluster, self._upkeep
+        with upkeep.working_on(None):
+            await upkeep.create([cluster.new_machine() for _ in range(cluster.size)])
+        next_action = user.now + self._rng.expovariate(1 / pause)
+        while not user.is_done:
+            if cluster.lost is not None:
+                self.doing = "replace a lost disk"
+                await upkeep.until_whole()
+            elif actions and user.now >= next_action:
+                await self._carry_out(self._rng.choice(actions))
+                next_action = user.now + self._rng.expovariate(1 / pause)
+            await user.sleep(2 * POLL)
+        self.doing = "see the cluster whole"
+        await upkeep.until_whole()
+
+    async def _carry_out(self, action: str) -> None:
+        cluster = self._cluster
+        self.doing = action
+        self._user.say("ops", action)
+        cluster.disturb()
+        is_done = await ACTIONS[action](self)
+        cluster.disturb()
+        outcome = f"{action}: {'done' if is_done else 'not done'}"
+        cluster.transcript.count(outcome, "ops", outcome)
+
+    async def transfer(self) -> bool:
+        target = self._rng.choice([None, *(each.id for each in self._cluster.members)])
+        with suppress(HraftdError):
+            await self._user.client.transfer(target)
+            return True
+        return False
+
+    async def take_snapshot(self) -> bool:
+        address = self._rng.choice(self._cluster.members).address
+        with suppress(HraftdError):
+            await self._user.client.snapshot(address)
+            return True
+        return False
+
+    async def restore(self) -> bool:
+        return await self.backups.ensure() and await self.backups.restore()

@@ -1,0 +1,122 @@
+"""
+The steps that the operator's procedures have in common.
+
+Faults go on while the operator works, so most steps are repeated until they succeed.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from hraftd.client.errors import HraftdError, Refused
+from hraftd.simulator.whole.cluster import Trouble
+from hraftd.simulator.whole.machines import Moment
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from hraftd.simulator.whole.machines import Machine
+    from hraftd.simulator.whole.users.user import User
+
+#: Seconds between two looks at the cluster while waiting for it.
+POLL = 0.05
+
+
+class Upkeep:
+    """Starts and stops nodes, and keeps the cluster whole."""
+
+    def __init__(self, user: User, *, expects: bool) -> None:
+        """:param expects: whether new clusters are created with ``--expect``."""
+        self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._client = user.client
+        self._expects = expects
+        self._is_creating = False
+        self._cluster.listeners.append(self._notice_first_write)
+
+    async def create(self, machines: list[Machine]) -> None:
+        """Create a new cluster on machines without data."""
+        self._cluster.set_members(machines)
+        self._is_creating = True
+        if self._expects and len(machines) > 1:
+            for machine in machines:
+                machine.expects = len(machines)
+        else:
+            machines[0].joins = False
+        await self.start(machines)
+        await self.until_whole()
+        self._is_creating = False
+
+    def _notice_first_write(self, moment: Moment, machine: Machine) -> None:
+        """With ``--expect``, a cluster must be redundant before it takes any write."""
+        if moment is Moment.FIRST_WRITE and machine.expects >= 3 and self._is_creating:
+            self._cluster.is_redundant = True
+
+    async def start(self, machines: Sequence[Machine]) -> None:
+        longest = self._rng.choice((0.0, 0.1, 0.5))
+        for machine in machines:
+            machine.start()
+            await self._user.sleep(self._rng.uniform(0, longest))
+
+    async def until_whole(self) -> None:
+        """Wait until all members are voters, and replace any disk that is lost."""
+        cluster = self._cluster
+        while cluster.lost is not None or not self._is_whole():
+            if (lost := cluster.lost) is not None:
+                cluster.is_redundant = False
+                with self.working_on(lost):
+                    cluster.lost = None
+                    await self.remove_member(lost.id)
+                    lost.start()
+                    await self.until_whole()
+            await self._user.sleep(POLL)
+        cluster.is_redundant = len(cluster.members) >= 3
+
+    def _is_whole(self) -> bool:
+        """Return whether every member has applied a configuration with all of them."""
+        wanted = {member.as_member for member in self._cluster.members}
+        for member in self._cluster.members:
+            if member.running is None or not member.running.node.running:
+                return False
+            server = member.running.node.server
+            if set(server.configuration.voters) != wanted or not server.has_caught_up:
+                return False
+            if server.consensus.commit_index < server.consensus.log.configuration_index:
+                return False
+        return True
+
+    @staticmethod
+    def is_voter(machine: Machine) -> bool:
+        running = machine.running
+        return running is not None and (
+            machine.as_member in running.node.server.configuration.voters
+        )
+
+    async def remove_member(self, node_id: str) -> None:
+        while True:
+            try:
+                await self._client.remove(node_id)
+            except HraftdError as error:
+                self._user.say("ops", f"cannot remove {node_id}: {error}")
+                if isinstance(error, Refused) and error.status == 404:
+                    return
+                await self._user.sleep(0.3)
+            else:
+                return
+
+    @contextmanager
+    def working_on(self, machine: Machine | None) -> Iterator[None]:
+        """Expect nothing of a machine meanwhile; with ``None``, of the cluster."""
+        self._cluster.is_redundant = False
+        trouble = self._cluster.begin_trouble(Trouble(machine))
+        yield
+        self._cluster.end_trouble(trouble)
+
+    async def stop(self, machine: Machine) -> None:
+        """Stop a node, and kill it if that takes too long."""
+        machine.is_enabled = False
+        machine.stop()
+        end = self._user.now + 3
+        while machine.running is not None and self._user.now < end:
+            await self._user.sleep(POLL)
+        machine.shut_down()
