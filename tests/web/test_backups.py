@@ -242,3 +242,12 @@ class RestoreTests(SynchronousTestCase):
         clock.pump([0.025] * 40)
         assert len(node.store) == 0
         assert self.flushLoggedErrors() == []
+
+    def test_client_may_disconnect_after_sending_the_whole_backup(self) -> None:
+        clock = Clock()
+        channel, _ = connect(OneNode(clock).site)
+        head = b"POST /restore HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+        channel.dataReceived(head % len(self.backup) + self.backup)
+        channel.connectionLost(Failure(ConnectionLost()))
+        clock.pump([0.025] * 40)
+        assert self.flushLoggedErrors() == []

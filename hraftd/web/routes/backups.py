@@ -191,6 +191,9 @@ class Upload:
 
     def give_up(self) -> None:
         """Abandon the restore because the client has disconnected."""
+        if self._has_ended:
+            # The route has the Deferred by now, and cancels it.
+            return
         self._answer.addErrback(lambda failure: failure.trap(CancelledError))
         self._answer.cancel()
 
