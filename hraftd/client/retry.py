@@ -60,7 +60,11 @@ from hraftd.client.responses import (
     retry_after,
 )
 from hraftd.client.rounds import Round
-from hraftd.client.validation import checked_level, checked_timeout
+from hraftd.client.validation import (
+    check_survives_proxy,
+    checked_level,
+    checked_timeout,
+)
 from hraftd.client.waiters import ReactorWaiter
 from hraftd.clock import steady_seconds
 
@@ -180,6 +184,8 @@ class RetryingRequest(Generic[_T]):
 
         :param session: the client's nodes, connections and clock.
         """
+        if session.endpoints.has_prefix:
+            check_survives_proxy(call.request.path)
         self._session = session
         self._request = call.request
         self._read_reply = call.read_reply
@@ -402,8 +408,9 @@ class RetryingRequest(Generic[_T]):
             succeeded.
         """
         endpoints = self._session.endpoints
+        # A wrong path prefix also gives a 404, which does not mean "no such key".
         if reply.status in self._request.expected and (
-            reply.status == 200 or reply.is_error
+            reply.status == 200 or (reply.is_error and reply.code != "path_not_found")
         ):
             result = self._read_reply(reply)
             endpoints.record_success(address)

@@ -157,3 +157,20 @@ def in_json(content: object) -> bytes:
     :raises ValueError: if a string in it cannot be encoded in UTF-8.
     """
     return utf8(json.dumps(content, ensure_ascii=False), "a key or a value")
+
+
+def check_survives_proxy(path: str) -> None:
+    """
+    Check that a proxy cannot turn a path into that of another key.
+
+    To remove a prefix, nginx decodes the path, merges slashes and resolves dots.
+
+    :raises ValueError: if it could.
+    """
+    decoded = path.replace("%2F", "/").replace("%2E", ".")
+    if "//" in decoded or not {".", ".."}.isdisjoint(decoded.split("/")):
+        raise ValueError(
+            "through an endpoint with a path prefix, a key must not begin with a slash "
+            "or contain '//' or a '.' or '..' segment, because the proxy may rewrite "
+            "it; use transact() for such a key, or an endpoint without a prefix"
+        )
