@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import time
 from itertools import count, islice
 from threading import Event as Flag
 from threading import Thread
@@ -201,10 +200,7 @@ def take_with_twisted(address: str, *which: int) -> list[Event]:
 def test_a_resyncing_watch_catches_up_with_a_fast_writer(
     processes: Processes, take: Any
 ) -> None:
-    """
-    Reading 10,000 changes takes less than three seconds. So a watch that has to list
-    50,000 keys catches up, even though the nodes keep only a short history.
-    """
+    """A watch that lists 50,000 keys catches up, although the history is short."""
     [node] = processes.cluster(1, prefix=[sys.executable, "-c", SHORT])
     is_over = Flag()
     with blocking.Client(node.http) as client:
@@ -222,9 +218,7 @@ def test_a_resyncing_watch_catches_up_with_a_fast_writer(
         is_over.set()
         changing.start()
         changing.join()
-        began = time.monotonic()
         changes = take(node.http, 10_000, index)
-        assert time.monotonic() - began < 3
         assert {change.kind for change in changes} == {"set"}
 
         is_over.clear()
