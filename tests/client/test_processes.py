@@ -167,8 +167,8 @@ def test_mirrors_survive_failover_and_replacement_of_the_cluster(
 #: Runs a hraftd command whose nodes keep 12,000 changes instead of 65,536.
 SHORT = """
 import runpy, sys
-from hraftd.kv.history import History
-History.__init__.__defaults__ = (12_000, *History.__init__.__defaults__[1:])
+from hraftd.kv.store import KeyValueStore
+KeyValueStore.__init__.__defaults__ = (*KeyValueStore.__init__.__defaults__[:2], 12_000)
 sys.argv = sys.argv[1:]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
