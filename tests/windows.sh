@@ -58,4 +58,5 @@ maker.make('twistd = twisted.scripts.twistd:run')"
 [ -e "$where/installed" ] || { install && touch "$where/installed"; }
 # Wine lacks a DLL that jsonschema needs, with which these tests read the description.
 python -m pytest -p no:cacheprovider --ignore=tests/web/test_openapi.py \
+    --ignore=tests/web/test_error_codes.py \
     --ignore=tests/integration/test_openapi_conformance.py "$@"
