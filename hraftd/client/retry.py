@@ -9,8 +9,8 @@ attempt first waits for a connection (:mod:`hraftd.client.connection_limit`).
 
 :class:`RetryingRequest` decides what is retried:
 
-- An attempt that certainly did nothing (connection refused, request not sent, status
-  421 or 503) can always be retried.
+- An attempt that certainly did nothing (connection refused, request not sent, a node's
+  421 or 503) can always be retried. A proxy's own 503 counts as a lost response.
 - If the response to a write is lost, the outcome is *unknown*. The client retries the
   write, which carries an ``Idempotency-Key`` and so is applied only once. The retries
   stop after :data:`REPEATED_FOR` seconds, because the cluster forgets old idempotency
@@ -50,6 +50,7 @@ from hraftd.client.errors import (
     Unavailable,
     refusal,
 )
+from hraftd.client.node_errors import is_missing_key
 from hraftd.client.probes import RELAXED_INTERVAL, URGENT_INTERVAL, Prober
 from hraftd.client.reactor_check import is_running, warn_if_never_sent
 from hraftd.client.request import RequestKind
@@ -408,9 +409,8 @@ class RetryingRequest(Generic[_T]):
             succeeded.
         """
         endpoints = self._session.endpoints
-        # A wrong path prefix also gives a 404, which does not mean "no such key".
         if reply.status in self._request.expected and (
-            reply.status == 200 or (reply.is_error and reply.code != "path_not_found")
+            reply.status == 200 or is_missing_key(reply.content)
         ):
             result = self._read_reply(reply)
             endpoints.record_success(address)
