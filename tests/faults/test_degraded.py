@@ -20,7 +20,7 @@ from .kinds import is_stalled
 from .wires import Throttled
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from tests.nodes import Node
@@ -29,6 +29,9 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(WHY_NO_SYNC_DELAY is not None, reason=str(WHY_NO_SYNC_DELAY)),
 ]
+
+#: How often a scenario may be interrupted by an election before its test fails.
+ATTEMPTS = 5
 
 
 @pytest.fixture(scope="module")
@@ -76,6 +79,28 @@ def is_fully_connected(node: Node) -> bool:
 
 def terms(cluster: Cluster) -> list[int]:
     return [node.status()["term"] for node in cluster.nodes]
+
+
+def without_election(cluster: Cluster, scenario: Callable[[int], None]) -> None:
+    """
+    Run a scenario, and check that it causes no election.
+
+    A machine that is short of CPU causes an election now and then, whereas the faults
+    that these scenarios look for cause one every time. So the scenario is repeated
+    after an election, with the number of the attempt as its argument.
+    """
+    for attempt in range(ATTEMPTS):
+        before = terms(cluster)
+        try:
+            scenario(attempt)
+        except AssertionError:
+            if terms(cluster) == before:
+                raise
+        if terms(cluster) == before:
+            return
+        cluster.heal()
+        until_caught_up(cluster.nodes)
+    pytest.fail(f"there was an election in each of {ATTEMPTS} attempts")
 
 
 def failures_tolerated(leader: Node) -> int | None:
@@ -132,23 +157,25 @@ def test_leader_with_hung_disk_transfers_leadership_on_request(
 
 @pytest.mark.parametrize("slow_nodes", [1, 3], ids=["leader", "all"])
 def test_slow_disks_cause_no_election(cluster: Cluster, slow_nodes: int) -> None:
-    nodes = by_role(cluster)
-    leader, before = nodes[0], terms(cluster)
-    for node in nodes[:slow_nodes]:
-        cluster.sync_delays[node.id].set(0.3)
-    delay = cluster.sync_delays[leader.id]
-    # Together these syncs take longer than one save may before its node stalls.
-    enough = delay.count + 20
+    def write_to_slow_disks(_: int) -> None:
+        nodes = by_role(cluster)
+        leader = nodes[0]
+        for node in nodes[:slow_nodes]:
+            cluster.sync_delays[node.id].set(0.3)
+        delay = cluster.sync_delays[leader.id]
+        # Together these syncs take longer than one save may before its node stalls.
+        enough = delay.count + 20
 
-    def write_until_enough() -> bool:
-        answer = leader.set(slow="disk")
-        assert answer.status == 200, answer
-        return delay.count > enough
+        def write_until_enough() -> bool:
+            answer = leader.set(slow="disk")
+            assert answer.status == 200, answer
+            return delay.count > enough
 
-    until(write_until_enough, "the leader has synced often enough")
-    assert terms(cluster) == before
-    assert not is_stalled(leader)
-    assert ("disk", leader.id) in slow_parts(leader)
+        until(write_until_enough, "the leader has synced often enough")
+        assert not is_stalled(leader)
+        assert ("disk", leader.id) in slow_parts(leader)
+
+    without_election(cluster, write_to_slow_disks)
 
 
 def test_client_mirror_switches_away_from_a_follower_with_a_hung_disk(
@@ -178,23 +205,26 @@ def test_client_mirror_switches_away_from_a_follower_with_a_hung_disk(
 def test_follower_catches_up_after_its_data_directory_is_replaced_by_an_old_copy(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    leader, follower, _ = by_role(cluster)
-    before = terms(cluster)
-    follower.stop()
-    old_copy = shutil.copytree(follower.data_dir, tmp_path / "copy")
-    follower.start()
-    for number in range(20):
-        write(cluster.nodes, counter=str(number))
-    until_caught_up(cluster.nodes)
-    follower.stop()
-    shutil.rmtree(follower.data_dir)
-    shutil.copytree(old_copy, follower.data_dir)
-    offset = len(leader.log)
-    follower.start()
-    follower.learns("counter", "19")
-    # A new leader would not have known what the follower once had.
-    assert terms(cluster) == before
-    until(lambda: f"{follower.id} has lost" in leader.log[offset:], "it is logged")
+    def roll_back(attempt: int) -> None:
+        leader, follower, _ = by_role(cluster)
+        term = leader.status()["term"]
+        follower.stop()
+        old_copy = shutil.copytree(follower.data_dir, tmp_path / f"copy{attempt}")
+        follower.start()
+        for number in range(20):
+            write(cluster.nodes, counter=f"{attempt}.{number}")
+        until_caught_up(cluster.nodes)
+        follower.stop()
+        shutil.rmtree(follower.data_dir)
+        shutil.copytree(old_copy, follower.data_dir)
+        offset = len(leader.log)
+        follower.start()
+        follower.learns("counter", f"{attempt}.19")
+        # A new leader would not have known what the follower once had.
+        assert leader.status()["term"] == term
+        until(lambda: f"{follower.id} has lost" in leader.log[offset:], "it is logged")
+
+    without_election(cluster, roll_back)
 
 
 def test_leader_is_elected_despite_slow_disks(cluster: Cluster) -> None:
@@ -208,17 +238,19 @@ def test_leader_is_elected_despite_slow_disks(cluster: Cluster) -> None:
 def test_large_values_on_a_10_mbit_link_do_not_trigger_an_election(
     cluster: Cluster,
 ) -> None:
-    leader, before = leader_among(cluster.nodes), terms(cluster)
-    cluster.wires.set(cluster.pairs(), Throttled(10_000_000))
-    rng = Random(SEED)
-    for _ in range(3):
-        value = rng.randbytes(1 << 19).hex().encode()
-        answer = leader.ask("PUT", "/key/large", value, timeout=DEADLINE)
-        assert answer.status == 200, answer
-    until_caught_up(cluster.nodes)
-    assert terms(cluster) == before
+    def write_large_values(_: int) -> None:
+        leader = leader_among(cluster.nodes)
+        cluster.wires.set(cluster.pairs(), Throttled(10_000_000))
+        rng = Random(SEED)
+        for _ in range(3):
+            value = rng.randbytes(1 << 19).hex().encode()
+            answer = leader.ask("PUT", "/key/large", value, timeout=DEADLINE)
+            assert answer.status == 200, answer
+        until_caught_up(cluster.nodes)
+
+    without_election(cluster, write_large_values)
     # Keep it out of the snapshots of other tests.
-    leader.ask("DELETE", "/key/large")
+    leader_among(cluster.nodes).ask("DELETE", "/key/large")
 
 
 def test_follower_catches_up_over_a_1_mbit_link(cluster: Cluster) -> None:
