@@ -15,7 +15,7 @@ from hraftd.cli.programs.supervisor import Outcome
 from tests import cli as commands
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
 
 class FakeProgram:
@@ -37,6 +37,7 @@ class World:
     def __init__(self) -> None:
         self.shell = commands.Shell()
         self.programs: list[FakeProgram] = []
+        self.running: list[commands.Running] = []
 
     def new_program(self, *_: object, **__: object) -> FakeProgram:
         self.programs.append(FakeProgram())
@@ -48,8 +49,16 @@ class World:
         self.settle()
 
     def begin(self, line: str) -> None:
-        self.shell.begin(f"{line} --debounce 1s -- {quote(sys.executable)}")
+        line = f"{line} --debounce 1s -- {quote(sys.executable)}"
+        self.running.append(self.shell.begin(line))
         self.settle()
+
+    def end(self) -> None:
+        """Cancel the commands, which would report errors if garbage collected."""
+        for running in self.running:
+            running.outcome.cancel()
+            self.settle()
+            assert self.shell.ended(running).status == 130
 
     def end_program(self) -> None:
         self.programs[-1].ended.callback(Outcome(0))
@@ -63,7 +72,7 @@ class World:
 
 
 @pytest.fixture
-def world(monkeypatch: pytest.MonkeyPatch) -> World:
+def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     def prepare(name: str, options: Any, screen: object) -> None:
         options.signals = Signals(None)
 
@@ -71,7 +80,8 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     monkeypatch.setattr(commands, "prepare", prepare)
     for module in (run, watch):
         monkeypatch.setattr(module, "Supervisor", world.new_program)
-    return world
+    yield world
+    world.end()
 
 
 def test_run_does_not_restart_the_command_if_the_variables_are_unchanged(
