@@ -69,8 +69,9 @@ async def test_writes_are_not_applied_twice_when_the_leader_is_killed(
             leader = await deferToThread(leader_among, trio)
             leader.kill()
             await wait_for_more(100)
-            assert f"request to {leader.http} failed" in caplog.text
             await deferToThread(leader.start)
+        # Not necessarily both times: a follower may be forwarding the client's writes.
+        assert "failed, trying other nodes" in caplog.text
         await wait_for_more(50)
         stopping = True
         await writing
