@@ -67,7 +67,7 @@ class Guests:
             timeout=TIMEOUT,
             on_failure=running.fail,
         )
-        running.node.application_problems = service.problems
+        running.node.hosted = service
         service.startService()
         Deferred.fromCoroutine(self._use(machine, reactor, service))
 
