@@ -155,6 +155,7 @@ class Watch:
         #: The number of consecutive failed rounds, and when they began.
         self._rounds = 0
         self._failing_since: float | None = None
+        self._opened_at = 0.0
         self._pending: Deferred[Any] | None = None
         self._is_closed = False
 
@@ -305,6 +306,9 @@ class Watch:
         except (InvalidResponse, ResponseLost) as error:
             self._disconnect()
             self._failed_at = self._address
+            if self._session.seconds() - self._opened_at > OPEN_SECONDS:
+                # The stream has worked, even if no key has changed.
+                self._reset_backoff()
             self._session.has_failed(self._address, error)
         for events, index in arrived:
             if events or index != self._reached.index:
@@ -426,7 +430,7 @@ class Watch:
                 else:
                     if not self._address:
                         self._failing_since = None
-                    self._address = address
+                    self._address, self._opened_at = address, self._session.seconds()
                     self._asked.add(address)
                     # This counts as a success only when the node has sent something.
                     self._rounds += 1

@@ -342,6 +342,19 @@ def test_open_watch_keeps_reconnecting_unless_its_reconnect_timeout_expires() ->
             assert seen[0].check(Unavailable)
 
 
+def test_reconnect_timeout_starts_anew_for_each_outage_of_a_quiet_cluster() -> None:
+    world = World(A)
+    world[A].otherwise = HEAD
+    _, seen = watched(world, after=3, reconnect_timeout=5.0)
+    for _ in range(3):
+        del world.network.sites[A]
+        world[A].open[-1].say("lost")
+        world.pass_time(1.0)
+        world.network.sites[A] = world[A]
+        world.pass_time(10.0)
+        assert seen == []
+
+
 def test_watch_backs_off_from_a_node_that_disconnects_immediately() -> None:
     """Connecting only to be disconnected again does not count as progress."""
     world = World(A)
