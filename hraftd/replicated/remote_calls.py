@@ -66,23 +66,23 @@ class RemoteCalls:
         self._by_key: dict[bytes, _Segment] = {}
         self._outcome_bytes = 0
 
-    @property
-    def segment_count(self) -> int:
-        return len(self._segments)
+    def __len__(self) -> int:
+        return len(self._by_key)
 
-    def find(self, tag: bytes) -> bytes | KeyReused | None:
+    def find(self, tag: bytes) -> tuple[bytes, KeyReused | None] | None:
         """
-        Return the outcome of an earlier call with this key; ``None`` if there was none.
+        Look for an earlier call with this key; return ``None`` if there was none.
 
-        The outcome is empty if it has been discarded.
+        :return: its encoded outcome, which is empty if it has been discarded, and an
+            error if that call was a different one.
         """
         key = tag[:_KEY_BYTES]
         if (segment := self._by_key.get(key)) is None:
             return None
         record = segment.records[key]
         if record[:_DIGEST_BYTES] != tag[_KEY_BYTES:]:
-            return KeyReused()
-        return record[_DIGEST_BYTES:]
+            return b"", KeyReused()
+        return record[_DIGEST_BYTES:], None
 
     def record(self, tag: bytes, outcome: bytes) -> None:
         """Record a call whose key is new."""

@@ -26,7 +26,7 @@ def filled(count, outcome=b"x"):
 
 
 def outcomes(calls, count):
-    return [calls.find(tag(number)) for number in range(count)]
+    return [(calls.find(tag(number)) or [None])[0] for number in range(count)]
 
 
 def reloaded(calls):
@@ -39,8 +39,8 @@ def reloaded(calls):
 
 def test_key_belongs_to_one_call():
     calls = filled(1)
-    assert calls.find(tag(0)) == b"x"
-    assert isinstance(calls.find(tag_of("key 0", b"other")), KeyReused)
+    assert calls.find(tag(0)) == (b"x", None)
+    assert isinstance(calls.find(tag_of("key 0", b"other"))[1], KeyReused)
     assert calls.find(tag(1)) is None
 
 
