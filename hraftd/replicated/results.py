@@ -14,7 +14,7 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from hraftd.replicated.values import ATOMS
+from hraftd.replicated.values import ATOMS, explain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -43,11 +43,11 @@ def copy_outcome(name: str, outcome: Outcome) -> Generator[None, None, Outcome]:
             steps = _Copier().copy(result)
         try:
             return (yield from steps), None
-        except Exception as problem:
-            message = f"{name} ran, but its result cannot be copied: {problem}"
+        except BaseException as problem:
+            message = f"{name} ran, but its result cannot be copied: {explain(problem)}"
             return None, TypeError(message)
     # The original exception has the traceback, so only its contents are replaced.
-    with suppress(Exception):
+    with suppress(BaseException):
         error.args = yield from _Copier().copy(error.args)
         vars(error).update((yield from _Copier().copy(vars(error))))
     return None, error
