@@ -181,6 +181,17 @@ def test_ip_address_that_hangs_on_a_reused_connection_is_left() -> None:
     assert world.result_of(world.writes(1), 1.2) == [2]
 
 
+def test_ip_address_that_answers_only_probes_is_not_tried_first_again() -> None:
+    """A leader that is cut off from its cluster behaves like this."""
+    world = OneName(2)
+    cut_off, healthy = world.nodes.values()
+    cut_off.otherwise = lambda asked: SILENT if asked.method == "PUT" else done(1)
+    healthy.otherwise = done(2)
+    assert world.result_of(world.writes(1), 1.2) == [2]
+    world.pass_time(1)
+    assert world.result_of(world.writes(10), 0.01) == [2] * 10
+
+
 def test_ip_address_that_drops_packets_delays_only_the_first_connection() -> None:
     world = OneName(2)
     _, healthy = world.nodes.values()
