@@ -410,7 +410,9 @@ class RetryingRequest(Generic[_T]):
         """
         endpoints = self._session.endpoints
         if reply.status in self._request.expected and (
-            reply.status == 200 or is_missing_key(reply.content)
+            reply.status == 200
+            or is_missing_key(reply.content)
+            or reply.code == "application_error"
         ):
             result = self._read_reply(reply)
             endpoints.record_success(address)

@@ -44,7 +44,12 @@ class MemberProtocol(Protocol[_State_co]):
 
     def peek(self, query: Callable[[_State_co], _T]) -> _T: ...
 
-    async def read(self, query: Callable[[_State_co], _T]) -> _T: ...
+    async def read(
+        self,
+        query: Callable[Concatenate[_State_co, _P], _T],
+        *args: _P.args,
+        **kwargs: _P.kwargs,
+    ) -> _T: ...
 
     async def wait(
         self, query: Callable[[_State_co], _T], timeout: float | None = None
