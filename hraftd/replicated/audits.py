@@ -142,7 +142,7 @@ class ClassAttributes:
             (f"{base.__name__}.{name}", value, _contents(value))
             for cls in classes
             for base in cls.__mro__
-            for name, value in vars(base).items()
+            for name, value in [*vars(base).items()]
             if type(value) in (list, dict, set)
             and not name.startswith("__")
             and name not in field_names(cls)

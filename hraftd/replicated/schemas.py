@@ -10,7 +10,7 @@ encoded names or positions of fields.
 from __future__ import annotations
 
 import operator
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias, get_origin
 
 import msgspec
 from msgspec import NODEFAULT
@@ -117,13 +117,12 @@ class TypeDescription:
         if info.cls in parents:
             self._put(path, f"{kind}, as at {parents[info.cls]}", info)
             return
-        self.records[path, kind] = info.cls
+        cls = self.records[path, kind] = get_origin(info.cls) or info.cls
         option = self._put(path, kind, info)
         option.is_closed = is_tuple or getattr(info, "forbid_unknown_fields", False)
-        option.validators = _validators_of(info.cls)
+        option.validators = _validators_of(cls)
         omits_defaults = (
-            isinstance(info, types.StructType)
-            and info.cls.__struct_config__.omit_defaults
+            isinstance(info, types.StructType) and cls.__struct_config__.omit_defaults
         )
         for number, field in enumerate(info.fields):
             label = _label(field, number if is_array else None)

@@ -344,9 +344,8 @@ def test_new_member_never_receives_the_calls_of_a_retired_command():
     for member in "abc":
         cluster.restart(member, Retiring)
     until_deletable(cluster, "abc")
-    for machine in cluster.machines.values():
-        log = machine.server.consensus.log
-        assert log.first_index == log.snapshot_index + 1 > 1
+    cluster.add("d", Fixed)
+    assert cluster.state("d").balance == 300
 
 
 def test_member_that_was_down_finishes_the_retirement_later():

@@ -1,10 +1,11 @@
 """What is stored comes back unchanged or is reported, and never stops a member."""
 
+from collections import namedtuple
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
 from functools import cached_property, reduce
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Generic, TypeVar
 
 import attrs
 import msgspec
@@ -81,6 +82,19 @@ class Place:
     shelf: int
 
 
+T = TypeVar("T")
+Point = namedtuple("Point", "x y")
+
+
+@dataclass
+class Box(Generic[T]):
+    content: T
+
+
+class Crate(msgspec.Struct, Generic[T]):
+    content: T
+
+
 class Unprintable(BaseException):
     def __str__(self):
         raise ValueError
@@ -142,6 +156,8 @@ def test_value_that_cannot_be_stored_is_reported_and_its_calls_are_kept(
         (Job | None, lambda: None, lambda: Job(1)),
         (dict[Place, float], dict, lambda: {Place(1): 0}),
         (list[Place], list, lambda: [Place(1)] * 2),
+        (list[Box[Crate[int]]], list, lambda: [Box[Crate[int]](Crate(1))]),
+        (list[Point], list, lambda: [Point(1, 2)]),
         (list[Job], list, lambda: [job for job in [Job()] if job.label]),
     ],
 )

@@ -94,6 +94,14 @@ class VirtualCluster:
         self.until(lambda: self._has_settled(name))
         self.run(0.1)
 
+    def add(self, name, cls):
+        """Start a new member with an empty disk."""
+        machine = self._cluster.add(name)
+        self._classes[name] = cls
+        machine.start()
+        self._await(self._cluster.leader().server.add_server(machine.member))
+        self.until(lambda: self._has_settled(name))
+
     def snapshot(self, name):
         self._await(self.machines[name].server.take_snapshot())
 
