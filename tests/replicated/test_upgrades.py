@@ -239,6 +239,14 @@ def test_lone_member_does_not_replay_unreported_calls_with_changed_code():
     assert cluster.state("a").balance == 399
 
 
+def test_clean_stop_right_after_a_snapshot_leaves_nothing_to_replay():
+    cluster = paid()
+    cluster.snapshot("a")
+    cluster.stop("a")
+    cluster.restart("a", Charging)
+    assert cluster.state("a").balance == 300
+
+
 def test_harmless_edit_is_accepted_if_checksums_confirm_the_replay():
     class Refactored(Account):
         def fee(self):
@@ -298,7 +306,10 @@ class Fixed:
 class Retiring(Fixed):
     @retired
     def pay(self, amount: int) -> None:
-        self.balance += amount
+        self.balance += amount - self.fee() - FEES["hidden"]
+
+    def fee(self):
+        return 0
 
 
 def until_deletable(cluster, names):
