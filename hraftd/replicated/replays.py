@@ -18,13 +18,15 @@ from hraftd.replicated.batches import decode_batch
 from hraftd.replicated.comparisons import best_checksums, differences, field_in
 from hraftd.replicated.fingerprints import is_changed
 from hraftd.replicated.manifests import manifest_in
+from hraftd.replicated.schemas import moved_fields
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from hraftd.kv.journal import Journal
     from hraftd.replicated.batches import Batch, Ledger, Report
     from hraftd.replicated.classes import Application
+    from hraftd.replicated.manifests import Signature
     from hraftd.replicated.versions import Versions
 
 
@@ -73,13 +75,31 @@ class Replay:
         return self._expected is not None and self._expected.position == position
 
     def record(self, batch: Batch, ledger: Ledger) -> None:
-        """Record that a batch is replayed."""
+        """
+        Record that a batch is about to be replayed.
+
+        :raises Incompatible: if this version of the class would misread its arguments.
+        """
+        sender = manifest_in(ledger.offers.get(batch.member, frozenset()))
         earlier = manifest_in(ledger.offers.get(self._versions.member, frozenset()))
         commands = self._application.manifest.commands
-        for name, _ in batch.calls:
+        for name, given in {(n, (*given,)): None for n, given in batch.calls}:
+            if sender and name in sender.commands:
+                self._check_arguments(sender.commands[name], commands[name], given)
             before = earlier.commands.get(name) if earlier else None
             if before and is_changed(before.code, commands[name].code):
                 self._edited = name
+
+    def _check_arguments(
+        self, sent: Signature, own: Signature, given: Iterable[str]
+    ) -> None:
+        for name in given:
+            written, read = sent.parameters.get(name, {}), own.parameters.get(name, {})
+            for field in moved_fields(written, read) if written != read else ():
+                raise Incompatible(
+                    f"the cluster has already used {field}, which is missing from this "
+                    f"version of {self._application.name}; run a version that has it"
+                )
 
     def check(self, report: Report | None = None) -> None:
         """

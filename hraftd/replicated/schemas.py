@@ -38,7 +38,7 @@ class Option(msgspec.Struct, omit_defaults=True):
     """One kind of value that may appear at a path. A union has several options."""
 
     limits: dict[str, Any] = {}
-    #: A label for each field of a class, in order; see :func:`_label`.
+    #: A label for each field of a class; see :func:`_label`.
     fields: list[str] = []
     required: list[str] = []
     #: The fields that an encoded value may lack.
@@ -192,6 +192,8 @@ def structure_conflicts(writer: Schema, reader: Schema) -> Iterator[str]:
     Unlike :func:`value_conflicts`, this allows the writer more fields and wider types.
     Readers ignore unknown fields, and only calls can bring in new values.
     """
+    for field in moved_fields(writer, reader):
+        yield f"does not have {field}"
     for path, options in writer.items():
         theirs = reader.get(path, {})
         if options.keys() - theirs.keys() and theirs.keys() - options.keys():
@@ -204,6 +206,17 @@ def structure_conflicts(writer: Schema, reader: Schema) -> Iterator[str]:
                 is_refused = read.is_closed or is_displaced(label, read.fields)
                 if is_refused and label not in read.fields:
                     yield f"does not accept {path}.{label}"
+
+
+def moved_fields(writer: Schema, reader: Schema) -> Iterator[str]:
+    """Yield each field that a reader has too, but looks for in another place."""
+    for path, options in writer.items():
+        for kind, written in options.items():
+            read = reader.get(path, {}).get(kind, Option())
+            labels = {name_in(label): label for label in read.fields}
+            for label in written.fields:
+                if labels.get(name_in(label), label) != label:
+                    yield f"{path}.{label}"
 
 
 def _missing_fields(path: str, written: Option, read: Option) -> Iterator[str]:

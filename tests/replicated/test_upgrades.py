@@ -125,6 +125,23 @@ def test_reordering_nested_fields_is_not_a_divergence():
     assert not any(map(cluster.warnings, "abc"))
 
 
+def test_moving_a_required_field_past_an_optional_one_changes_the_checksum_key():
+    members = [("a", int), ("b", int, 0)]
+    first, second = (
+        Application(keeping(make_dataclass("Record", order, kw_only=True)))
+        for order in (members, members[::-1])
+    )
+    assert first.checkpoints.keys["items"][0] != second.checkpoints.keys["items"][0]
+
+
+def test_member_does_not_replay_arguments_whose_fields_have_moved():
+    old = array("a", "b")
+    cluster = VirtualCluster(taking(old))
+    cluster.call("a", "take", old(1, 2))
+    cluster.restart("c", taking(array("b", "a")))
+    assert "has already used take(x).a (position 0)" in cluster.stopped["c"]
+
+
 def test_checksums_are_compared_with_those_of_release_0_4_0():
     [keys] = Application(keeping(record("a", "b"))).checkpoints.keys.values()
     old = Report(1, {"items/2546543283": 8})
