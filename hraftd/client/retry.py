@@ -202,7 +202,7 @@ class RetryingRequest(Generic[_T]):
         self._retry_after: float | None = None
         #: The code of the latest error that a node responded with.
         self._code: str | None = None
-        #: The responses of the proxies that have refused their most recent attempt.
+        #: The responses of the addresses that have refused their most recent attempt.
         self._refusals: dict[str, Reply] = {}
         self._head_timeout = _HEAD_TIMEOUT
         #: The nodes that did not respond to their most recent attempt.
@@ -419,6 +419,8 @@ class RetryingRequest(Generic[_T]):
             return result
         if reply.is_proxy_rejection:
             self._rejected_by_proxy(address, reply)
+        if reply.status in self._request.node_specific:
+            self._refused_by(address, reply)
         if not reply.is_error:
             raise InvalidResponse(reply.message)
         self._code = reply.code
@@ -456,10 +458,15 @@ class RetryingRequest(Generic[_T]):
 
     def _rejected_by_proxy(self, address: str, reply: Reply) -> NoReturn:
         """Try elsewhere or later after a proxy's own 3xx or 4xx, or else give up."""
+        if self._session.endpoints.is_final(reply):
+            self._refused_by(address, reply)
+        self._record(address, reply.message)
+        raise _RetryLater(retry_after(reply))
+
+    def _refused_by(self, address: str, reply: Reply) -> NoReturn:
+        """Try the other addresses, unless all of them have refused the request."""
         endpoints = self._session.endpoints
         self._record(address, reply.message)
-        if not endpoints.is_final(reply):
-            raise _RetryLater(retry_after(reply))
         self._refusals[address] = reply
         endpoints.forget_leader(address)
         if all(map(self._is_permanent_failure, endpoints.given)):
@@ -502,7 +509,8 @@ class RetryingRequest(Generic[_T]):
                 f"the request may or may not have taken effect: {text}", code=self._code
             )
         if self._refusals and reason is None:
-            raise refusal(text, next(iter(self._refusals.values())).status)
+            first = next(iter(self._refusals.values()))
+            raise refusal(text, first.status, code=first.code)
         text = text or "timed out before trying any node"
         raise Unavailable(text, self._retry_after, code=self._code)
 

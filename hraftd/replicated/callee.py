@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, Failed
@@ -12,15 +14,17 @@ from hraftd.common.parsing import quote_briefly
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.pending import Pending
 from hraftd.raft.errors import NotLeader
-from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
 from hraftd.replicated.outcomes import RESULT, encode_outcome
 from hraftd.replicated.remote_calls import KeyReused, tag_of
+from hraftd.security.fairness import TimeSlicer
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, invalid, unavailable, unknown
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from random import Random
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hraftd.node.node import Node
     from hraftd.replicated.classes import Invocation
@@ -28,8 +32,10 @@ if TYPE_CHECKING:
     from hraftd.replicated.queries import RemoteInterface
     from hraftd.replicated.service import ReplicatedService
 
-#: JSON needs more space than the journal, for example for bytes and escapes.
-MAX_BODY_BYTES = 6 * MAX_ARGUMENT_BYTES
+_T = TypeVar("_T")
+
+#: Checking a body up to this size takes no noticeable time.
+_SMALL_BYTES = 2048
 
 
 class MemberCallee:
@@ -40,6 +46,7 @@ class MemberCallee:
         interface: RemoteInterface,
         service: ReplicatedService[Any],
         node: Node,
+        clock: IReactorTime,
         rng: Random,
     ) -> None:
         """:param rng: makes an idempotency key for each call that has none."""
@@ -48,13 +55,23 @@ class MemberCallee:
         self._service = service
         self._requests, self._server = node.requests, node.server
         self._rng = rng
+        self._time_slicer = TimeSlicer(clock)
 
     def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
-        _, invocation = self._read(self._interface.commands, "command", name, body)
-        self._check_available()
+        if len(body) > _SMALL_BYTES:
+            return Pending.run(self._call_later(name, body, key))
+        return self._call(name, body, key)
+
+    async def _call_later(self, name: str, body: bytes, key: str | None) -> bytes:
+        pending = await self._in_turn(partial(self._call, name, body, key))
+        return await pending.as_deferred()
+
+    def _call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
+        self._check_served()
         if key is None:
             # No caller's key begins with a space.
             key = f" {self._rng.getrandbits(128)}"
+        tag = tag_of(key, b"%b %b" % (name.encode(), body))
         pending: Pending[bytes] = Pending()
 
         def finished(outcome: bytes, error: BaseException | None) -> None:
@@ -65,41 +82,64 @@ class MemberCallee:
             else:
                 pending.resolve(result)
 
-        tag = tag_of(key, b"%b %b" % (name.encode(), body))
+        try:
+            _, invocation = self._read(self._interface.commands, "command", name, body)
+        except Refusal:
+            # An earlier version of the class may have accepted the first attempt.
+            if (earlier := self._service.replica.remote_calls.find(tag)) is None:
+                raise
+            finished(*earlier)
+            return pending
+        self._check_available()
+        if reason := self._service.remote_call_obstacle(invocation):
+            raise unavailable(ErrorCode.MEMBER_OUTDATED, reason)
         self._service.call(invocation, finished, lambda: pending.is_done, tag)
         return pending
 
     def query(self, name: str, body: bytes) -> Pending[bytes]:
-        method, invocation = self._read(self._interface.queries, "query", name, body)
-        self._check_available()
-        return Pending.run(self._query(method, invocation))
+        self._check_served()
+        return Pending.run(self._query(name, body))
 
-    async def _query(self, method: RemoteMethod, invocation: Invocation) -> bytes:
+    async def _query(self, name: str, body: bytes) -> bytes:
+        read = partial(self._read, self._interface.queries, "query", name, body)
+        method, invocation = await self._in_turn(read)
+        self._check_available()
         try:
             await self._service.until_fresh()
-            state = self._service.current_state()
+            outcome = await self._in_turn(partial(self._run, method, invocation))
         except Failed as error:
             raise _refusal(error) from None
-        command = method.command
+        return _result(outcome, None)
+
+    def _run(self, method: RemoteMethod, invocation: Invocation) -> bytes:
+        command, state = method.command, self._service.current_state()
         outcome = command.run(state, command.decode(invocation.arguments))
-        module = self._service.replica.application.cls.__module__
-        return _result(encode_outcome(command.name, *outcome, module), None)
+        return encode_outcome(self._service.replica.application, command, outcome)
+
+    async def _in_turn(self, work: Callable[[], _T]) -> _T:
+        """Do slow work when it is its turn, so that a burst cannot delay heartbeats."""
+        if not self._time_slicer.has_time():
+            turn: Deferred[None] = Deferred()
+            self._time_slicer.add(partial(turn.callback, None))
+            await turn
+        try:
+            return work()
+        finally:
+            self._time_slicer.done()
 
     def _read(
         self, methods: Mapping[str, RemoteMethod], kind: str, name: str, body: bytes
     ) -> tuple[RemoteMethod, Invocation]:
         """Find a method and check its arguments, before anything enters the log."""
-        if not self._interface.is_served:
-            raise Refusal(ErrorCode.PATH_NOT_FOUND, self._interface.not_served)
         if (method := methods.get(name)) is None:
             raise Refusal(
                 ErrorCode.METHOD_NOT_FOUND,
                 f"this member's version of {self.name} has no {kind} "
                 f"{quote_briefly(name)}",
             )
-        if len(body) > MAX_BODY_BYTES:
-            message = f"the body is too large; the limit is {MAX_BODY_BYTES} bytes"
-            raise Refusal(ErrorCode.TOO_LARGE, message)
+        if method.command.is_retired:
+            message = f"{self.name}.{name} is retired in this member's version"
+            raise Refusal(ErrorCode.METHOD_NOT_FOUND, message)
         try:
             return method, method.command.encode((), method.read_arguments(body))
         except TypeError as error:
@@ -109,6 +149,10 @@ class MemberCallee:
             ) from None
         except ValueError as error:
             raise Refusal(ErrorCode.TOO_LARGE, str(error)) from None
+
+    def _check_served(self) -> None:
+        if not self._interface.is_served:
+            raise Refusal(ErrorCode.PATH_NOT_FOUND, self._interface.not_served)
 
     def _check_available(self) -> None:
         """Refuse at once what would have to wait, so that the caller goes elsewhere."""

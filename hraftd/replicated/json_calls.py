@@ -8,22 +8,32 @@ it would not understand completely.
 
 from __future__ import annotations
 
+import re
 from codecs import BOM_UTF8
-from dataclasses import fields, is_dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 import msgspec
 from msgspec import json
 
 from hraftd.common.parsing import quote_briefly
+from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
+from hraftd.replicated.outcomes import result_type
+from hraftd.replicated.values import encoder_for, field_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from hraftd.replicated.classes import Command
 
+#: JSON needs more space than the journal, for example for bytes and escapes.
+MAX_BODY_BYTES = 6 * MAX_ARGUMENT_BYTES
+
+#: A member checks the arguments in one step, in the thread that sends heartbeats.
+MAX_VALUES = 10_000
+
 _ARGUMENTS = json.Decoder(dict[str, msgspec.Raw])
+_STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
 class RemoteMethod:
@@ -38,7 +48,9 @@ class RemoteMethod:
         self.command = command
         self._where = command.method.__qualname__
         self._hints = get_type_hints(command.method, include_extras=True)
-        self._result_type = self._hints.pop("return", Any)
+        self._hints.pop("return", None)
+        self._write = encoder_for(command.classes, json.encode)
+        self._pack = encoder_for(command.classes)
         try:
             self._decoders = {n: json.Decoder(hint) for n, hint in self._hints.items()}
         except TypeError as error:
@@ -53,15 +65,15 @@ class RemoteMethod:
         Return the body of a request.
 
         :raises TypeError: if the arguments do not match the annotations, or would be
-            changed on the way.
+            changed on the way, or if no result could match the return annotation.
         :raises ValueError: if they are too large.
         """
-        command = self.command
+        command, _ = self.command, self._result_decoder
         arguments = command.decode(command.encode(args, kwargs).arguments)
         try:
-            body = json.encode(arguments)
-            is_intact = _pack(self.read_arguments(body)) == _pack(arguments)
-        except (TypeError, ValueError):
+            body = self._write(arguments)
+            is_intact = self._pack(self.read_arguments(body)) == self._pack(arguments)
+        except TypeError:
             is_intact = False
         if not is_intact:
             raise TypeError(
@@ -77,13 +89,16 @@ class RemoteMethod:
             return self._result_decoder.decode(json.encode(result))
         except Exception as error:
             raise TypeError(
-                f"{self._where} has run, but its result does not match this program's "
-                f"version of the class: {error}"
+                f"{self._where} has run, but its result does not match the return "
+                f"annotation in this program's version of the class: {error}"
             ) from None
 
     @cached_property
     def _result_decoder(self) -> json.Decoder[Any]:
-        return json.Decoder(self._result_type)
+        try:
+            return json.Decoder(result_type(self.command))
+        except TypeError as error:
+            raise TypeError(f"{self._where} cannot return its type: {error}") from None
 
     # The member's side.
 
@@ -92,7 +107,10 @@ class RemoteMethod:
         Decode the body of a request.
 
         :raises TypeError: if it does not match the parameters.
+        :raises ValueError: if it is too large.
         """
+        if len(body) > MAX_VALUES:
+            _check_size(body)
         try:
             given = _ARGUMENTS.decode(body.removeprefix(BOM_UTF8).strip() or b"{}")
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -113,8 +131,18 @@ class RemoteMethod:
         return value
 
 
-def _pack(arguments: Mapping[str, object]) -> bytes:
-    return msgspec.msgpack.encode(arguments)
+def _check_size(body: bytes) -> None:
+    """Raise :exc:`ValueError` if a body would take too long to check and to apply."""
+    if len(body) > MAX_BODY_BYTES:
+        raise ValueError(f"the body is too large; the limit is {MAX_BODY_BYTES} bytes")
+    # An object has two strings for each value.
+    structure, strings = _STRING.subn(b"", body, 2 * MAX_VALUES + 1)
+    values = structure.count(b",") + structure.count(b"[") + structure.count(b"{")
+    if values > MAX_VALUES or strings > 2 * MAX_VALUES:
+        raise ValueError(
+            f"the arguments are too large: a remote call may have up to {MAX_VALUES} "
+            "values, counting every item and field"
+        )
 
 
 def _check_nothing_dropped(given: Any, value: Any) -> None:
@@ -131,7 +159,8 @@ def _check_nothing_dropped(given: Any, value: Any) -> None:
     elif isinstance(value, list | tuple):
         pairs = zip(given, value, strict=False)
     elif isinstance(given, dict):
-        names = _attribute_names(value)
+        cls: Any = type(value)
+        names = _attribute_names(cls)
         _refuse_unknown(given, names)
         children = [getattr(value, names[key], None) for key in given]
         pairs = zip(given.values(), children, strict=True)
@@ -153,13 +182,12 @@ def _refuse_unknown(given: Collection[str], known: Collection[object]) -> None:
             raise TypeError(f"unknown or repeated field {quote_briefly(name)}")
 
 
-def _attribute_names(value: Any) -> dict[str, str]:
+@cache
+def _attribute_names(cls: Any) -> dict[str, str]:
     """Return the attribute for each name that the JSON form of an object may have."""
-    if isinstance(value, msgspec.Struct):
-        encoded = value.__struct_encode_fields__
-        names = dict(zip(encoded, value.__struct_fields__, strict=True))
-        if (tag_field := value.__struct_config__.tag_field) is not None:
-            names[tag_field] = ""
-        return names
-    members = fields(value) if is_dataclass(value) else value.__attrs_attrs__
-    return {each.name: each.name for each in members}
+    if not issubclass(cls, msgspec.Struct):
+        return {name: name for name in field_names(cls)}
+    names = dict(zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True))
+    if (tag_field := cls.__struct_config__.tag_field) is not None:
+        names[tag_field] = ""
+    return names

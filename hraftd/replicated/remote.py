@@ -26,7 +26,7 @@ from hraftd.client.request import Request, RequestKind
 from hraftd.client.responses import InvalidResponse, read
 from hraftd.client.retry import Call
 from hraftd.replicated.classes import Application
-from hraftd.replicated.outcomes import Raised, rebuild_exception
+from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.replicated.queries import RemoteInterface
 
 if TYPE_CHECKING:
@@ -104,7 +104,17 @@ class _BaseRemote(Generic[_State]):
             route, headers = "call", {"Idempotency-Key": session.random_hex(16)}
         path = f"/{route}/{quote(method.command.name)}"
         parameters = {"class": self._interface.name}
-        request = Request(kind, "POST", path, parameters, headers, body, (200, 422))
+        request = Request(
+            kind,
+            "POST",
+            path,
+            parameters,
+            headers,
+            body,
+            expected=(200, 422),
+            # Another member may run another version of the class, or of hraftd.
+            node_specific=(400, 404),
+        )
         return Call(request, partial(self._outcome, method), None)
 
     def _outcome(self, method: RemoteMethod, reply: Reply) -> _Outcome:

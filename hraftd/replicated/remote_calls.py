@@ -32,6 +32,9 @@ MAX_SEGMENTS = 512
 #: The total size of the outcomes that a member keeps.
 MAX_OUTCOME_BYTES = 32 << 20
 
+#: Larger outcomes are discarded first, so that a few cannot displace all the others.
+_LARGE_BYTES = 64 << 10
+
 _KEY_BYTES, _DIGEST_BYTES = 16, 8
 
 _SEGMENT = Decoder(dict[bytes, bytes])
@@ -99,16 +102,22 @@ class RemoteCalls:
         segment.records[key] = tag[_KEY_BYTES:] + outcome
         self._resize(segment, len(outcome))
         if self._outcome_bytes > MAX_OUTCOME_BYTES:
-            self._discard_oldest_outcomes()
+            self._discard_oldest_outcomes(larger_than=_LARGE_BYTES)
+        if self._outcome_bytes > MAX_OUTCOME_BYTES:
+            self._discard_oldest_outcomes(larger_than=0)
 
     def _resize(self, segment: _Segment, added: int) -> None:
         segment.chunks = None
         segment.outcome_bytes += added
         self._outcome_bytes += added
 
-    def _discard_oldest_outcomes(self) -> None:
+    def _discard_oldest_outcomes(self, larger_than: int) -> None:
         for segment in self._segments:
-            for key, record in segment.records.items() if segment.outcome_bytes else ():
+            if segment.outcome_bytes <= larger_than:
+                continue
+            for key, record in segment.records.items():
+                if len(record) - _DIGEST_BYTES <= larger_than:
+                    continue
                 segment.records[key] = record[:_DIGEST_BYTES]
                 self._resize(segment, _DIGEST_BYTES - len(record))
                 if self._outcome_bytes <= MAX_OUTCOME_BYTES:

@@ -66,9 +66,16 @@ def has_skipped_fields(cls: Any) -> bool:
     )
 
 
-def encoder_for(classes: Iterable[type]) -> Callable[[Any], bytes]:
-    """Return a function that encodes every field of a value made of these classes."""
-    if any(map(has_skipped_fields, classes)):
+def encoder_for(
+    classes: Iterable[type] | None, encode: Callable[[Any], bytes] = encode
+) -> Callable[[Any], bytes]:
+    """
+    Return a function that encodes every field of a value made of these classes.
+
+    :param classes: ``None`` if they are not known.
+    :param encode: one of msgspec's functions.
+    """
+    if classes is None or any(map(has_skipped_fields, classes)):
         return lambda value: encode(_complete(value))
     return encode
 

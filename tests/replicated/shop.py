@@ -1,10 +1,14 @@
 """A class that accepts remote calls, and other versions of it."""
 
 import decimal
+from collections.abc import ItemsView, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
+from functools import reduce
 from typing import Any
+
+import attrs
 
 from hraftd.replicated import Unavailable, command, query
 
@@ -13,6 +17,24 @@ class OutOfStock(LookupError):
     def __init__(self, item, *, left):
         super().__init__(f"no more {item}")
         self.left = left
+
+
+@attrs.define
+class Overdrawn(Exception):
+    missing: int
+
+
+class Rejected(Exception):
+    def __init__(self, order):
+        self.order = order
+
+    def __str__(self):
+        return f"rejected {self.order.item}"
+
+
+@attrs.define
+class Voucher:
+    _cents: int = 0
 
 
 @dataclass
@@ -34,6 +56,12 @@ EXCEPTIONS = {
     "own": lambda: OutOfStock("tea", left=[1, 2]),
     "builtin": lambda: KeyError("k"),
     "errno": lambda: FileNotFoundError(2, "gone"),
+    "file": lambda: FileNotFoundError(2, "gone", "a.txt"),
+    "plain": lambda: Exception("x"),
+    "slots": lambda: Overdrawn(5),
+    "object": lambda: Rejected(Order("tea")),
+    "bytes": lambda: ValueError(b"abc"),
+    "deep": lambda: ValueError("x", reduce(lambda it, _: [it], range(970), [])),
     "library": lambda: decimal.InvalidOperation("bad"),
     "unencodable": lambda: ValueError(object(), "\ud800"),
     "unknown subclass": lambda: _local_exception(ValueError),
@@ -69,6 +97,23 @@ class Shop:
     @query
     def find(self, prefix: str = "") -> list[Order]:
         return [order for order in self.orders if order.item.startswith(prefix)]
+
+    @command
+    def double(self, voucher: Voucher) -> Voucher:
+        return Voucher(2 * voucher._cents)
+
+    @command
+    def order_either(self) -> Order | Voucher:
+        self.orders.append(Order("either"))
+        return Voucher()
+
+    @query
+    def prices(self) -> ItemsView[str, Decimal]:
+        return {"tea": Decimal("1.5")}.items()
+
+    @query
+    def letters(self) -> Iterator[str]:
+        return iter("ab")
 
     @query
     def at(self, position: int) -> Order:

@@ -4,6 +4,7 @@ import asyncio
 import decimal
 import json
 import sys
+from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -21,12 +22,22 @@ from hraftd.replicated import (
     Unavailable,
     command,
     query,
+    retired,
 )
-from hraftd.replicated.outcomes import Raised, rebuild_exception
+from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.security.directory import add_user, make_directory
 from tests.processes import DEADLINE, until
 from tests.replicated.bank import Bank
-from tests.replicated.shop import GiftOrder, NewShop, Order, OutOfStock, Shop
+from tests.replicated.shop import (
+    GiftOrder,
+    NewShop,
+    Order,
+    OutOfStock,
+    Overdrawn,
+    Rejected,
+    Shop,
+    Voucher,
+)
 from tests.replicated.test_members import (
     ANY_PORT,
     members,
@@ -104,6 +115,10 @@ def test_asyncio_caller(member):
         ("own", OutOfStock, "no more tea"),
         ("builtin", KeyError, "'k'"),
         ("errno", FileNotFoundError, "[Errno 2] gone"),
+        ("file", FileNotFoundError, "[Errno 2] gone: 'a.txt'"),
+        ("plain", Exception, "x"),
+        ("bytes", ValueError, "b'abc'"),
+        ("deep", ValueError, ""),
         ("library", decimal.InvalidOperation, "bad"),
         ("unencodable", ValueError, "(<object object"),
         ("unknown subclass", ValueError, "from a function"),
@@ -119,6 +134,53 @@ def test_exception_reaches_the_caller(shop, how, kind, text):
     assert type(raised.value) is kind
     assert str(raised.value).startswith(text)
     assert how != "own" or raised.value.left == [1, 2]
+
+
+def test_exception_keeps_its_slots_and_stays_printable(shop):
+    with pytest.raises(Overdrawn) as raised:
+        shop.call(Shop.fail, "slots")
+    assert repr(raised.value) == "Overdrawn(missing=5)"
+    with pytest.raises(Rejected, match="rejected tea"):
+        shop.call(Shop.fail, "object")
+
+
+def test_private_fields_and_views_arrive(shop):
+    assert shop.call(Shop.double, Voucher(250)) == Voucher(500)
+    assert shop.read(Shop.prices) == [("tea", Decimal("1.5"))]
+    assert shop.read(Shop.letters) == ["a", "b"]
+
+
+def test_number_of_values_is_limited_but_text_does_not_count(member, shop):
+    shop.call(Shop.weigh, 1.0, '[{",' * 100_000)
+    shop.call(Shop.weigh, 1.0, [""] * 9_990)
+    with pytest.raises(ValueError, match="up to 10000 values"):
+        shop.call(Shop.weigh, 1.0, [0] * 10_000)
+    for item in ({}, ""):
+        body = json.dumps({"grams": 1, "extra": [item] * 500_000})
+        assert post(member, "/call/weigh", body)[1]["code"] == "too_large"
+
+
+def test_burst_of_queries_leaves_the_reactor_time_for_other_work():
+    turns = []
+
+    @dataclass
+    class Slow:
+        @query
+        def work(self) -> int:
+            # A timer runs only once the reactor has control again.
+            reactor = member._thread.reactor
+            reactor.callLater(0, turns.append, None)
+            end = reactor.seconds() + 0.005
+            while reactor.seconds() < end:
+                pass
+            return len(turns)
+
+    async def main():
+        async with AsyncRemote(Slow, member.address, timeout=DEADLINE) as slow:
+            return await asyncio.gather(*(slow.read(Slow.work) for _ in range(30)))
+
+    with started(Slow) as member:
+        assert max(Counter(asyncio.run(main())).values()) <= 2
 
 
 @pytest.mark.parametrize(
@@ -145,6 +207,7 @@ def test_result_that_cannot_be_sent_says_that_the_command_has_run(member, shop, 
         (lambda shop: shop.call(Shop.find), "not a command"),
         (lambda shop: shop.read(Shop.order, Order("")), "not a query"),
         (lambda shop: shop.read(lambda it: it.orders), "not a query"),
+        (lambda shop: shop.call(Shop.order_either), "cannot return its type"),
         (lambda shop: shop.call(Shop.order, "tea"), "argument order"),
         (lambda shop: shop.call(Shop.weigh, float("inf")), "JSON cannot"),
         (lambda shop: shop.call(Shop.weigh, 1.0, b"bytes"), "JSON cannot"),
@@ -172,7 +235,7 @@ def test_mistake_is_found_before_anything_is_sent(call, error):
         ("/call/order", '{"order": {"item": "", "prize": 1}}', 400, "field 'prize'"),
         ("/call/order", '{"order": {"item": ""}, "x": 1}', 400, "no parameter 'x'"),
         ("/call/weigh", '{"grams": 1, "extra": 1' + "0" * 30 + "}", 400, "extra"),
-        ("/call/weigh", '{"grams": 1, "extra": ' + "[" * 9999, 400, ""),
+        ("/call/weigh", '{"grams": 1, "extra": ' + "[" * 5000, 400, ""),
         ("/call/order", json.dumps({"order": {"item": "x" * 2**20}}), 413, "large"),
     ],
     ids=lambda value: repr(value)[:30],
@@ -223,6 +286,22 @@ def test_call_runs_once_through_other_members_snapshots_and_restarts(members):
     for each in (c, a):
         assert post_until_answered(each, "/call/order", TEA, key="k") == first
         assert count(each) == 1
+
+
+def test_retry_gets_its_outcome_after_the_command_has_been_retired(members):
+    @dataclass
+    class ClosedShop(Shop):
+        hraftd_name = "Shop"
+
+        @retired
+        def order(self, order: Order) -> int:
+            self.orders.append(order)
+            return len(self.orders)
+
+    first = post_until_answered(members.start(Shop, "a"), "/call/order", TEA, key="k")
+    member = members.start(ClosedShop, "a")
+    assert post_until_answered(member, "/call/order", TEA, key="k") == first
+    assert post(member, "/call/order", TEA, key="new")[1]["code"] == "method_not_found"
 
 
 def test_class_is_not_callable_unless_it_opts_in():
@@ -283,13 +362,16 @@ def test_older_caller_keeps_working_after_safe_changes():
 
 @pytest.mark.slow
 def test_call_waits_for_a_member_that_has_not_been_upgraded(members):
-    new = members.start(NewShop, "a", timeout=1)
-    members.start(Shop, "b", new)
+    new = members.start(NewShop, "a")
+    old = members.start(Shop, "b", new)
     until(lambda: voters(new) == 2, "both are voters")
     until(lambda: "b" in new._service.replica.ledger.offers, "b has announced itself")
-    status, content = post(new, "/call/cancel")
-    assert (status, content["code"]) == (503, "member_outdated")
-    assert "upgrade that member" in content["error"]
+    with Remote(NewShop, [old.address, new.address], timeout=5) as shop:
+        with pytest.raises(Unavailable, match="upgrade that member") as raised:
+            shop.call(NewShop.cancel)
+        assert raised.value.code == "member_outdated"
+    with Remote(Shop, [new.address, old.address], timeout=DEADLINE) as shop:
+        assert shop.read(Shop.letters) == ["a", "b"]
 
 
 def test_call_without_a_leader_fails_without_an_unknown_outcome():

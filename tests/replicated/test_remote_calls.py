@@ -54,6 +54,14 @@ def test_oldest_outcomes_are_discarded_before_their_keys():
     assert outcomes(filled(6, b"x" * 40), 6) == [b""] * 4 + [b"x" * 40] * 2
 
 
+def test_large_outcomes_are_discarded_before_older_small_ones(monkeypatch):
+    monkeypatch.setattr(remote_calls, "_LARGE_BYTES", 10)
+    calls = filled(1)
+    for number in (1, 2):
+        calls.record(tag(number), b"y" * 60)
+    assert outcomes(calls, 3) == [b"x", b"", b"y" * 60]
+
+
 @pytest.mark.parametrize("count", range(15))
 def test_reloaded_table_goes_on_like_the_original(count):
     original = filled(count, b"x" * 30)

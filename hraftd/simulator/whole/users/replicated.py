@@ -97,7 +97,7 @@ class Guests:
         )
         running.node.hosted = service
         running.node.callee = MemberCallee(
-            _INTERFACE, service, running.node, self._user.rng
+            _INTERFACE, service, running.node, reactor, self._user.rng
         )
         service.startService()
         Deferred.fromCoroutine(self._use(machine, reactor, service))
