@@ -463,7 +463,7 @@ class Watch:
             return [read(each["http"], str) for each in members if each.get("http")]
 
         request = Request(RequestKind.LOCAL, "GET", "/nodes")
-        call = Call(request, addresses, OPEN_SECONDS, endpoint=self._route()[0])
+        call = Call(request, addresses, OPEN_SECONDS)
         try:
             return await self._session.send(call)
         except HraftdError:

@@ -129,6 +129,17 @@ def test_records_of_former_leaders_are_bounded() -> None:
     assert len(session.connections._ips) == MAX_ADDRESSES
 
 
+def test_call_that_has_waited_uses_what_other_calls_have_found_out() -> None:
+    world = World(A, B, C)
+    world[A].script.extend([SILENT, busy(0)])
+    world[B].script.append(busy(0))
+    world[B].otherwise, world[C].otherwise = SILENT, done(1)
+    waiting = world.client.set("k", "v")
+    world.pass_time(0.1)
+    assert world.result_of(world.client.set("k", "v"), 0.1) == 1
+    assert world.result_of(waiting, 1) == 1
+
+
 class OneName(World):
     """A world whose client knows one host name, with a node at each IP address."""
 

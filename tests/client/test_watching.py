@@ -219,14 +219,20 @@ def test_watch_raises_compacted_after_asking_each_node_once(
     assert 1 <= watches[B] <= (1 if (other, nodes[0]) == (SILENT, A) else 2)
 
 
-def test_watch_gets_compacted_changes_from_a_member_that_it_was_not_given() -> None:
-    """One name may stand for all nodes."""
+@pytest.mark.parametrize("failures", [[], [SILENT]])
+def test_watch_gets_compacted_changes_from_a_member_that_it_was_not_given(
+    failures: list[str],
+) -> None:
+    """One name may stand for all nodes, and one of them may hang."""
     world = World(A, B)
     world.client = world.new_client((A,))
     members = {"nodes": [{"http": A}, {"http": None}, {"http": B}]}
-    world[A].script.extend([FakeResponse(410, GONE), FakeResponse(200, members)])
+    world[A].script.extend(
+        [FakeResponse(410, GONE), *failures, FakeResponse(200, members)]
+    )
     world[B].otherwise = HEAD
     _, seen = watched(world, after=3)
+    world.pass_time(2)
     tell(world[B], event("set", "p/a", "1", 4))
     world.pass_time()
     assert seen == [Event("set", "p/a", "1", 4)]
