@@ -34,7 +34,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.conditions import holds
-from hraftd.kv.records import LEAF_BYTES, Listing, Versioned, record_of
+from hraftd.kv.records import LEAF_BYTES, Versioned, record_of
 from hraftd.kv.results import (
     RecordedResult,
     Removed,
@@ -309,7 +309,8 @@ class Model:
     def check(self, store: KeyValueStore) -> None:
         """Check that a store has the same contents as the model."""
         found = tuple(sorted((key, value) for key, (value, _) in self.keys.items()))
-        assert store.page("", None, 100) == Listing(found, more=False)
+        page = store.page("", None, 100)
+        assert (page.items, page.more) == (found, False)
         assert len(store) == len(self.keys)
         assert all(store.get(key) == value for key, value in found)
         deadlines = [when for _, when in self.keys.values() if when is not None]
