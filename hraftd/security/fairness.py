@@ -71,11 +71,7 @@ class TimeSlicer:
         self._ended = self._clock.seconds()
 
     def add(
-        self,
-        work: Callable[[], object],
-        transport: ITransport | None = None,
-        *,
-        first: bool = False,
+        self, work: Callable[[], object], transport: ITransport, *, first: bool = False
     ) -> None:
         """
         Queue a function to be called in a later time slice.
@@ -100,8 +96,7 @@ class TimeSlicer:
             except Exception:
                 # As in the reactor, an error ends only its own connection.
                 self._log.failure("reading from a connection failed")
-                if transport is not None:
-                    transport.abortConnection()
+                transport.abortConnection()
             self.done()
             if self._ended >= self._begun + _TURN_SECONDS:
                 break

@@ -281,8 +281,8 @@ MUTANTS = (
     Mutant(
         "a snapshot in progress includes later writes",
         "hraftd.kv.records",
-        "    for log in logs:\n",
-        "    for log in ():\n",
+        "        if id(leaf) in self._shared:\n",
+        "        if False:\n",
         "Raft 7, copy on write",
         ("slow disk", "take snapshot"),
     ),
@@ -297,8 +297,8 @@ MUTANTS = (
     Mutant(
         "snapshots omit the expiry times of keys",
         "hraftd.kv.store",
-        "        deadlines = contents.lifetimes.deadlines.freeze()\n",
-        "        deadlines = type(records)().freeze()\n",
+        "        deadlines = contents.lifetimes.deadlines.view()\n",
+        "        deadlines = []\n",
         "openraft 2096, where it was tokens",
     ),
     Mutant(
