@@ -27,12 +27,16 @@ def randomized_tests() -> list[str]:
     return [str(file) for file in files if _RANDOMIZED.search(file.read_text("utf-8"))]
 
 
+def fresh_seed() -> int:
+    return SystemRandom().randrange(10**9)
+
+
 def main(arguments: list[str]) -> int:
     """Run the tests with the given seed or a fresh one, and return pytest's status."""
     if arguments and arguments[0].isdecimal():
         seed, *arguments = arguments
     else:
-        seed = str(SystemRandom().randrange(10**9))
+        seed = str(fresh_seed())
     selection = arguments or ["--numprocesses=auto", *randomized_tests()]
     status = subprocess.call(
         [sys.executable, "-m", "pytest", f"--hypothesis-seed={seed}", *selection],

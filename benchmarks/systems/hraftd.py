@@ -51,6 +51,8 @@ class Features:
     #: Whether clients send a password, which requires TLS.
     user: bool = False
     audit_log: bool = False
+    #: Whether the nodes replicate a class, whose command takes the place of a ``PUT``.
+    remote_calls: bool = False
 
 
 @define(eq=False)
@@ -75,10 +77,11 @@ class HraftdCluster(Cluster):
             options += ["--secure", str(directory)]
             context = ssl.create_default_context(cafile=directory / "ca.pem")
             http = TlsPort(http, context, _AUTHORIZATION)
+        module = "benchmarks.member_node" if self.features.remote_calls else "hraftd"
         return self.add(
             name,
             http,
-            *("env", f"PYTHONPATH={self.root}", sys.executable, "-m", "hraftd"),
+            *("env", f"PYTHONPATH={self.root}", sys.executable, "-m", module),
             *("--id", name, "--haddr", f"localhost:{http}"),
             *("--raddr", f"localhost:{route.listen}"),
             *("--radv", f"localhost:{route.advertised}"),
@@ -175,6 +178,9 @@ class Hraftd(System):
 
     def request(self, kind: Kind, value: str) -> Request:
         request = _request(kind, value)
+        if self.features.remote_calls and kind is Kind.PUT:
+            arguments = f'{{"key": "{KEY}", "value": "{value}"}}'
+            request = Request("POST", "/call/put", item=arguments)
         if self.features.user:
             return _with_header(request, f"Authorization: {_AUTHORIZATION}")
         return request

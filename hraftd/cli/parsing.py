@@ -324,8 +324,8 @@ def _user(parser: ArgumentParser) -> None:
     _argument(parser, "NAME", about, nargs="?")
     about = (
         "what the user may do: read or write for all keys, or read:PREFIX or "
-        "write:PREFIX for a prefix; write includes read. Every user may see the "
-        "state of the cluster"
+        "write:PREFIX for a prefix; write includes read. For a replicated class: "
+        "call or call:METHOD. Every user may see the state of the cluster"
     )
     # Without a default, argparse treats the argument as required.
     _argument(parser, "RIGHT", about, nargs="*", default=[])

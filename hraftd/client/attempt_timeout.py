@@ -24,7 +24,8 @@ class AttemptTimeout:
         """
         Create a timeout; each argument is at most the next one.
 
-        :param silence: how long the node may take to begin its response.
+        :param silence: how long the node may take to begin its response, and to
+            continue it.
         :param share: the timeout for the whole attempt, which leaves time for other
             nodes.
         :param limit: the same, for a transfer that is fast enough to end by then.
@@ -51,7 +52,7 @@ class AttemptTimeout:
         :param size: the size of the body, if known.
         """
         is_on_pace = size is not None and elapsed * size <= self._limit * received
-        self._extend(max(self.share, elapsed + self._silence), is_on_pace=is_on_pace)
+        self._extend(elapsed + self._silence, is_on_pace=is_on_pace)
 
     def _extend(self, seconds: float, *, is_on_pace: bool) -> None:
         longest = self._limit if is_on_pace else self.share

@@ -75,6 +75,10 @@ async def back_up(
         response = await connections.open(address, request, seconds)
         if response.code != 200:
             _raise_for_status(address, await connections.read(response, seconds))
+        kind, *_ = response.headers.getRawHeaders("Content-Type") or [""]
+        if kind.startswith(("text/html", "application/json")):
+            # Such as a proxy's login page.
+            raise InvalidResponse((await connections.read(response, seconds)).message)
         body = ResponseBody()
         response.deliverBody(body)
         size = 0

@@ -44,6 +44,8 @@ class Request:
     body: bytes | None = None
     #: The status codes that carry a result; all others are errors.
     expected: tuple[int, ...] = (200,)
+    #: The 4xx status codes after which another node may still accept the request.
+    node_specific: tuple[int, ...] = ()
 
     @property
     def is_mutating(self) -> bool:

@@ -9,8 +9,8 @@ attempt first waits for a connection (:mod:`hraftd.client.connection_limit`).
 
 :class:`RetryingRequest` decides what is retried:
 
-- An attempt that certainly did nothing (connection refused, request not sent, status
-  421 or 503) can always be retried.
+- An attempt that certainly did nothing (connection refused, request not sent, a node's
+  421 or 503) can always be retried. A proxy's own 503 counts as a lost response.
 - If the response to a write is lost, the outcome is *unknown*. The client retries the
   write, which carries an ``Idempotency-Key`` and so is applied only once. The retries
   stop after :data:`REPEATED_FOR` seconds, because the cluster forgets old idempotency
@@ -50,6 +50,7 @@ from hraftd.client.errors import (
     Unavailable,
     refusal,
 )
+from hraftd.client.node_errors import is_missing_key
 from hraftd.client.probes import RELAXED_INTERVAL, URGENT_INTERVAL, Prober
 from hraftd.client.reactor_check import is_running, warn_if_never_sent
 from hraftd.client.request import RequestKind
@@ -201,7 +202,7 @@ class RetryingRequest(Generic[_T]):
         self._retry_after: float | None = None
         #: The code of the latest error that a node responded with.
         self._code: str | None = None
-        #: The responses of the proxies that have refused their most recent attempt.
+        #: The responses of the addresses that have refused their most recent attempt.
         self._refusals: dict[str, Reply] = {}
         self._head_timeout = _HEAD_TIMEOUT
         #: The nodes that did not respond to their most recent attempt.
@@ -408,15 +409,18 @@ class RetryingRequest(Generic[_T]):
             succeeded.
         """
         endpoints = self._session.endpoints
-        # A wrong path prefix also gives a 404, which does not mean "no such key".
         if reply.status in self._request.expected and (
-            reply.status == 200 or (reply.is_error and reply.code != "path_not_found")
+            reply.status == 200
+            or is_missing_key(reply.content)
+            or reply.code == "application_error"
         ):
             result = self._read_reply(reply)
             endpoints.record_success(address)
             return result
         if reply.is_proxy_rejection:
             self._rejected_by_proxy(address, reply)
+        if reply.status in self._request.node_specific:
+            self._refused_by(address, reply)
         if not reply.is_error:
             raise InvalidResponse(reply.message)
         self._code = reply.code
@@ -454,10 +458,15 @@ class RetryingRequest(Generic[_T]):
 
     def _rejected_by_proxy(self, address: str, reply: Reply) -> NoReturn:
         """Try elsewhere or later after a proxy's own 3xx or 4xx, or else give up."""
+        if self._session.endpoints.is_final(reply):
+            self._refused_by(address, reply)
+        self._record(address, reply.message)
+        raise _RetryLater(retry_after(reply))
+
+    def _refused_by(self, address: str, reply: Reply) -> NoReturn:
+        """Try the other addresses, unless all of them have refused the request."""
         endpoints = self._session.endpoints
         self._record(address, reply.message)
-        if not endpoints.is_final(reply):
-            raise _RetryLater(retry_after(reply))
         self._refusals[address] = reply
         endpoints.forget_leader(address)
         if all(map(self._is_permanent_failure, endpoints.given)):
@@ -500,7 +509,8 @@ class RetryingRequest(Generic[_T]):
                 f"the request may or may not have taken effect: {text}", code=self._code
             )
         if self._refusals and reason is None:
-            raise refusal(text, next(iter(self._refusals.values())).status)
+            first = next(iter(self._refusals.values()))
+            raise refusal(text, first.status, code=first.code)
         text = text or "timed out before trying any node"
         raise Unavailable(text, self._retry_after, code=self._code)
 

@@ -99,7 +99,13 @@ class Round:
             self._targets.insert(0, (follower, True))
 
     def record_unreachable(self, address: str) -> None:
-        """If a follower named this node as the leader, have it forward in the end."""
+        """
+        Reorder the remaining targets by what other calls have found out meanwhile.
+
+        If a follower named this node as the leader, have it forward in the end.
+        """
+        places = {one: place for place, one in enumerate(self.route())}
+        self._targets.sort(key=lambda it: (it[1], places.get(it[0], len(places))))
         if (follower := self._named_by.get(address)) is not None:
             self._targets.append((follower, True))
 

@@ -118,6 +118,8 @@ class Peer:
         """Record that the peer did not respond."""
         if self.ip is not None and self._known.has_choice:
             self._known.suspects.add(self.ip, Suspect())
+            # A node that is cut off from its cluster still answers probes.
+            self.record_decline()
 
     def record_response(self, status: int) -> None:
         """Record that the peer responded with an HTTP status."""

@@ -163,14 +163,17 @@ def check_survives_proxy(path: str) -> None:
     """
     Check that a proxy cannot turn a path into that of another key.
 
-    To remove a prefix, nginx decodes the path, merges slashes and resolves dots.
+    To remove a prefix, nginx decodes the path, merges slashes and resolves dots. The
+    regular expression of a ``rewrite`` rule also cuts the path at a newline.
 
     :raises ValueError: if it could.
     """
     decoded = path.replace("%2F", "/").replace("%2E", ".")
-    if "//" in decoded or not {".", ".."}.isdisjoint(decoded.split("/")):
+    has_dots = not {".", ".."}.isdisjoint(decoded.split("/"))
+    if has_dots or "//" in decoded or "%0A" in decoded:
         raise ValueError(
             "through an endpoint with a path prefix, a key must not begin with a slash "
-            "or contain '//' or a '.' or '..' segment, because the proxy may rewrite "
-            "it; use transact() for such a key, or an endpoint without a prefix"
+            "or contain '//', a newline or a '.' or '..' segment, because the proxy "
+            "may rewrite it; use transact() for such a key, or an endpoint without a "
+            "prefix"
         )

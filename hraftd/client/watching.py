@@ -36,8 +36,13 @@ if TYPE_CHECKING:
     from hraftd.client.retry import Session
     from hraftd.client.validation import Duration
 
-#: Timeout in seconds for the beginning of a response.
+#: The initial and the maximum timeout for the beginning of a response, in seconds. It
+#: doubles whenever a node is too slow, in case all of them are.
+_FIRST_OPEN_SECONDS = 1.0
 OPEN_SECONDS = 5.0
+
+#: An attempt gets at least this many seconds, even if the watch is about to give up.
+_SHORTEST_OPEN_SECONDS = 0.02
 
 #: Seconds without any data after which a connection is considered lost. An idle node
 #: sends a keep-alive every 15 seconds.
@@ -150,6 +155,7 @@ class Watch:
         #: The number of consecutive failed rounds, and when they began.
         self._rounds = 0
         self._failing_since: float | None = None
+        self._opened_at = 0.0
         self._pending: Deferred[Any] | None = None
         self._is_closed = False
 
@@ -300,6 +306,9 @@ class Watch:
         except (InvalidResponse, ResponseLost) as error:
             self._disconnect()
             self._failed_at = self._address
+            if self._session.seconds() - self._opened_at > OPEN_SECONDS:
+                # The stream has worked, even if no key has changed.
+                self._reset_backoff()
             self._session.has_failed(self._address, error)
         for events, index in arrived:
             if events or index != self._reached.index:
@@ -385,24 +394,43 @@ class Watch:
         self._disconnect()
         reasons = {"": "the connection was lost again"} if self._rounds else {}
         code = None
+        if not self._address:
+            # The client's timeout includes the first round of attempts.
+            self._failing_since = self._session.seconds()
+        patience = _FIRST_OPEN_SECONDS
+        #: The nodes that ran out of a shortened timeout, and so have not had a chance.
+        hurried: set[str] = set()
         while True:
             if reasons and self._compacted is None:
                 texts = (f"{name}: {text}" for name, text in reasons.items())
                 await self._wait("; ".join(texts).removeprefix(": "), code)
                 reasons.clear()
-            for address in self._route():
-                if self._compacted is not None and address in self._asked:
+            route = self._route()
+            for address in route:
+                if self._compacted is None:
+                    seconds = self._share(patience, others_left=address != route[-1])
+                elif address in self._asked:
                     continue
+                else:
+                    seconds = OPEN_SECONDS
                 try:
-                    self._parser = await self._connect(address, after)
+                    self._parser = await self._connect(address, after, seconds)
                 except Compacted as error:
                     self._record_compaction(error, reasons)
+                    self._asked -= hurried
+                    hurried.clear()
                 except (NotSent, ResponseLost, InvalidResponse, Unavailable) as error:
                     self._session.has_failed(address, error)
                     reasons[address] = str(error)
                     code = error.code if isinstance(error, Unavailable) else code
+                    if isinstance(error, NotSent | ResponseLost) and error.is_late:
+                        patience = min(2 * patience, OPEN_SECONDS)
+                        if seconds < OPEN_SECONDS:
+                            hurried.add(address)
                 else:
-                    self._address = address
+                    if not self._address:
+                        self._failing_since = None
+                    self._address, self._opened_at = address, self._session.seconds()
                     self._asked.add(address)
                     # This counts as a success only when the node has sent something.
                     self._rounds += 1
@@ -417,6 +445,16 @@ class Watch:
                 raise self._compacted
             self._members = await self._ask_for_members()
 
+    def _share(self, seconds: float, *, others_left: bool) -> float:
+        """Shorten an attempt's timeout to its share of the reconnect timeout."""
+        if self._reconnect_timeout is None:
+            return seconds
+        left = self._reconnect_timeout
+        if self._failing_since is not None:
+            left -= self._session.seconds() - self._failing_since
+        share = left / 2 if others_left else left
+        return min(seconds, max(share, _SHORTEST_OPEN_SECONDS))
+
     async def _ask_for_members(self) -> list[str]:
         """Return the members' addresses, which the client's own may not all cover."""
 
@@ -425,7 +463,7 @@ class Watch:
             return [read(each["http"], str) for each in members if each.get("http")]
 
         request = Request(RequestKind.LOCAL, "GET", "/nodes")
-        call = Call(request, addresses, OPEN_SECONDS, endpoint=self._route()[0])
+        call = Call(request, addresses, OPEN_SECONDS)
         try:
             return await self._session.send(call)
         except HraftdError:
@@ -466,13 +504,15 @@ class Watch:
         delay = backoff(self._rounds, self._session.rng)
         if self._reconnect_timeout is not None:
             left = self._failing_since + self._reconnect_timeout - now
-            if left <= 0:
+            if left / 2 < _SHORTEST_OPEN_SECONDS:
                 self._reset_backoff()
                 raise Unavailable(f"cannot watch: {reason}", code=code)
-            delay = min(delay, left)
+            delay = min(delay, left / 2)
         await deferLater(self._session.reactor, delay)
 
-    async def _connect(self, address: str, after: _Cursor) -> EventStreamParser:
+    async def _connect(
+        self, address: str, after: _Cursor, seconds: float
+    ) -> EventStreamParser:
         named = {} if after.cluster is None else {_CLUSTER: after.cluster}
         request = Request(
             RequestKind.LOCAL,
@@ -484,14 +524,14 @@ class Watch:
             ),
             {"Accept": "text/event-stream", **named},
         )
-        response = await self._session.connections.open(address, request, OPEN_SECONDS)
+        response = await self._session.connections.open(address, request, seconds)
         [kind] = response.headers.getRawHeaders("Content-Type") or [""]
         if response.code == 200 and kind.startswith("text/event-stream"):
             self._body = ResponseBody()
             response.deliverBody(self._body)
             [self._cluster] = response.headers.getRawHeaders(_CLUSTER, [after.cluster])
             return EventStreamParser()
-        reply = await self._session.connections.read(response, OPEN_SECONDS)
+        reply = await self._session.connections.read(response, seconds)
         # A watch that has been running waits until its proxies work again.
         if reply.is_proxy_rejection and not self._address:
             self._record_rejection(address, reply)

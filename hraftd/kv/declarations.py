@@ -206,9 +206,17 @@ DECLARATIONS: dict[type, Declaration[Any]] = {row.kind: row for row in _ROWS}
 
 # The functions below run for every write, so they look up what they can in these.
 _KEYS = {row.kind: row.keys for row in _ROWS if row.keys is not None}
-_FIXED_VERSIONS = {row.kind: row.version for row in _ROWS if row.parts is None}
+_HIGHEST_VERSION = max(row.version for row in _ROWS)
+_FIXED_VERSIONS = {
+    row.kind: row.version
+    for row in _ROWS
+    if row.parts is None or row.version == _HIGHEST_VERSION
+}
 _TIMELESS = {
     row.kind for row in _ROWS if row.parts is None and row.clock is Clock.NEVER
+}
+_TIMED_BY_TTL = {
+    row.kind for row in _ROWS if row.parts is None and row.clock is Clock.WITH_TTL
 }
 
 
@@ -226,13 +234,15 @@ def letter_of(kind: type) -> bytes:
 
 def required_version(command: Part) -> int:
     """Return the oldest wire version that supports a command and all of its parts."""
+    if version := _FIXED_VERSIONS.get(type(command)):
+        return version
     declaration = DECLARATIONS[type(command)]
     version = declaration.version
-    if declaration.parts is not None:
-        for part in declaration.parts(command):
-            needed = _FIXED_VERSIONS.get(type(part)) or required_version(part)
-            if needed > version:
-                version = needed
+    assert declaration.parts is not None
+    for part in declaration.parts(command):
+        needed = _FIXED_VERSIONS.get(type(part)) or required_version(part)
+        if needed > version:
+            version = needed
     return version
 
 
@@ -246,7 +256,11 @@ def needs_time(command: Part) -> bool:
         return True
     if declaration.parts is not None:
         for part in declaration.parts(command):
-            if type(part) not in _TIMELESS and needs_time(part):
+            kind = type(part)
+            if kind in _TIMED_BY_TTL:
+                if _TTL(part) is not None:
+                    return True
+            elif kind not in _TIMELESS and needs_time(part):
                 return True
     return False
 

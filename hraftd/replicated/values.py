@@ -1,5 +1,5 @@
 """
-Checks that values survive encoding and decoding, and fills in missing defaults.
+Encodes values, checks that arguments keep their types, and fills in missing defaults.
 
 MessagePack has fewer types than Python, so with a loose annotation such as ``dict[str,
 Any]`` a value may be decoded as a different type. A member that decoded the value would
@@ -10,26 +10,26 @@ from __future__ import annotations
 
 from dataclasses import fields, is_dataclass
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
-from msgspec.msgpack import decode
+from msgspec.msgpack import encode
 
-#: What encoding a user's value, or decoding it again, can raise.
-ENCODING_ERRORS = (
-    *(msgspec.MsgspecError, TypeError, ValueError),
-    *(AttributeError, OverflowError, RuntimeError),
-)
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
 
 #: How deeply values may be nested. Every member has to be able to decode them, however
 #: much of its stack is in use.
 MAX_DEPTH = 100
 
+TOO_DEEP = f"the value is nested more than {MAX_DEPTH} levels deep"
+LOST_KEYS = "a dict would lose some of its keys when it is encoded and decoded"
+
 ATOMS = frozenset({type(None), bool, int, float, str, bytes})
 
 
 @cache
-def _field_names(cls: Any) -> tuple[str, ...]:
+def field_names(cls: Any) -> tuple[str, ...]:
     """
     Return the field names of a dataclass, an attrs class or a ``msgspec.Struct``.
 
@@ -42,61 +42,110 @@ def _field_names(cls: Any) -> tuple[str, ...]:
     return getattr(cls, "__struct_fields__", ())
 
 
+def explain(error: BaseException) -> str:
+    """Return the message of an exception from a user's code, which may be unusable."""
+    try:
+        message = str(error).encode(errors="replace").decode()
+    except BaseException:
+        message = ""
+    return message or type(error).__name__
+
+
+def has_skipped_fields(cls: Any) -> bool:
+    """
+    Return whether msgspec may leave out some of a class's fields when it encodes it.
+
+    It skips the private fields of an attrs class, and any field of a dataclass that
+    ``__init__`` does not set. It decodes both.
+    """
+    if hasattr(cls, "__attrs_attrs__"):
+        return any(name.startswith("_") for name in field_names(cls))
+    return is_dataclass(cls) and any(
+        not field.init and field.default is getattr(cls, field.name, None)
+        for field in fields(cls)
+    )
+
+
+def encoder_for(
+    classes: Iterable[type] | None, encode: Callable[[Any], bytes] = encode
+) -> Callable[[Any], bytes]:
+    """
+    Return a function that encodes every field of a value made of these classes.
+
+    :param classes: ``None`` if they are not known.
+    :param encode: one of msgspec's functions.
+    """
+    if classes is None or any(map(has_skipped_fields, classes)):
+        return lambda value: encode(_complete(value))
+    return encode
+
+
+def _complete(value: Any) -> Any:
+    """Return a value with its dataclasses and attrs classes replaced by structs."""
+    cls: Any = type(value)
+    if cls in ATOMS:
+        return value
+    if isinstance(value, list | tuple):
+        return tuple(map(_complete, value))
+    if isinstance(value, dict):
+        return {_complete(key): _complete(item) for key, item in value.items()}
+    if not (names := field_names(cls)):
+        return value
+    children = {name: _complete(getattr(value, name)) for name in names}
+    if isinstance(value, msgspec.Struct):
+        # An empty list has to stay one, for ``omit_defaults`` to recognise it.
+        changes = {n: child for n, child in children.items() if child != ()}
+        return msgspec.structs.replace(value, **changes)
+    return _struct_with(names)(**children)
+
+
+@cache
+def _struct_with(names: tuple[str, ...]) -> Any:
+    # Without equality it is hashable, so it can be the key of a dict.
+    return msgspec.defstruct("Fields", names, eq=False)
+
+
 def _children(value: Any) -> list[Any]:
     if isinstance(value, list | tuple):
         return [*value]
     if isinstance(value, dict):
         return [*value, *value.values()]
     cls: Any = type(value)
-    return [getattr(value, name, None) for name in _field_names(cls)]
+    return [getattr(value, name, None) for name in field_names(cls)]
 
 
-def check_types(
-    original: object, decoded: object, *, any_container: bool = False, depth: int = 0
-) -> None:
+def check_types(original: object, decoded: object, depth: int = 0) -> None:
     """
-    Raise :exc:`TypeError` if decoding changed the type of any part of a value.
+    Raise :exc:`TypeError` if decoding changed the type of any part of an argument.
 
-    :param any_container: whether to allow a tuple to be decoded as a list, and a
-        subclass of ``dict`` as a plain dict.
+    A tuple may be decoded as a list, and a subclass of ``dict`` as a plain dict, since
+    every member runs the command with the decoded value.
     """
     before, after = type(original), type(decoded)
     if before is not after and (before, after) != (int, float):
         family = dict if isinstance(decoded, dict) else (list, tuple)
         is_container = isinstance(original, family) and isinstance(decoded, family)
-        if not (any_container and is_container):
-            raise TypeError(
-                f"a value of type {before.__name__} would be decoded as "
-                f"{after.__name__}; use exactly the annotated type"
-            )
+        if not is_container:
+            raise TypeError(type_change(before, after))
     if after in ATOMS:
         return
     if depth >= MAX_DEPTH:
-        raise TypeError(f"the value is nested more than {MAX_DEPTH} levels deep")
+        raise TypeError(TOO_DEEP)
     if isinstance(original, dict) and isinstance(decoded, dict):
         if original.keys() == decoded.keys():
             # A TypedDict comes back in the order of its annotations.
             decoded = {key: decoded[key] for key in original}
         elif len(original) != len(decoded):
-            raise TypeError(
-                "a dict would lose some of its keys when it is encoded and decoded"
-            )
+            raise TypeError(LOST_KEYS)
     for pair in zip(_children(original), _children(decoded), strict=False):
-        check_types(*pair, any_container=any_container, depth=depth + 1)
+        check_types(*pair, depth + 1)
 
 
-def fields_differ(before: bytes, after: bytes) -> bool:
-    """
-    Return whether decoding and re-encoding a value dropped or added fields.
-
-    This detects fewer problems than :func:`check_types`, but needs only the encoded
-    bytes and is much faster.
-    """
-    return before != after and _count(decode(before)) != _count(decode(after))
-
-
-def _count(value: object) -> int:
-    return 1 + sum(map(_count, _children(value)))
+def type_change(before: type, after: type) -> str:
+    return (
+        f"a value of type {before.__name__} would be decoded as {after.__name__}; use "
+        "exactly the annotated type"
+    )
 
 
 def fill_defaults(value: Any) -> Any:
@@ -112,7 +161,7 @@ def fill_defaults(value: Any) -> Any:
     if cls in ATOMS:
         return value
     if hasattr(cls, "__dataclass_fields__") and hasattr(value, "__dict__"):
-        for name in _field_names(cls):
+        for name in field_names(cls):
             if name not in value.__dict__:
                 object.__setattr__(value, name, getattr(value, name))
     for child in _children(value):

@@ -71,7 +71,11 @@ class TimeSlicer:
         self._ended = self._clock.seconds()
 
     def add(
-        self, work: Callable[[], object], transport: ITransport, *, first: bool = False
+        self,
+        work: Callable[[], object],
+        transport: ITransport | None = None,
+        *,
+        first: bool = False,
     ) -> None:
         """
         Queue a function to be called in a later time slice.
@@ -96,7 +100,8 @@ class TimeSlicer:
             except Exception:
                 # As in the reactor, an error ends only its own connection.
                 self._log.failure("reading from a connection failed")
-                transport.abortConnection()
+                if transport is not None:
+                    transport.abortConnection()
             self.done()
             if self._ended >= self._begun + _TURN_SECONDS:
                 break

@@ -55,6 +55,8 @@ class User:
     is_admin: bool = False
     #: Whether the password is so short that the number of guesses has to be limited.
     is_guessable: bool = False
+    #: The methods of a replicated class that the user may call; an empty name for all.
+    call: tuple[str, ...] = ()
 
     @property
     def is_known(self) -> bool:
@@ -77,21 +79,25 @@ class User:
         """
         return key.startswith(self.write)
 
+    def may_call(self, method: str) -> bool:
+        """Return whether this user may run a command or a query with this name."""
+        return self.is_admin or "" in self.call or method in self.call
+
 
 def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """
-    Parse rights into the key prefixes that may be read and written.
+    Return the key prefixes to ``read`` and ``write``, and the methods to ``call``.
 
     :param words: rights such as ``read:config/``, with percent-encoded prefixes.
     :raises SecurityError: if one of the words is not a valid right.
     """
-    prefixes: dict[str, list[str]] = {"read": [], "write": []}
+    prefixes: dict[str, list[str]] = {"read": [], "write": [], "call": []}
     for word in words:
         right, colon, prefix = word.partition(":")
         if right not in prefixes or (colon and not prefix):
             raise SecurityError(
                 f"invalid access right {word!r}; expected read, read:PREFIX, write or "
-                "write:PREFIX"
+                "write:PREFIX (or call or call:METHOD for a replicated class)"
             )
         try:
             prefixes[right].append(unquote(prefix, errors="strict"))
@@ -211,7 +217,9 @@ class Users:
                 check_name(name)
                 prefixes = parse_rights(rights)
                 write = prefixes["write"]
-                user = User(name, prefixes["read"] + write, write)
+                user = User(
+                    name, prefixes["read"] + write, write, call=prefixes["call"]
+                )
                 if name == ANYONE and digest == "-":
                     anyone = user
                     continue

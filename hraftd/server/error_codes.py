@@ -33,6 +33,7 @@ class ErrorCode(Enum):
     ORIGIN_NOT_ALLOWED = "origin_not_allowed", 403
     KEY_NOT_FOUND = "key_not_found", 404
     MEMBER_NOT_FOUND = "member_not_found", 404
+    METHOD_NOT_FOUND = "method_not_found", 404
     PATH_NOT_FOUND = "path_not_found", 404
     METHOD_NOT_ALLOWED = "method_not_allowed", 405
     MEMBERSHIP_CONFLICT = "membership_conflict", 409
@@ -45,6 +46,7 @@ class ErrorCode(Enum):
     UNSUPPORTED_MEDIA_TYPE = "unsupported_media_type", 415
     NOT_LEADER = "not_leader", 421, 307
     IDEMPOTENCY_KEY_REUSED = "idempotency_key_reused", 422
+    APPLICATION_ERROR = "application_error", 422
     LOGIN_THROTTLED = "login_throttled", 429
     INTERNAL_ERROR = "internal_error", 500
     NO_LEADER = "no_leader", 503

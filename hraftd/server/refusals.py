@@ -45,7 +45,8 @@ class Refusal(Exception):
     Raised when a client's request has failed, or its outcome is unknown.
 
     A refusal with status 504 means that the request may have taken effect, may do so
-    later, or may never do so. Any other refusal means that nothing has changed.
+    later, or may never do so. Any other refusal means that nothing has changed, unless
+    it reports an exception from a command of a replicated class.
 
     :ivar code: what went wrong, for programs.
     :ivar status: the HTTP status; by default, the usual one for the code.

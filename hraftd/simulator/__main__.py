@@ -24,6 +24,7 @@ from hraftd.simulator.specification.steps import run_as_tla
 from hraftd.simulator.summary import Summary, duration
 from hraftd.simulator.whole import faults as whole_faults
 from hraftd.simulator.whole.operations import operator as whole_operator
+from hraftd.simulator.whole.plan import THEMES
 from hraftd.simulator.whole.schedule import SECONDS as WHOLE_SECONDS
 from hraftd.simulator.whole.schedule import WholeSchedule
 
@@ -62,6 +63,7 @@ operator actions: {", ".join(ACTIONS)}
 
 fault kinds with --whole: {", ".join(whole_faults.KINDS)}
 operator actions with --whole: {", ".join(whole_operator.ACTIONS)}
+themes with --whole: {", ".join(THEMES)}
 
 exit status: 0 if all schedules passed, 1 if a schedule failed, 2 for invalid options,
 130 if interrupted, 141 if the output was closed.
@@ -136,8 +138,8 @@ def read_options(arguments: Sequence[str]) -> Namespace:
         "number of servers (default: depends on the seed)",
     )
     text = (
-        "use only these faults and operator actions, or 'none' (default: the seed "
-        "selects some)"
+        "use only these faults and operator actions, or 'none'; with --whole, also one "
+        "theme (default: the seed selects some)"
     )
     add(what, "--only", _kinds, "KIND,...", text)
     text = (
@@ -179,7 +181,9 @@ def _check_level(parser: ArgumentParser, options: Namespace) -> None:
     """Check the options that depend on ``--whole``, and fill in their defaults."""
     known = *KINDS, *ACTIONS
     if options.whole:
-        known = *whole_faults.KINDS, *whole_operator.ACTIONS
+        known = *whole_faults.KINDS, *whole_operator.ACTIONS, *THEMES
+        if len(options.only or ()) > 1 and not THEMES.keys().isdisjoint(options.only):
+            parser.error("a theme cannot be combined with anything else in --only")
         if sys.platform == "win32":
             parser.error(
                 "--whole does not work on Windows, which does not let it copy the "

@@ -9,7 +9,9 @@ from __future__ import annotations
 from json.encoder import encode_basestring
 from typing import TYPE_CHECKING
 
-from hraftd.kv.records import index_and_value, versioned
+import msgspec
+
+from hraftd.kv.records import INDEX_BYTES, index_and_value, versioned
 from hraftd.kv.results import Removed, TransactionResult
 from hraftd.server.error_codes import ErrorCode
 from hraftd.web.parsing.headers import NO_PRECONDITIONS, are_satisfied
@@ -33,6 +35,15 @@ if TYPE_CHECKING:
 
 _JSON = b"application/json"
 _NO_KEY = "there is no such key"
+
+
+class _Item(msgspec.Struct, omit_defaults=True, gc=False):
+    """A key in a listing."""
+
+    key: str
+    value: str
+    index: int
+    ttl: float | None = None
 
 
 def value_of(
@@ -84,14 +95,13 @@ def listed(
     :param ttl_of: a function that returns a key's remaining TTL in seconds. Pass
         ``None`` instead if no key has a TTL.
     """
-    keys: list[dict[str, object]] = [
-        {"key": key, "value": found.value, "index": found.index}
-        for key, found in listing.items
+    keys = [
+        _Item(key, record[INDEX_BYTES:].decode(), int.from_bytes(record[:INDEX_BYTES]))
+        for key, record in listing.records
     ]
     if ttl_of is not None:
-        for (key, _), described in zip(listing.items, keys, strict=True):
-            if (ttl := ttl_of(key)) is not None:
-                described["ttl"] = ttl
+        for item in keys:
+            item.ttl = ttl_of(item.key)
     return answer(reply, 200, {"index": index, "keys": keys, "more": listing.more})
 
 

@@ -8,7 +8,7 @@ from hraftd.client import Refused
 from tests.client import A, FakeResponse, World
 
 
-@pytest.mark.parametrize("key", ["/a", "a//b", "a/../b", "./a"])
+@pytest.mark.parametrize("key", ["/a", "a//b", "a/../b", "./a", "a\n"])
 def test_key_that_a_proxy_may_rewrite_is_rejected_before_it_is_sent(key: str) -> None:
     world = World(A)
     client = world.new_client((f"http://{A}/hraftd",))

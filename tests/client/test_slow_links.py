@@ -65,12 +65,13 @@ def test_transfer_that_cannot_end_in_time_moves_to_another_node(direction: str) 
     assert world.result_of(transfer(world, direction)) == 2
 
 
-def test_upload_that_stalls_moves_to_another_node() -> None:
+@both_directions
+def test_transfer_that_stalls_moves_to_another_node(direction: str) -> None:
     world = slow_world(100_000, A, B)
-    writing = transfer(world, "upload")
+    call = transfer(world, direction)
     world.pass_time(1)
-    world.network.tcp.block(UP)
-    assert world.result_of(writing, 3) == 2
+    world.network.tcp.block(UP if direction == "upload" else DOWN)
+    assert world.result_of(call, 3) == 2
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_NOTSENT_LOWAT"), reason="needs the option")

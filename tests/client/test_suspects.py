@@ -129,6 +129,17 @@ def test_records_of_former_leaders_are_bounded() -> None:
     assert len(session.connections._ips) == MAX_ADDRESSES
 
 
+def test_call_that_has_waited_uses_what_other_calls_have_found_out() -> None:
+    world = World(A, B, C)
+    world[A].script.extend([SILENT, busy(0)])
+    world[B].script.append(busy(0))
+    world[B].otherwise, world[C].otherwise = SILENT, done(1)
+    waiting = world.client.set("k", "v")
+    world.pass_time(0.1)
+    assert world.result_of(world.client.set("k", "v"), 0.1) == 1
+    assert world.result_of(waiting, 1) == 1
+
+
 class OneName(World):
     """A world whose client knows one host name, with a node at each IP address."""
 
@@ -179,6 +190,17 @@ def test_ip_address_that_hangs_on_a_reused_connection_is_left() -> None:
     assert world.result_of(world.writes(2)) == [1, 1]
     first.otherwise = SILENT
     assert world.result_of(world.writes(1), 1.2) == [2]
+
+
+def test_ip_address_that_answers_only_probes_is_not_tried_first_again() -> None:
+    """A leader that is cut off from its cluster behaves like this."""
+    world = OneName(2)
+    cut_off, healthy = world.nodes.values()
+    cut_off.otherwise = lambda asked: SILENT if asked.method == "PUT" else done(1)
+    healthy.otherwise = done(2)
+    assert world.result_of(world.writes(1), 1.2) == [2]
+    world.pass_time(1)
+    assert world.result_of(world.writes(10), 0.01) == [2] * 10
 
 
 def test_ip_address_that_drops_packets_delays_only_the_first_connection() -> None:

@@ -215,17 +215,24 @@ def test_watch_raises_compacted_after_asking_each_node_once(
         for node in nodes
     }
     assert watches[A] == 1
-    assert 1 <= watches[B] <= (1 if other == SILENT else 2)
+    # A node that was silent before the 410 has had only a short timeout.
+    assert 1 <= watches[B] <= (1 if (other, nodes[0]) == (SILENT, A) else 2)
 
 
-def test_watch_gets_compacted_changes_from_a_member_that_it_was_not_given() -> None:
-    """One name may stand for all nodes."""
+@pytest.mark.parametrize("failures", [[], [SILENT]])
+def test_watch_gets_compacted_changes_from_a_member_that_it_was_not_given(
+    failures: list[str],
+) -> None:
+    """One name may stand for all nodes, and one of them may hang."""
     world = World(A, B)
     world.client = world.new_client((A,))
     members = {"nodes": [{"http": A}, {"http": None}, {"http": B}]}
-    world[A].script.extend([FakeResponse(410, GONE), FakeResponse(200, members)])
+    world[A].script.extend(
+        [FakeResponse(410, GONE), *failures, FakeResponse(200, members)]
+    )
     world[B].otherwise = HEAD
     _, seen = watched(world, after=3)
+    world.pass_time(2)
     tell(world[B], event("set", "p/a", "1", 4))
     world.pass_time()
     assert seen == [Event("set", "p/a", "1", 4)]
@@ -341,6 +348,19 @@ def test_open_watch_keeps_reconnecting_unless_its_reconnect_timeout_expires() ->
             assert seen[0].check(Unavailable)
 
 
+def test_reconnect_timeout_starts_anew_for_each_outage_of_a_quiet_cluster() -> None:
+    world = World(A)
+    world[A].otherwise = HEAD
+    _, seen = watched(world, after=3, reconnect_timeout=5.0)
+    for _ in range(3):
+        del world.network.sites[A]
+        world[A].open[-1].say("lost")
+        world.pass_time(1.0)
+        world.network.sites[A] = world[A]
+        world.pass_time(10.0)
+        assert seen == []
+
+
 def test_watch_backs_off_from_a_node_that_disconnects_immediately() -> None:
     """Connecting only to be disconnected again does not count as progress."""
     world = World(A)
@@ -451,3 +471,38 @@ def test_malformed_event_makes_the_watch_resume_on_the_next_node(wrong: str) -> 
     tell(world[A], wrong)
     world.pass_time(0.3)
     assert world[B].asked
+
+
+@pytest.mark.parametrize("timeout", [0.5, 2, 10])
+@pytest.mark.parametrize("method", ["watch", "mirror"])
+def test_frozen_first_node_costs_one_short_delay(method: str, timeout: float) -> None:
+    world = World(A, B, timeout=timeout)
+    listing = FakeResponse(200, {"index": 1, "keys": [], "more": False})
+    world[B].otherwise = lambda asked: HEAD if "/watch" in asked.target else listing
+    for seconds in (min(timeout, 1.1), 0.05):
+        world.result_of(getattr(world.client, method)("").__aenter__(), seconds)
+    world.result_of(world.client.close())
+
+
+def test_watch_gives_up_on_frozen_nodes_within_the_timeout() -> None:
+    world = World(A, B, timeout=2)
+    with pytest.raises(Unavailable):
+        world.result_of(world.client.watch().__aenter__(), 2.1)
+
+
+def test_watch_starts_even_if_every_node_is_slow() -> None:
+    world = World(A)
+
+    def respond_slowly(_: object) -> str:
+        world.clock.callLater(3, world[A].connections[-1].say, HEAD)
+        return SILENT
+
+    world[A].otherwise = respond_slowly
+    world.result_of(world.client.watch().__aenter__())
+
+
+def test_slow_node_gets_a_full_chance_to_deliver_discarded_changes() -> None:
+    world = World(A, B)
+    world[A].script.extend([SILENT, HEAD])
+    world[B].otherwise = FakeResponse(410, {"error": "gone", "code": "compacted"})
+    world.result_of(world.client.watch(after=1).__aenter__())

@@ -134,7 +134,7 @@ def prepare(terminal: Terminal, part: str) -> None:
             shutil.copy(ROOT / "setup.py", terminal.folder)
             (terminal.folder / "DIR").symlink_to(".")
         case "docs/embedding.rst":
-            jobs, _, total = blocks(text_of(part), "python")
+            jobs, *_, total = blocks(text_of(part), "python")
             (terminal.folder / "jobs.py").write_text(terminal.here(jobs))
             (terminal.folder / "total.py").write_text(terminal.here(total))
         case "docs/config-files.rst":

@@ -76,17 +76,19 @@ _TEXT = st.text("abc", max_size=3)
     st.lists(st.tuples(_TEXT, st.binary(max_size=9)), max_size=20),
     st.lists(st.tuples(_TEXT, st.none() | st.binary(max_size=9)), max_size=20),
     st.integers(0, 20),
+    st.booleans(),
 )
 @settings(max_examples=300, deadline=None)
 def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
     held: list[tuple[str, bytes]],
     changes: list[tuple[str, bytes | None]],
     viewed_at: int,
+    is_abandoned: bool,
 ) -> None:
     """
     Changes in a draft all become visible when the map adopts it, and not before.
 
-    A view that was opened before or during the draft does not change.
+    A copy that was frozen during the draft does not change.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(kv_records, "LEAF_KEYS", 3)
@@ -98,7 +100,7 @@ def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
         view = None
         for number, (key, record) in enumerate(changes):
             if number == viewed_at:
-                view = records.view()
+                view = records.freeze()
             if record is None:
                 assert draft.remove(key) == (model.pop(key, None) is not None)
             else:
@@ -106,7 +108,13 @@ def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
                 model[key] = record
             assert draft.get(key) == record
             assert [*records.items("", None)] == sorted(before.items())
-        replaced = records.adopt(draft)
+            assert records.get(key) == before.get(key)
+            assert records.first() == min(before, default=None)
+            assert len(records) == len(before)
+        if is_abandoned:
+            replaced, model = [], before.copy()
+        else:
+            replaced = records.adopt(draft)
         assert not {id(leaf) for leaf in replaced} & {
             id(leaf) for leaf in records._leaves
         }
@@ -115,8 +123,8 @@ def test_changes_to_a_working_copy_are_invisible_until_it_replaces_the_original(
         model["a"] = b"new"
         assert [*records.items("", None)] == sorted(model.items())
         if view is not None:
-            assert [*records.read(view)] == sorted(before.items())
-            records.end_view()
+            assert len(view) == len(before)
+            assert [*view.drain()] == sorted(before.items())
         # The actual size equals the counted size.
         counted = [*records._sizes]
         assert [size for _, size in sizes(records)] == counted
@@ -236,7 +244,7 @@ def test_listing_stops_at_the_key_or_byte_limit_and_sets_the_more_flag() -> None
 
 
 @pytest.mark.usefixtures("small_leaves")
-def test_frozen_copy_is_unaffected_by_later_writes_or_by_opening_views() -> None:
+def test_frozen_copy_is_unaffected_by_later_writes_or_by_other_copies() -> None:
     records, rng = OrderedRecords(), Random(2)
     frozen: list[tuple[OrderedRecords, list]] = []
     view = None
@@ -249,10 +257,43 @@ def test_frozen_copy_is_unaffected_by_later_writes_or_by_opening_views() -> None
         elif chance < 0.85:
             frozen.append((records.freeze(), [*records.items("", None)]))
         elif view is None:
-            view, expected = records.view(), [*records.items("", None)]
+            view, expected = records.freeze(), [*records.items("", None)]
         else:
-            assert [*records.read(view)] == expected
-            records.end_view()
+            assert [*view.drain()] == expected
             view = None
     for each, items in frozen:
         assert [*each.items("", None)] == items
+
+
+@pytest.mark.usefixtures("small_leaves")
+@pytest.mark.parametrize("drains", [False, True])
+def test_frozen_copy_can_be_listed_while_the_map_changes(*, drains: bool) -> None:
+    records, rng = OrderedRecords(), Random(3)
+    for number in range(0, 200, 2):
+        put(records, f"{number:03}", b"")
+    expected, frozen = [*records.items("", None)], records.freeze()
+    found = []
+    for item in frozen.drain() if drains else frozen.items("", None):
+        found.append(item)
+        near = int(item[0])
+        put(records, f"{near + rng.randrange(5):03}", b"new")
+        records.remove(f"{near + rng.randrange(5):03}")
+    assert found == expected
+
+
+def test_keys_that_come_and_go_leave_nothing_in_a_frozen_copy() -> None:
+    records = OrderedRecords()
+    frozen = records.freeze()
+    for number in range(100):
+        put(records, str(number), b"")
+        records.remove(str(number))
+    assert frozen.release() == [{}]
+
+
+def test_map_forgets_frozen_copies_that_are_no_longer_used() -> None:
+    records = OrderedRecords()
+    for _ in range(100):
+        records.freeze()
+    assert len(records._readers) == 1
+    put(records, "a", b"")
+    assert not records._readers

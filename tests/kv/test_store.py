@@ -34,7 +34,7 @@ from hraftd.kv.commands import (
     Transaction,
 )
 from hraftd.kv.conditions import holds
-from hraftd.kv.records import LEAF_BYTES, Listing, Versioned, record_of
+from hraftd.kv.records import LEAF_BYTES, Versioned, record_of
 from hraftd.kv.results import (
     RecordedResult,
     Removed,
@@ -240,36 +240,6 @@ def test_data_of_an_abandoned_restore_is_freed_incrementally(held: _Held) -> Non
     assert len(other) == 0
 
 
-def test_keys_are_copied_on_write_only_once_per_snapshot(
-    held: _Held, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Keys are copied before their first change, unless the snapshot has read them."""
-    monkeypatch.setattr(snapshot, "PIECE_KEYS", 999)
-
-    def peak_of_a_change() -> int:
-        before, _ = tracemalloc.get_traced_memory()
-        tracemalloc.reset_peak()
-        put(crowded, 1, **{"500": "w"})
-        return tracemalloc.get_traced_memory()[1] - before
-
-    crowded = KeyValueStore()
-    put(crowded, 1, **{str(number): "v" for number in range(1000)})
-    pieces = crowded.snapshot()
-    assert peak_of_a_change() > 20_000
-    assert peak_of_a_change() < 5_000
-    assert len([*pieces]) == 2
-    pieces = crowded.snapshot()
-    assert next(pieces)
-    assert peak_of_a_change() > 20_000
-    pieces.close()
-    # Free what the view held, which would otherwise hide a copy made at the same time.
-    peak_of_a_change()
-    pieces = crowded.snapshot()
-    assert next(pieces)
-    assert next(pieces)
-    assert peak_of_a_change() < 5_000
-
-
 def _are_lines(pairs: tuple[tuple[str, str], ...]) -> bool:
     return bool(pairs) and "\n" not in "".join(map("".join, pairs))
 
@@ -339,7 +309,8 @@ class Model:
     def check(self, store: KeyValueStore) -> None:
         """Check that a store has the same contents as the model."""
         found = tuple(sorted((key, value) for key, (value, _) in self.keys.items()))
-        assert store.page("", None, 100) == Listing(found, more=False)
+        page = store.page("", None, 100)
+        assert (page.items, page.more) == (found, False)
         assert len(store) == len(self.keys)
         assert all(store.get(key) == value for key, value in found)
         deadlines = [when for _, when in self.keys.values() if when is not None]

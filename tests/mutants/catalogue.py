@@ -281,8 +281,8 @@ MUTANTS = (
     Mutant(
         "a snapshot in progress includes later writes",
         "hraftd.kv.records",
-        "        if id(leaf) in self._shared:\n",
-        "        if False:\n",
+        "    for log in logs:\n",
+        "    for log in ():\n",
         "Raft 7, copy on write",
         ("slow disk", "take snapshot"),
     ),
@@ -297,8 +297,8 @@ MUTANTS = (
     Mutant(
         "snapshots omit the expiry times of keys",
         "hraftd.kv.store",
-        "        deadlines = contents.lifetimes.deadlines.view()\n",
-        "        deadlines = []\n",
+        "        deadlines = contents.lifetimes.deadlines.freeze()\n",
+        "        deadlines = type(records)().freeze()\n",
         "openraft 2096, where it was tokens",
     ),
     Mutant(

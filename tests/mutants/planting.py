@@ -151,7 +151,9 @@ def _run_here(mutant: Mutant, first_seed: int, schedules: int) -> Verdict:
                 Schedule(seed, only=mutant.only, agrees=mutant.agrees).run()
         except ScheduleFailed as failure:
             wrong = failure.__cause__
-            sentence = f"{type(wrong).__name__}: {wrong}"
+            # A traceback would have the paths of the machine that ran it.
+            text = str(wrong).partition("Traceback (most recent call last)")[0]
+            sentence = f"{type(wrong).__name__}: {text.rstrip()}"
             return Verdict(seed - first_seed + 1, seed, sentence[:300])
     return Verdict(schedules, None, "")
 

@@ -5,12 +5,43 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant
 
 
-def _bug(name: str, module: str, right: str, wrong: str) -> Mutant:
-    return Mutant(name, f"hraftd.{module}", right, wrong, "hraftd", is_whole=True)
+def _bug(
+    name: str,
+    module: str,
+    right: str,
+    wrong: str,
+    only: str | None = None,
+    seconds: float | None = None,
+) -> Mutant:
+    """:param only: the theme or the action that finds the bug soonest, if any."""
+    return Mutant(
+        name,
+        f"hraftd.{module}",
+        right,
+        wrong,
+        "hraftd",
+        only=None if only is None else (only,),
+        is_whole=True,
+        seconds=seconds,
+    )
 
 
 WHOLE_MUTANTS = (
     # Bugs that hraftd 0.4.0 had.
+    _bug(
+        "a recovered cluster keeps its id, so former members can return",
+        "node.recovery",
+        "[], str(cluster), snapshot=snapshot)",
+        "[], str(cluster) if members[1:] else self.cluster_id, snapshot=snapshot)",
+        only="recover",
+    ),
+    _bug(
+        "a restore adds a fixed billion, so a second one repeats indexes",
+        "gateway.backups",
+        "continue_index(known, await self._time_after(known))",
+        "known + 1_000_000_000",
+        only="disasters",
+    ),
     _bug(
         "a restore does not raise indexes that have passed the backup's",
         "gateway.backups",
@@ -28,5 +59,144 @@ WHOLE_MUTANTS = (
         "gateway.forwarding",
         "Applied(applied.index + applied.index_offset, applied.result)",
         "self._with_own_offset(applied)",
+    ),
+    _bug(
+        "new bytes overtake pipelined requests that are waiting for their turn",
+        "web.channel",
+        "        self._unread += data\n",
+        "        if self._is_postponed:\n"
+        "            self._unread, data = data, self._unread\n"
+        "        self._unread += data\n",
+    ),
+    _bug(
+        "the founder acknowledges writes before the others have joined",
+        "server.formation",
+        "        if suffix is None:\n",
+        "        if True:\n",
+        only="formation",
+    ),
+    _bug(
+        "a forwarded write keeps waiting for a frozen leader",
+        "server.forwarded",
+        "if core.now != self._due:",
+        "if True:",
+        only="one bad node",
+    ),
+    _bug(
+        "concurrent calls return to the hung address of a name",
+        "client.suspects",
+        "return known.suspects.split(others + declined)",
+        "return list(resolved), []",
+        only="one bad node",
+    ),
+    _bug(
+        "every write waits for a leader that clients cannot reach",
+        "client.endpoints",
+        "if self.suspects.add(address, Suspect(str(error), may_hang(error))):",
+        "if True:",
+        only="one bad node",
+    ),
+    _bug(
+        "a lock that does not wait gives up on the cluster after a second",
+        "client.locks",
+        "left = self._timeout",
+        "left = max(left, 1.0)",
+    ),
+    _bug(
+        "a watch fails at the first node that has discarded its changes",
+        "client.watching",
+        "self._record_compaction(error, reasons)",
+        "raise",
+        only="lagging nodes",
+    ),
+    _bug(
+        "a watch's index falls back between the changes of one entry",
+        "client.watching",
+        "                self._taken = self._reached\n",
+        "                pass\n",
+        only="lagging nodes",
+    ),
+    # Bugs that were chosen without knowledge of the checks.
+    _bug(
+        "a cached read is reused although the lease has ended",
+        "web.fast_path.dispatch",
+        "if self._look_up(key) is record and is_fresh():",
+        "if self._look_up(key) is record:",
+        only="lagging nodes",
+    ),
+    _bug(
+        "a listing takes its index before it waits for the read barrier",
+        "web.routes.keys",
+        "\n"
+        "        def render(request: Request, _: None = None) -> bytes:\n"
+        "            store, index = self._store, self._client_requests.applied_index\n",
+        "        store, index = self._store, self._client_requests.applied_index\n"
+        "\n"
+        "        def render(request: Request, _: None = None) -> bytes:\n",
+    ),
+    _bug(
+        "a read-only etcd transaction is served from local state",
+        "web.etcd.api",
+        "is_local = isinstance(fields, Range) and fields.serializable",
+        "is_local = not isinstance(fields, Range) or fields.serializable",
+        only="lagging nodes",
+    ),
+    _bug(
+        "a forwarded write's index gets the follower's earlier offset",
+        "gateway.forwarding",
+        "applied.index + applied.index_offset",
+        "applied.index + offset_before",
+        only="disasters",
+    ),
+    _bug(
+        "a write joins a batch that reads the key it changes",
+        "gateway.batching",
+        "        return (\n"
+        "            self._is_allowed\n"
+        "            and self.read.isdisjoint(changed)\n"
+        "            and self.changed.isdisjoint(read)\n"
+        "        )\n",
+        "        return self._is_allowed and self.changed.isdisjoint(read)\n",
+    ),
+    _bug(
+        "a restore forgets that its last chunk had an unknown outcome",
+        "gateway.backups",
+        "may_have_happened |= refusal.is_unknown",
+        "may_have_happened = refusal.is_unknown",
+        only="interrupted restores",
+        seconds=45,
+    ),
+    _bug(
+        "keys do not expire under a leader that joined as a non-voter",
+        "node.node",
+        "Expiry(server, store, reactor),",
+        "*([Expiry(server, store, reactor)] if settings.me.is_voter else []),",
+        only="add nonvoter",
+    ),
+    _bug(
+        "a demoted member promotes itself when it restarts",
+        "node.joining",
+        "        if known is not None:\n"
+        "            suffrage = Suffrage.VOTER\n"
+        "            if known.suffrage is Suffrage.NONVOTER:\n"
+        "                suffrage = Suffrage.NONVOTER\n"
+        "            me = evolve(me, suffrage=suffrage)\n",
+        "        if known is not None and known.suffrage is not Suffrage.NONVOTER:\n"
+        "            me = evolve(me, suffrage=Suffrage.VOTER)\n",
+        only="demote",
+    ),
+    _bug(
+        "the client takes a 504 to mean that the write had no effect",
+        "client.retry",
+        "            case 503:\n",
+        "            case 503 | 504:\n",
+        only="outages",
+    ),
+    _bug(
+        "a renewed lock's validity is counted from the response",
+        "client.locks",
+        "                    self._record_renewal(index, began)\n",
+        "                    self._record_renewal(index, self._seconds())\n",
+        only="lock holders",
     ),
 )

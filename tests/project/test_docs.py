@@ -16,6 +16,7 @@ import pytest
 from hraftd.cli.tap import Options
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.snapshots import SnapshotPolicy
+from hraftd.web.parsing.target import PARAMETERS
 from hraftd.web.root import APIS
 from hraftd.web.routes.page import PageAPI
 from tests.project.pages import PAGES, ROOT, literals, text_of
@@ -121,7 +122,8 @@ def test_documented_options_exist_and_help_shows_the_real_defaults() -> None:
 
 def test_documented_routes_match_the_http_api() -> None:
     """Each route for programs is in the list, and each has its section."""
-    text = text_of("docs/http-api.rst") + text_of("docs/cluster-api.rst")
+    pages = "http-api", "cluster-api", "remote-calls"
+    text = "".join(text_of(f"docs/{page}.rst") for page in pages)
     apps = [api.app for api in APIS if api is not PageAPI]
     rules = [rule for app in apps for rule in app.url_map.iter_rules()]
     routes = {
@@ -135,4 +137,4 @@ def test_documented_routes_match_the_http_api() -> None:
 
 
 def _as_written(rule: str) -> str:
-    return re.sub(r"<.+>", "ID" if rule.startswith("/nodes/") else "KEY", rule)
+    return re.sub(r"<.+>", lambda _: PARAMETERS[rule.split("/")[1]].upper(), rule)

@@ -90,9 +90,14 @@ def _arguments(function: Any) -> list[str]:
     return [
         ("*" if each.kind is each.KEYWORD_ONLY else "")
         + each.name
-        + ("" if each.default is each.empty else f"={_default(each.default)}")
+        + (f"={_default(each.default)}" if _is_optional(each) else "")
         for each in inspect.signature(function).parameters.values()
     ]
+
+
+def _is_optional(parameter: inspect.Parameter) -> bool:
+    is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    return is_variadic or parameter.default is not parameter.empty
 
 
 def describe(thing: Any) -> dict[str, Any]:

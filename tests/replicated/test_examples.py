@@ -2,8 +2,11 @@
 
 import re
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import count, takewhile
 from runpy import run_path
+from threading import Event
 
 import pytest
 
@@ -138,3 +141,62 @@ def test_key_value_example_keeps_its_data_after_the_leader_is_killed(processes):
     assert ask(ports[killed], "GET", "/key/new") == (200, {"new": "3"})
     killed.terminate()
     assert killed.ended() == 0
+
+
+def test_tickets_example_sells_each_ticket_once_while_members_are_killed(processes):
+    pytest.importorskip("gunicorn")
+    nodes = [processes.prepare(name) for name in "abc"]
+    web, port = processes.prepare("web"), free_port()
+    for node in nodes:
+        node.line = [sys.executable, EXAMPLES / "tickets.py", node.id]
+        node.line += [node.http, node.raft]
+    web.line = [
+        *(sys.executable, "-m", "gunicorn", "tickets:app", "--preload"),
+        *("--workers", "4", "--pythonpath", EXAMPLES, "--bind", f"127.0.0.1:{port}"),
+    ]
+    for node in (*nodes, web):
+        node.environment = {"MEMBERS": ",".join(each.http for each in nodes)}
+    launch(nodes)
+    # Unlike a kill, a clean stop also ends the workers.
+    with web.running():
+        assert ask(port, "GET", "/nobody") == (200, [])
+        responses = buy_while_members_are_killed(port, nodes)
+        assert {answer.status for answer in responses.values()} == {200}
+        sold = {answer.content: buyer for buyer, answer in responses.items()}
+        # A call that ran twice would leave a gap, and a lost one would repeat a number.
+        assert sorted(sold) == list(range(1, len(responses) + 1))
+        assert ask(port, "POST", "/last") == (200, len(responses) + 1)
+        for number in range(1, len(sold), 10):
+            assert ask(port, "GET", f"/{sold[number]}") == (200, [number])
+
+
+def buy_while_members_are_killed(port, nodes):
+    """Return the response to each buyer."""
+    responses, done = {}, Event()
+
+    def buy(thread):
+        for number in takewhile(lambda _: not done.is_set(), count()):
+            with closing(Connection(port, 2 * DEADLINE)) as connection:
+                buyer = f"{thread}-{number}"
+                responses[buyer] = connection.ask("POST", f"/{buyer}")
+
+    def until_more_are_sold():
+        enough = len(responses) + 50
+        until(lambda: len(responses) > enough, "more tickets are sold")
+
+    with ThreadPoolExecutor(6) as threads:
+        buyers = [threads.submit(buy, thread) for thread in range(6)]
+        try:
+            # The first three kills reach each member once, and the last the leader.
+            for node in (*nodes, None):
+                until_more_are_sold()
+                victim = node or leader_among(nodes)
+                victim.kill()
+                until_more_are_sold()
+                victim.launch()
+                ask(victim.http_port, "GET", "/readyz")
+        finally:
+            done.set()
+    for each in buyers:
+        each.result()
+    return responses

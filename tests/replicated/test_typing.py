@@ -13,7 +13,9 @@ PROGRAM = """
 from dataclasses import dataclass, field
 from typing import assert_type
 
-from hraftd.replicated import AsyncMember, Member, command
+from hraftd.replicated import AsyncMember, Member, MemberProtocol, TwistedMember
+from hraftd.replicated import command
+from hraftd.replicated.testing import simulate
 
 
 @dataclass
@@ -61,6 +63,22 @@ async def asynchronous() -> None:
         await member.call(Queue.put, 7)  # arg-type
         (await member.call(Queue.put, "mail")).upper()  # attr-defined
         member.call(Queue.put, "mail")  # unused-coroutine
+
+
+async def anywhere(member: MemberProtocol[Queue]) -> None:
+    assert_type(await member.call(Queue.put, member.id), int)
+    assert_type(await member.read(lambda queue: queue.jobs), list[str])
+    await member.sleep(member.random.random() + member.time())
+
+    await member.call(Queue.put, 7)  # arg-type
+
+
+async def everywhere() -> None:
+    simulate(Queue, anywhere)
+    await anywhere(AsyncMember(Queue, data=None))
+    await anywhere(TwistedMember(Queue, data=None))
+
+    await anywhere(Member(Queue, data=None))  # arg-type
 """
 
 

@@ -80,6 +80,7 @@ def test_failure_names_the_promise_and_a_command_that_repeats_it(
     [
         pytest.param("--whole --only power", "unknown fault", marks=not_on_windows),
         pytest.param("--whole --clock-drift 5", "cannot be used", marks=not_on_windows),
+        pytest.param("--whole --only outages,kill", "a theme", marks=not_on_windows),
         ("--only firewall", "unknown fault"),
     ],
 )

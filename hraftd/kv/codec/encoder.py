@@ -103,6 +103,8 @@ def _encode(command: Command) -> bytes:
     # This compares types, because a ``match`` is slow.
     if type(command) is Idempotent:
         return _idempotent_header(command.token) + _encode(command.command)
+    if type(command) is Set:
+        return encode_set(command)
     if type(command) is Timestamped:
         time = encode_milliseconds(command.now)
         if command.command is None:
@@ -162,7 +164,6 @@ def _encode_backup_piece(command: BackupPiece) -> bytes:
 
 #: The other commands of wire versions 1 to 4.
 _ENCODERS: dict[type, Callable[[Any], bytes]] = {
-    Set: encode_set,
     Delete: encode_key,
     DeletePrefix: _encode_prefix,
     Batch: encode_messagepack,

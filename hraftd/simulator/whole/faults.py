@@ -35,7 +35,7 @@ KINDS = (
 STOP_SECONDS = 2.0
 
 #: The probability that an event triggers a fault, for those that are not rare.
-_CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1}
+_CHANCES = {Moment.WRITE: 0.01, Moment.LOCK: 0.1, Moment.RENEWAL: 0.5}
 
 #: Ends a fault.
 _Repair: TypeAlias = "Callable[[], object]"
@@ -54,6 +54,9 @@ class FaultPlan:
     not_before: float = 0.0
     #: The maximum number of faults.
     limit: float = inf
+    #: The probability that a fault strikes even if it leaves no healthy majority. Much
+    #: is promised only while there is one.
+    outage_chance: float = 0.3
 
 
 @define(eq=False)
@@ -104,8 +107,7 @@ class Faults:
         is_struck = any(trouble.machine is machine for trouble in self._active)
         if not self._remaining or running is None or is_struck:
             return
-        # A majority stays healthy most of the time, since much is promised only then.
-        if not cluster.can_spare_a_member and rng.random() < 0.7:
+        if not cluster.can_spare_a_member and rng.random() > self._plan.outage_chance:
             return
         kind, trouble = rng.choice(self._plan.kinds), Trouble(machine)
         role = " (the leader)" if running.leads else ""

@@ -53,13 +53,14 @@ class Moment(Enum):
     FIRST_WRITE = "applied the first write"
     WRITE = "applied a write"
     LOCK = "applied a change to a lock"
+    RENEWAL = "applied the renewal of a lock"
     UPLOAD = "applied a chunk of a backup"
     RESTORE = "restored a backup"
     SNAPSHOT = "began to load a snapshot"
 
     @property
     def is_frequent(self) -> bool:
-        return self in (Moment.WRITE, Moment.LOCK)
+        return self in (Moment.WRITE, Moment.LOCK, Moment.RENEWAL)
 
 
 @frozen
@@ -75,7 +76,8 @@ class NodeOptions:
     #: The arguments of :class:`~hraftd.kv.store.KeyValueStore`.
     piece_bytes: int
     many_keys: int
-    max_changes: int
+    #: Each run of a node has one of these, so that histories differ in length.
+    max_changes: tuple[int, ...]
     #: The name of the replicated class, if the nodes are members with one.
     application: str | None
 
@@ -251,7 +253,8 @@ class _ObservedStore(KeyValueStore):
 
     def __init__(self, machine: Machine) -> None:
         options = machine.cluster.options
-        super().__init__(options.piece_bytes, options.many_keys, options.max_changes)
+        max_changes = machine.cluster.rng.choice(options.max_changes)
+        super().__init__(options.piece_bytes, options.many_keys, max_changes)
         self._machine = machine
 
     def apply(self, index: int, command: bytes) -> object:
@@ -322,3 +325,13 @@ class _ObservedStore(KeyValueStore):
             elif step.state.changed_since(latest.state)[0].startswith(LOCKS):
                 moment = Moment.LOCK
             cluster.announce(moment, machine)
+        elif _is_renewal(latest.state, step.state):
+            cluster.announce(Moment.RENEWAL, machine)
+
+
+def _is_renewal(before: State, after: State) -> bool:
+    """Return whether a lock has got a later expiry time."""
+    return any(
+        key.startswith(LOCKS) and after.deadlines.get(key, 0) > deadline
+        for key, deadline in before.deadlines.items()
+    )

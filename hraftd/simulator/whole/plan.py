@@ -18,13 +18,13 @@ from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.operations.operator import ACTIONS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from random import Random
 
 _T = TypeVar("_T")
 
 TASKS = (
-    *("crowds", "http", "poll", "etcd", "leases", "locks"),
+    *("crowds", "http", "poll", "etcd", "etcd poll", "leases", "locks"),
     *("watch", "mirror", "etcd watch"),
 )
 
@@ -46,6 +46,8 @@ class Plan:
     is_bursty: bool
     #: The events after which all users act at once.
     alerts: tuple[Moment, ...]
+    #: The share of the client's calls that are given up after a moment.
+    impatience: float = 0.08
 
 
 def _some(rng: Random, choices: Iterable[_T], share: float) -> tuple[_T, ...]:
@@ -53,7 +55,11 @@ def _some(rng: Random, choices: Iterable[_T], share: float) -> tuple[_T, ...]:
 
 
 def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
-    """Choose a plan, with ``only`` these faults and actions unless that is ``None``."""
+    """
+    Choose a plan.
+
+    :param only: a theme, or the only faults and actions; ``None`` for a random theme.
+    """
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -70,13 +76,19 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
         is_bursty=rng.random() < 0.3,
         alerts=_some(rng, Moment, 0.4),
     )
-    if only is not None:
+    if only is None:
+        only = rng.choices(list(THEMES), [weight for _, weight in THEMES.values()])
+    theme = next((name for name in only if name in THEMES), None)
+    if theme is None:
         kinds = tuple(kind for kind in KINDS if kind in only)
         actions = tuple(action for action in ACTIONS if action in only)
         return evolve(plan, faults=evolve(plan.faults, kinds=kinds), actions=actions)
-    themes = _anything, _one_bad_node, _disasters, _formation
-    [theme] = rng.choices(themes, (4, 3, 2, 1))
-    return theme(plan, rng)
+    narrow, _ = THEMES[theme]
+    return narrow(evolve(plan, theme=theme), rng)
+
+
+def _with_tasks(plan: Plan, tasks: Iterable[str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys((*plan.tasks, *tasks)))
 
 
 def _anything(plan: Plan, _: Random) -> Plan:
@@ -89,14 +101,12 @@ def _one_bad_node(plan: Plan, rng: Random) -> Plan:
     faults = FaultPlan(
         (kind,), rate=2.0, triggers=(), durations=(inf,), not_before=4.0, limit=1
     )
-    tasks = (*plan.tasks, *_some(rng, ("http", "locks", "crowds"), 0.5))
     return evolve(
         plan,
-        theme="one bad node",
         size=max(plan.size, 3),
         faults=faults,
         actions=(),
-        tasks=tuple(dict.fromkeys(tasks)),
+        tasks=_with_tasks(plan, _some(rng, ("http", "locks", "crowds"), 0.5)),
         user_pause=min(plan.user_pause, 1.0),
     )
 
@@ -105,7 +115,58 @@ def _disasters(plan: Plan, rng: Random) -> Plan:
     """Repeat one or two of the actions that undo writes."""
     undoing = "restore", "replace cluster", "recover", "start from copy"
     actions = tuple(rng.sample(undoing, rng.randint(1, 2)))
-    return evolve(plan, theme="disasters", actions=actions, operator_pause=1.0)
+    return evolve(plan, actions=actions, operator_pause=1.0)
+
+
+def _interrupted_restores(plan: Plan, rng: Random) -> Plan:
+    """Strike between two chunks of a backup that is being restored."""
+    faults = FaultPlan(
+        ("partition", *_some(rng, KINDS, 0.1)),
+        rate=0.01,
+        triggers=(Moment.UPLOAD,),
+        durations=(0.5, 2.0, inf, inf),
+    )
+    return evolve(plan, faults=faults, actions=("restore",), operator_pause=0.5)
+
+
+def _lagging_nodes(plan: Plan, rng: Random) -> Plan:
+    """Let nodes fall behind and leaders change, while users keep reading."""
+    kinds = "slow link", "partition", *_some(rng, ("slow disk", "pause", "kill"), 0.4)
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=FaultPlan(kinds, rate=0.7, triggers=(), durations=(0.5, 2.0, 4.0)),
+        actions=("transfer",),
+        operator_pause=0.5,
+        tasks=_with_tasks(plan, _some(rng, ("poll", "etcd poll", "watch"), 0.7)),
+        user_pause=0.5,
+    )
+
+
+def _outages(plan: Plan, rng: Random) -> Plan:
+    """Lose the majority again and again, while users give up on their calls."""
+    kinds = "kill", *_some(rng, KINDS, 0.15)
+    faults = FaultPlan(
+        kinds, rate=1.5, triggers=(), durations=(0.5, 2.0), outage_chance=1.0
+    )
+    return evolve(
+        plan,
+        size=max(plan.size, 3),
+        faults=faults,
+        actions=(),
+        tasks=_with_tasks(plan, ["crowds"]),
+        user_pause=0.5,
+        impatience=0.7,
+    )
+
+
+def _lock_holders(plan: Plan, rng: Random) -> Plan:
+    """Delay the responses that a lock's holder is waiting for."""
+    kinds = "paused user", *_some(rng, ("firewall", "pause", "kill"), 0.3)
+    triggers = Moment.LOCK, Moment.RENEWAL
+    faults = FaultPlan(kinds, rate=0.1, triggers=triggers, durations=(1.5, 2.5))
+    tasks = _with_tasks(plan, ["locks"])
+    return evolve(plan, faults=faults, actions=(), tasks=tasks, user_pause=0.5)
 
 
 def _formation(plan: Plan, rng: Random) -> Plan:
@@ -117,9 +178,23 @@ def _formation(plan: Plan, rng: Random) -> Plan:
     )
     return evolve(
         plan,
-        theme="formation",
         size=max(plan.size, 3),
         expects=True,
         faults=faults,
+        tasks=_with_tasks(plan, ["http"]),
         user_pause=0.5,
+        alerts=(Moment.ELECTION, Moment.MEMBERSHIP),
     )
+
+
+#: Each theme's function, and its relative frequency.
+THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
+    "anything": (_anything, 7),
+    "one bad node": (_one_bad_node, 5),
+    "disasters": (_disasters, 4),
+    "lagging nodes": (_lagging_nodes, 2),
+    "outages": (_outages, 1),
+    "interrupted restores": (_interrupted_restores, 1),
+    "lock holders": (_lock_holders, 1),
+    "formation": (_formation, 1),
+}

@@ -35,7 +35,12 @@ from hraftd.simulator.whole.machines import Moment, NodeOptions
 from hraftd.simulator.whole.operations.operator import Operator
 from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.system.network import Network
-from hraftd.simulator.whole.users.etcd import use_etcd, use_leases, watch_etcd
+from hraftd.simulator.whole.users.etcd import (
+    poll_etcd,
+    use_etcd,
+    use_leases,
+    watch_etcd,
+)
 from hraftd.simulator.whole.users.keys import use_keys, use_keys_in_crowds
 from hraftd.simulator.whole.users.locks import Locks
 from hraftd.simulator.whole.users.pipelining import poll_key, use_http
@@ -80,7 +85,8 @@ class WholeSchedule:
     seconds: float = SECONDS
     #: The initial number of nodes; ``None`` to let the seed decide.
     servers: int | None = None
-    #: The fault kinds and operator actions to use; ``None`` to let the seed choose.
+    #: A theme, or the fault kinds and operator actions to use; ``None`` to let the
+    #: seed choose.
     only: Sequence[str] | None = None
     is_traced: bool = False
     world: World = field(init=False, factory=World)
@@ -172,7 +178,7 @@ class WholeSchedule:
             is_optimized=rng.random() < 0.7,
             piece_bytes=rng.choice((PIECE_BYTES, 500)),
             many_keys=rng.choice((MANY_KEYS, 3)),
-            max_changes=rng.choice((MAX_CHANGES, MAX_CHANGES, 32)),
+            max_changes=rng.choice(((MAX_CHANGES,), (MAX_CHANGES, 8), (32, 8))),
             application=APPLICATION.name if rng.random() < 0.2 else None,
         )
         return Cluster(
@@ -192,6 +198,7 @@ class WholeSchedule:
             "http": use_http,
             "poll": poll_key,
             "etcd": use_etcd,
+            "etcd poll": poll_etcd,
             "leases": use_leases,
             "locks": Locks(cluster).use,
         }
@@ -203,6 +210,7 @@ class WholeSchedule:
         for name in ("c1", "c2"):
             user = User(cluster, name, self._rng(name))
             user.pause, user.is_bursty = plan.user_pause, plan.is_bursty
+            user.impatience = plan.impatience
             self._users.append(user)
             user.start(f"{name}.keys", use_keys(user, f"{name}.keys"))
             for task in plan.tasks:

@@ -16,7 +16,7 @@ from hraftd.web.parsing.target import segments
 from hraftd.web.responses import PendingResponse, Refusal, failed, rendered
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from hraftd.web.permissions import Permissions
     from hraftd.web.request import Request
     from hraftd.web.responses import Dependency
+    from hraftd.web.routes.calls import CallAPI
     from hraftd.web.routes.keys import KeyAPI
 
 #: How many responses are cached, and the maximum size of a request plus its response.
@@ -47,7 +48,7 @@ class FastPath:
 
     def __init__(
         self,
-        key_api: Callable[[], KeyAPI],
+        apis: Callable[[], Iterable[KeyAPI | CallAPI]],
         etcd_routes: Callable[[], Mapping[bytes, Callable[..., PendingResponse]]],
         requests: Gateway,
         traffic: HttpMetrics,
@@ -56,15 +57,15 @@ class FastPath:
         record: Callable[[Any, int | None], object] | None,
     ) -> None:
         """
-        Set up a fast path for the key routes and etcd's API.
+        Set up a fast path for keys, remote calls and etcd's API.
 
-        :param key_api: a function that returns the key routes. It is not called until
-            the first request, because it imports Klein.
+        :param apis: a function that returns the objects with the routes. It is not
+            called until the first request, because it imports Klein.
         :param etcd_routes: a function that returns the routes of etcd's API, keyed by
             path. It is not called until the first etcd request.
         :param record: called with each finished request and its status.
         """
-        self._key_api = key_api
+        self._apis = apis
         self._etcd_routes = etcd_routes
         self._max_body_bytes = min(requests.limits.max_body_bytes, BUFFER_BYTES)
         self._look_up = requests.store.permanent_record
@@ -79,10 +80,11 @@ class FastPath:
 
     @cached_property
     def _routes(self) -> dict[bytes, Route]:
-        """The key routes, looked up by method and path prefix, e.g. ``GET /key/``."""
-        api, routes = self._key_api(), {}
-        self._traffic.register_routes(api.app.url_map.iter_rules())
-        for rule in api.app.url_map.iter_rules():
+        """The routes, looked up by method and path prefix, e.g. ``GET /key/``."""
+        apis, routes = self._apis(), {}
+        rules = [(api, rule) for api in apis for rule in api.app.url_map.iter_rules()]
+        self._traffic.register_routes(rule for _, rule in rules)
+        for api, rule in rules:
             path = rule.rule.partition("<")[0].encode("ascii")
             has_parameter = bool(rule.arguments)
             for name in set(rule.methods or ()) - {"HEAD"}:

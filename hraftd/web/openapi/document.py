@@ -43,7 +43,7 @@ _ERRORS = {
     "400": ("The request is invalid.", "Error"),
     "401": ("The credentials are missing or wrong (secure clusters only).", "Error"),
     "403": ("The user or the originating page is not allowed to do this.", "Error"),
-    "404": ("There is no such key or member.", "Error"),
+    "404": ("There is no such key, member or method.", "Error"),
     "409": ("The request conflicts with the current state.", "Error"),
     "410": ("The index is too old, or belongs to another cluster.", "Compacted"),
     "412": (
@@ -53,7 +53,11 @@ _ERRORS = {
     "413": ("The body, or something in it, is too large.", "Error"),
     "415": ("The body is compressed, or is a multipart form.", "Error"),
     "421": ("This node is not the leader. Nothing was changed.", "NotLeader"),
-    "422": ("The idempotency key was already used for a different request.", "Error"),
+    "422": (
+        "The idempotency key was already used for a different request, or a method of "
+        "a replicated class has raised an exception.",
+        "Error",
+    ),
     "429": ("Too many wrong passwords from this address.", "Error"),
     "500": ("An internal error; see the node's log.", "Error"),
     "503": ("Try again later. Nothing was changed.", "Error"),
@@ -129,6 +133,7 @@ _TTL = _text(TTL_PATTERN)
 _TAGS = _text(r'^(\*|(W/)?"[0-9]+"([ \t]*,[ \t]*(W/)?"[0-9]+")*)$')
 _INDEX = _text("^[0-9]{1,18}$")
 _FILE = _text(r"^[a-z-]{1,40}\.(css|js|svg)$")
+_METHOD = _text("^[A-Za-z_][A-Za-z0-9_]*$")
 _TOKEN = _text("^[!-~]{1,128}$")
 
 #: All parameters, keyed by the name under which operations refer to them.
@@ -140,6 +145,10 @@ _PARAMETERS = {
         ref("Key"),
     ),
     "id": _parameter("path", "id", "The id of a member.", ref("NodeId")),
+    "method": _parameter("path", "method", "The name of a method.", _METHOD),
+    "class": _parameter(
+        "query", "class", "Refuse the request if the class has another name.", _STRING
+    ),
     "file": _parameter("path", "file", "The name of a static file.", _FILE),
     "forward": _parameter(
         "query", "forward", "On a follower, forward the request to the leader.", _FLAG
@@ -394,6 +403,28 @@ _PATHS: Json = {
             errors=_WRITE_ERRORS,
             parameters=("token", "forward", "redirect"),
             body=_json_body("Transaction"),
+        ),
+    },
+    "/call/{method}": {
+        "parameters": [ref("method", "parameters")],
+        "post": _operation(
+            operation_id="call",
+            summary="Run a command of the replicated class",
+            response=_success("Result"),
+            errors=(404, 413, 415, 422, 503, 504),
+            parameters=("token", "class", "forward"),
+            body=_json_body("Arguments", required=False),
+        ),
+    },
+    "/query/{method}": {
+        "parameters": [ref("method", "parameters")],
+        "post": _operation(
+            operation_id="query",
+            summary="Run a query of the replicated class",
+            response=_success("Result"),
+            errors=(404, 413, 415, 422, 503),
+            parameters=("class",),
+            body=_json_body("Arguments", required=False),
         ),
     },
     "/watch": {

@@ -93,6 +93,9 @@ class Availability:
         is_late = call.timeout is not None and took > call.timeout + _TOLERANCE
         if is_late and not call.may_wait and call.began > self.user_paused_until:
             self._verdict.fail(Promise.CLEAN, f"{details}, long after its timeout")
+        gave_up = call.timeout is not None and took < call.timeout - _TOLERANCE
+        if gave_up and str(call.error).startswith("timed out"):
+            self._verdict.fail(Promise.AVAILABLE, f"{details}, before its timeout")
         settled = call.began - SETTLING
         first = bisect_right(self._periods, settled, key=attrgetter("began")) - 1
         periods = self._periods[first:]
@@ -102,7 +105,6 @@ class Availability:
         is_calm = len(periods) == 1 and not is_slow
         has_hung = not call.may_wait and self._longest_wait(call) > _LONGEST_WAIT
         if call.error is not None:
-            gave_up = call.timeout is not None and took < call.timeout - _TOLERANCE
             if is_calm or gave_up or has_hung:
                 self._verdict.fail(Promise.AVAILABLE, details)
         elif has_hung and not is_slow:

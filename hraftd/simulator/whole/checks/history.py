@@ -16,7 +16,7 @@ from attrs import define, evolve, field, frozen
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
 from hraftd.kv.codec import encode_command, version_of
-from hraftd.kv.commands import Transaction
+from hraftd.kv.commands import FIRST_VERSION, Transaction
 from hraftd.kv.records import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.refusals import Refusal, invalid
@@ -82,8 +82,10 @@ class Request(Operation):
         Until a command has shown otherwise, a leader assumes that a member that it has
         never reached runs an older release.
         """
-        command = self.command
-        recorded = self.start.timeline.since(self.invoked)[0].state.version
+        command, timeline = self.command, self.start.timeline
+        recorded = timeline.since(self.invoked)[0].state.version
+        if timeline.is_replaced:
+            recorded = FIRST_VERSION
         return command is not None and version_of(encode_command(command)) > recorded
 
 
@@ -118,6 +120,7 @@ class History:
     def begin_timeline(self, recovered: State | None) -> None:
         """Switch to a cluster recovered with this state, or to an empty one."""
         self.undone_at = self._world.now
+        self.timeline.is_replaced = True
         self.timelines.append(Timeline(self._world.now, recovered))
         if recovered is None:
             self._replacing_until = inf

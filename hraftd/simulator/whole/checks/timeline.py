@@ -95,10 +95,12 @@ class Timeline:
 
     :ivar steps: the state that the cluster began with, at index 0, and one for each
         command that it has applied.
+    :ivar is_replaced: whether another cluster has taken this one's place.
     """
 
     def __init__(self, time: float, recovered: State | None = None) -> None:
         self.is_recovered = recovered is not None
+        self.is_replaced = False
         self.steps = [Step(0, time, Cause.RESTORE, recovered or State({}, 0, {}))]
         self._by_log_index: dict[int, Step] = {}
 

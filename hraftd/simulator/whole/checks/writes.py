@@ -167,8 +167,9 @@ class _Replay:
     def _is_undone_in_time(self, write: Request, step: Step) -> bool:
         """Return whether a restore undid a step before a write's response arrived."""
         return write.returned is not None and any(
-            later.cause is Cause.RESTORE and step.time < later.time <= write.returned
-            for later in self._timeline.since(step.time)
+            later.cause is Cause.RESTORE and later.time <= write.returned
+            for later in self._timeline.steps
+            if later.index > step.index
         )
 
     def _account_for(

@@ -76,6 +76,7 @@ class Backups:
             return user.sleep(gap).addCallback(lambda _: chunk)
 
         self._pending.append(contents)
+        timeline, began = user.history.timeline, user.now
         try:
             restored = await user.client.restore(
                 read, timeout=user.rng.choice(_TIMEOUTS)
@@ -85,9 +86,13 @@ class Backups:
             if isinstance(error, Failed):
                 self._record_failure(contents, error)
             return False
-        step = user.history.timeline.at(restored.index)
-        found = step.cause, step.index, len(step.state.keys)
-        if found != (Cause.RESTORE, restored.index, restored.keys):
+        # If the last chunk was repeated, the index is that of the repetition.
+        step, steps = timeline.at(restored.index), timeline.since(began)[1:]
+        is_done = any(
+            each.cause is Cause.RESTORE and each.index <= step.index for each in steps
+        )
+        found = is_done, step.index, len(step.state.keys)
+        if found != (True, restored.index, restored.keys):
             user.verdict.fail(Promise.BACKUPS, f"{restored}, but that entry is {found}")
         return True
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from hraftd.client.errors import HraftdError
 from hraftd.node.recovery import stopped_node
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import State
@@ -107,11 +109,13 @@ class Disasters:
         lost = [machine for machine in former if machine not in survivors]
         cluster.set_members(survivors)
         # Some of them boot again with their old data, out of the clients' reach.
-        returning = [machine for machine in lost if rng.random() < 0.6]
+        share = rng.choice((0.5, 1.0))
+        returning = [machine for machine in lost if rng.random() < share]
         links = {(one.host, other.host) for one in cluster.clients for other in lost}
         cluster.network.refused |= links
         await self._upkeep.start(survivors + returning)
-        await self._user.sleep(rng.choice((0.0, 1.5, 3.0)))
+        await self._user.sleep(rng.choice((0.0, 3.0, 3.0)))
+        await self._until_writable()
         taken = {machine.id for machine in survivors}
         joining = [machine for machine in lost if machine.id not in taken]
         joining = joining[: len(former) - len(survivors)]
@@ -121,6 +125,16 @@ class Disasters:
         cluster.set_members(survivors + joining)
         await self._upkeep.start(joining)
         await self._upkeep.until_whole()
+
+    async def _until_writable(self) -> None:
+        """Try out the recovered cluster, which the former members must not disturb."""
+        while True:
+            start = self._user.history.start()
+            with suppress(HraftdError):
+                index = await self._user.client.set("recovered", "")
+                self._user.history.record_new_index("the first write", index, start)
+                return
+            await self._user.sleep(0.3)
 
 
 def _saved_state(machine: Machine) -> State | None:

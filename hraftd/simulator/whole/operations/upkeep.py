@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import HraftdError, Refused
+from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.cluster import Trouble
 from hraftd.simulator.whole.machines import Moment
 
@@ -49,8 +50,14 @@ class Upkeep:
 
     def _notice_first_write(self, moment: Moment, machine: Machine) -> None:
         """With ``--expect``, a cluster must be redundant before it takes any write."""
-        if moment is Moment.FIRST_WRITE and machine.expects >= 3 and self._is_creating:
-            self._cluster.is_redundant = True
+        is_first = moment is Moment.FIRST_WRITE and self._is_creating
+        if not is_first or machine.expects < 3 or machine.running is None:
+            return
+        voters = machine.running.node.server.configuration.voters
+        if len(voters) < machine.expects:
+            details = f"a write was applied with {len(voters)} of the expected voters"
+            self._user.verdict.fail(Promise.OPERATIONS, details)
+        self._cluster.is_redundant = True
 
     async def start(self, machines: Sequence[Machine]) -> None:
         longest = self._rng.choice((0.0, 0.1, 0.5))

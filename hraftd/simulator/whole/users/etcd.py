@@ -21,9 +21,9 @@ from hraftd.simulator.checks.linearizability import Listed, Read
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import ETCD
 from hraftd.simulator.whole.checks.watches import Change, Watched
-from hraftd.simulator.whole.users.actions import Actions
+from hraftd.simulator.whole.users.actions import KEYS, Actions
 from hraftd.simulator.whole.users.connection import Connection, encode, request_once
-from hraftd.simulator.whole.users.pipelining import Exchange, pipeline
+from hraftd.simulator.whole.users.pipelining import Exchange, pipeline, poll
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -77,6 +77,12 @@ async def use_etcd(user: User, who: str) -> None:
     await pipeline(user, who, _Exchanges(user, Actions(user, who)).choose)
 
 
+async def poll_etcd(user: User, who: str) -> None:
+    """Read after writes of other keys, which the revisions must reflect."""
+    exchanges = _Exchanges(user, Actions(user, who))
+    await poll(user, who, user.rng.choice(KEYS), exchanges.choose_read)
+
+
 @define
 class _Exchanges:
     _user: User
@@ -94,6 +100,10 @@ class _Exchanges:
         )
         [kind] = rng.choices(kinds, (3, 2, 1, 1, 3, 2))
         return kind(rng.choice(_KEYS))
+
+    def choose_read(self) -> Exchange:
+        rng = self._user.rng
+        return rng.choice((self._list, self._compare))(rng.choice(_KEYS))
 
     def _put(self, key: str) -> Exchange:
         value = self._actions.new_value()

@@ -32,6 +32,10 @@ if TYPE_CHECKING:
 _CROWDS = 2, 2, 5, 40
 
 
+class _Abandoned(Exception):
+    """Ends an update before it writes."""
+
+
 async def use_keys(user: User, who: str) -> None:
     """Make one call at a time."""
     actions = Actions(user, who)
@@ -59,7 +63,8 @@ async def perform(user: User, who: str, action: Action) -> None:
     """Make one call, or give it up after a moment, and record what came of it."""
     rng, history = user.rng, user.history
     request = history.begin(who, action.key, action.request)
-    patience = rng.choice((0.001, 0.05, 1.2)) if rng.random() < 0.08 else None
+    is_impatient = rng.random() < user.impatience
+    patience = rng.choice((0.001, 0.05, 1.2)) if is_impatient else None
     is_cancelled = patience is not None and rng.random() < 0.5
     method = getattr(user.client, action.method)
     timeout = None if is_cancelled else patience
@@ -101,9 +106,13 @@ async def _update(user: User, who: str, actions: Actions) -> None:
         else:
             write = Transaction((HasValue(key, old),), (SetKeepingTTL(key, value),))
         attempts.append(history.begin(who, key, write))
+        if attempts[-1].may_be_too_new:
+            # The client would imitate the write, with a slightly different TTL.
+            history.end(attempts[-1], invalid("abandoned"))
+            raise _Abandoned
         return value
 
-    with suppress(HraftdError), user.calling(who, "update", may_wait=True):
+    with suppress(HraftdError, _Abandoned), user.calling(who, "update", may_wait=True):
         updated = await user.client.update(key, change)
         result = TransactionResult(True, (None,))
         history.end(attempts[-1], Applied(updated.index, result))

@@ -28,12 +28,19 @@ class Locks:
         cluster.listeners.append(lambda *_: self._check_holders())
 
     def _check_holders(self) -> None:
-        """Check that no program believes that it holds a lock whose key is gone."""
+        """Check that no program counts on its lock for longer than the key lives."""
         history = self._cluster.history
+        step = history.timeline.latest
         for name, (lock, start) in self._holders.items():
-            is_gone = name not in history.timeline.latest.state.keys
-            if is_gone and not history.is_undone_since(start) and lock.is_held:
-                details = f"the holder of {name} has not noticed that it has expired"
+            left = 0.0
+            if (deadline := step.state.deadlines.get(name)) is not None:
+                expiry = step.time + (deadline - step.state.clock) / 1000
+                left = max(expiry - self._cluster.world.now, 0.0)
+            if lock._seconds_left() > left and not history.is_undone_since(start):
+                details = (
+                    f"the holder of {name} counts on it for {lock._seconds_left():.3f} "
+                    f"s more, but it may expire in {left:.3f} s"
+                )
                 self._cluster.verdict.fail(Promise.LOCKS, details)
 
     async def use(self, user: User, who: str) -> None:

@@ -14,6 +14,7 @@ from twisted.internet.defer import gatherResults
 
 from hraftd.client.keys import KeyMethods
 from hraftd.client.responses import InvalidResponse, parse_optional_value
+from hraftd.gateway.reads import ReadLevel
 from hraftd.server.refusals import invalid
 from hraftd.simulator.checks.linearizability import FRESH
 from hraftd.simulator.whole.checks.availability import Call
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
 
     from hraftd.client.request import Request as HttpRequest
     from hraftd.client.responses import Reply
-    from hraftd.gateway.reads import ReadLevel
     from hraftd.kv.commands import DeletePrefix, Write
     from hraftd.simulator.whole.checks.history import Request
     from hraftd.simulator.whole.users.actions import Action, Outcome
@@ -58,24 +58,32 @@ async def use_http(user: User, who: str) -> None:
 
 
 async def poll_key(user: User, who: str) -> None:
-    """Write a key through the client, and keep reading it from one node."""
     actions, rng = Actions(user, who), user.rng
-    key, level = rng.choice(KEYS), rng.choice(FRESH)
-    exchange = _exchange_for(user, actions.read(key, level))
-    # Only identical requests can be answered from a cache.
-    data = encode(exchange.http, rng)
-    connection = None
+    # Only a lease lets a node respond at once, and so from its cache.
+    key, levels = rng.choice(KEYS), (*FRESH, ReadLevel.LEASE)
+    await poll(
+        user,
+        who,
+        key,
+        lambda: _exchange_for(user, actions.read(key, rng.choice(levels))),
+    )
+
+
+async def poll(user: User, who: str, key: str, choose: Callable[[], Exchange]) -> None:
+    """Write a key through the client, and keep sending a chosen read to one node."""
+    actions, rng = Actions(user, f"{who}.writes"), user.rng
     while await user.continues():
-        if connection is None or connection.is_lost:
-            connection = await Connection.open(user)
-        for _ in range(4):
+        exchange, connection = choose(), await Connection.open(user)
+        # Only identical requests can be answered from a cache.
+        data = encode(exchange.http, rng)
+        for _ in range(8):
             if rng.random() < 0.5:
                 await perform(user, who, actions.write(key))
             if connection is not None:
                 await _Batch(user, who, connection).send_one(exchange, data)
             await user.sleep(0.1)
-    if connection is not None:
-        connection.close()
+        if connection is not None:
+            connection.close()
 
 
 def _exchange_for(user: User, action: Action) -> Exchange:

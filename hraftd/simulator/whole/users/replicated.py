@@ -1,8 +1,10 @@
-"""A replicated class in every node's process, and a program there that uses it."""
+"""A replicated class in every node's process, and local and remote callers."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
@@ -10,7 +12,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hraftd.client.errors import Closed, Failed, HraftdError
+from hraftd.replicated.callee import MemberCallee
 from hraftd.replicated.classes import Application, command
+from hraftd.replicated.queries import RemoteInterface, query
+from hraftd.replicated.remote import TwistedRemote
 from hraftd.replicated.service import ReplicatedService
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
@@ -18,6 +23,8 @@ from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.users.user import TIMEOUT
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from hraftd.simulator.whole.checks.history import Start
     from hraftd.simulator.whole.machines import Machine, RunningNode
     from hraftd.simulator.whole.users.user import User
@@ -35,8 +42,28 @@ class Guestbook:
         self.lines.append(line)
         return len(self.lines) - 1
 
+    @query
+    def read(self) -> list[str]:
+        return self.lines
+
 
 APPLICATION = Application(Guestbook)
+_INTERFACE = RemoteInterface(APPLICATION)
+
+
+async def _call_locally(service: ReplicatedService[Guestbook], line: str) -> int:
+    done: Deferred[tuple[int, BaseException | None]] = Deferred()
+    invocation = APPLICATION.encode_call(Guestbook.sign, (line,), {})
+    service.call(invocation, lambda *outcome: done.callback(outcome))
+    position, error = await done
+    if error is not None:
+        raise error
+    return position
+
+
+async def _read_locally(service: ReplicatedService[Guestbook]) -> list[str]:
+    await service.until_fresh()
+    return service.peek(Guestbook.read)
 
 
 class Guests:
@@ -52,6 +79,7 @@ class Guests:
         self._services: dict[RunningNode, ReplicatedService[Guestbook]] = {}
         user.cluster.listeners.append(self._host)
         user.lags["guestbook"] = self._lag
+        user.start(f"{user.name}.remote", self._use_remotely(f"{user.name}.remote"))
 
     def _host(self, moment: Moment, machine: Machine) -> None:
         running = machine.running
@@ -67,7 +95,10 @@ class Guests:
             timeout=TIMEOUT,
             on_failure=running.fail,
         )
-        running.node.application_problems = service.problems
+        running.node.hosted = service
+        running.node.callee = MemberCallee(
+            _INTERFACE, service, running.node, reactor, self._user.rng
+        )
         service.startService()
         Deferred.fromCoroutine(self._use(machine, reactor, service))
 
@@ -85,7 +116,10 @@ class Guests:
             what, error = user.rng.choice(("call", "read")), None
             began = user.now
             try:
-                await (self._sign if what == "call" else self._read)(service)
+                if what == "call":
+                    await self._sign(partial(_call_locally, service))
+                else:
+                    await self._read(partial(_read_locally, service))
             except Closed:
                 return
             except HraftdError as failure:
@@ -93,27 +127,42 @@ class Guests:
             what = f"{what} a replicated class"
             user.judge(Call(machine.id, what, began, error, host=machine.host))
 
-    async def _sign(self, service: ReplicatedService[Guestbook]) -> None:
+    async def _use_remotely(self, who: str) -> None:
+        user = self._user
+        reactor: Any = user.reactor
+        async with TwistedRemote(
+            Guestbook,
+            user.cluster.endpoints,
+            reactor=reactor,
+            rng=user.rng,
+            timeout=TIMEOUT,
+        ) as book:
+            while await user.continues():
+                what = user.rng.choice(("call", "call", "read"))
+                with suppress(HraftdError), user.calling(who, f"{what} remotely"):
+                    if what == "call":
+                        await self._sign(lambda line: book.call(Guestbook.sign, line))
+                    else:
+                        await self._read(partial(book.read, Guestbook.read))
+
+    async def _sign(self, sign: Callable[[str], Awaitable[int]]) -> None:
         line, start = f"line {next(self._numbers)}", self._user.history.start()
         earlier = self._acknowledged()
-        done: Deferred[tuple[int, BaseException | None]] = Deferred()
-        invocation = APPLICATION.encode_call(Guestbook.sign, (line,), {})
-        service.call(invocation, lambda *outcome: done.callback(outcome))
-        position, error = await done
-        if isinstance(error, Failed):
+        try:
+            position = await sign(line)
+        except Failed:
             self._refused.add(line)
-        if error is not None:
-            raise error
+            raise
         self._signed[line] = position, start
         is_in_order = position > max(earlier.values(), default=-1)
         if not is_in_order and not self._user.history.is_undone_since(start):
             self._fail(f"{line} got position {position}, after {earlier}")
 
-    async def _read(self, service: ReplicatedService[Guestbook]) -> None:
+    async def _read(self, read: Callable[[], Awaitable[list[str]]]) -> None:
         start, earlier = self._user.history.start(), self._acknowledged()
-        await service.until_fresh()
+        lines = await read()
         if not self._user.history.is_undone_since(start):
-            self._check(service.peek(lambda book: book.lines), earlier)
+            self._check(lines, earlier)
 
     def _acknowledged(self) -> dict[str, int]:
         """Return the position of each acknowledged line that must still be there."""

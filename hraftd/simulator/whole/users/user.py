@@ -40,6 +40,7 @@ class User:
     :ivar pause: the longest pause between two calls of a task, in seconds.
     :ivar is_bursty: whether tasks act at the same moments, so that nodes are briefly
         busy and batch their writes.
+    :ivar impatience: the share of its calls that it gives up after a moment.
     :ivar is_done: whether the tasks should end.
     :ivar tasks: the names of the tasks that have not ended, other than background ones.
     :ivar lags: for each watch and mirror, a function that returns what it still lacks.
@@ -50,7 +51,7 @@ class User:
         self.history, self.verdict = cluster.history, cluster.verdict
         self.reactor = SimulatedReactor(cluster.network, name, cluster.new_host())
         cluster.clients.append(self.reactor.program)
-        self.pause = 1.0
+        self.pause, self.impatience = 1.0, 0.0
         self.is_bursty = self.is_done = False
         self.tasks: dict[str, None] = {}
         self.lags: dict[str, Callable[[], str | None]] = {}

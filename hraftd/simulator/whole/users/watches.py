@@ -49,6 +49,7 @@ async def watch_keys(user: User, who: str) -> None:
 async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> None:
     """Record changes until the watch fails; now and then, resume it as a new watch."""
     rng = user.rng
+    restlessness = rng.choice((0.02, 0.3))
     try:
         while True:
             event = await anext(watch)
@@ -60,10 +61,13 @@ async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> N
                 Change(event.index, event.key, event.value, is_expiry)
             )
             user.cluster.transcript.seen["Watched a change"] += 1
-            if rng.random() < 0.05:
+            if rng.random() < restlessness and not user.is_done:
                 await watch.close()
                 index, cluster = watch.index, watch.cluster
-                assert index is not None
+                if index is None:
+                    details = f"{watched.who} has yielded {event}, but has no index"
+                    user.verdict.fail(Promise.WATCHES, details)
+                    return
                 # The changes of an entry that was not yielded completely come again.
                 watched.changes = [one for one in watched.changes if one.index <= index]
                 await user.sleep(rng.choice((0.0, 0.5, 2.0)))

@@ -1,0 +1,49 @@
+"""What a node needs from the replicated class that runs in its process."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+    from hraftd.gateway.pending import Pending
+
+
+class Callee(Protocol):
+    """
+    Carries out remote calls. The methods raise ``Refusal``, or fail with it.
+
+    Each takes a method's name and the body of the request, and yields the method's
+    result as JSON.
+    """
+
+    #: The name of the class.
+    name: str
+
+    def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
+        """Run a command, unless it has already run with this idempotency key."""
+
+    def query(self, name: str, body: bytes) -> Pending[bytes]:
+        """Run a query on an object that reflects every completed call."""
+
+
+class HostedApplication(Protocol):
+    """The node's view of :class:`hraftd.replicated.service.ReplicatedService`."""
+
+    def problems(self) -> list[str]:
+        """Return warnings to include in the node's status."""
+
+    def until_ready(self) -> Deferred[None]:
+        """
+        Wait until the application has caught up with the node's store.
+
+        :return: fails with a ``Refusal`` if the application has stopped.
+        """
+
+    def prepare_to_stop(self) -> Deferred[None]:
+        """
+        Save what makes the next start quick, while the node is still running.
+
+        :return: fires within a few seconds, and never fails.
+        """

@@ -1,0 +1,197 @@
+"""Carries out the remote calls that a member's HTTP API receives."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from hraftd.client.errors import Closed, Failed
+from hraftd.common.parsing import quote_briefly
+from hraftd.gateway.forwarding import OnFollower
+from hraftd.gateway.pending import Pending
+from hraftd.raft.errors import NotLeader
+from hraftd.replicated.outcomes import RESULT, encode_outcome
+from hraftd.replicated.remote_calls import KeyReused, tag_of
+from hraftd.security.fairness import TimeSlicer
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal, invalid, unavailable, unknown
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from random import Random
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.node.node import Node
+    from hraftd.replicated.classes import Invocation
+    from hraftd.replicated.json_calls import RemoteMethod
+    from hraftd.replicated.queries import RemoteInterface
+    from hraftd.replicated.service import ReplicatedService
+
+_T = TypeVar("_T")
+
+#: Checking a body up to this size takes no noticeable time.
+_SMALL_BYTES = 2048
+
+
+class MemberCallee:
+    """A member's :class:`hraftd.gateway.application.Callee`."""
+
+    def __init__(
+        self,
+        interface: RemoteInterface,
+        service: ReplicatedService[Any],
+        node: Node,
+        clock: IReactorTime,
+        rng: Random,
+    ) -> None:
+        """:param rng: makes an idempotency key for each call that has none."""
+        self.name = interface.name
+        self._interface = interface
+        self._service = service
+        self._requests, self._server = node.requests, node.server
+        self._rng = rng
+        self._time_slicer = TimeSlicer(clock)
+
+    def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
+        if len(body) > _SMALL_BYTES:
+            return Pending.run(self._call_later(name, body, key))
+        return self._call(name, body, key)
+
+    async def _call_later(self, name: str, body: bytes, key: str | None) -> bytes:
+        pending = await self._in_turn(partial(self._call, name, body, key))
+        return await pending.as_deferred()
+
+    def _call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
+        self._check_served()
+        if key is None:
+            # No caller's key begins with a space.
+            key = f" {self._rng.getrandbits(128)}"
+        tag = tag_of(key, b"%b %b" % (name.encode(), body))
+        pending: Pending[bytes] = Pending()
+
+        def finished(outcome: bytes, error: BaseException | None) -> None:
+            try:
+                result = _result(outcome, error)
+            except Refusal as refusal:
+                pending.resolve(Failure(refusal))
+            else:
+                pending.resolve(result)
+
+        try:
+            _, invocation = self._read(self._interface.commands, "command", name, body)
+        except Refusal:
+            # An earlier version of the class may have accepted the first attempt.
+            if (earlier := self._service.replica.remote_calls.find(tag)) is None:
+                raise
+            finished(*earlier)
+            return pending
+        self._check_available()
+        if reason := self._service.remote_call_obstacle(invocation):
+            raise unavailable(ErrorCode.MEMBER_OUTDATED, reason)
+        self._service.call(invocation, finished, lambda: pending.is_done, tag)
+        return pending
+
+    def query(self, name: str, body: bytes) -> Pending[bytes]:
+        self._check_served()
+        return Pending.run(self._query(name, body))
+
+    async def _query(self, name: str, body: bytes) -> bytes:
+        read = partial(self._read, self._interface.queries, "query", name, body)
+        method, invocation = await self._in_turn(read)
+        self._check_available()
+        try:
+            await self._service.until_fresh()
+            outcome = await self._in_turn(partial(self._run, method, invocation))
+        except Failed as error:
+            raise _refusal(error) from None
+        return _result(outcome, None)
+
+    def _run(self, method: RemoteMethod, invocation: Invocation) -> bytes:
+        command, state = method.command, self._service.current_state()
+        outcome = command.run(state, command.decode(invocation.arguments))
+        return encode_outcome(self._service.replica.application, command, outcome)
+
+    async def _in_turn(self, work: Callable[[], _T]) -> _T:
+        """Do slow work when it is its turn, so that a burst cannot delay heartbeats."""
+        if not self._time_slicer.has_time():
+            turn: Deferred[None] = Deferred()
+            self._time_slicer.add(partial(turn.callback, None))
+            await turn
+        try:
+            return work()
+        finally:
+            self._time_slicer.done()
+
+    def _read(
+        self, methods: Mapping[str, RemoteMethod], kind: str, name: str, body: bytes
+    ) -> tuple[RemoteMethod, Invocation]:
+        """Find a method and check its arguments, before anything enters the log."""
+        if (method := methods.get(name)) is None:
+            raise Refusal(
+                ErrorCode.METHOD_NOT_FOUND,
+                f"this member's version of {self.name} has no {kind} "
+                f"{quote_briefly(name)}",
+            )
+        if method.command.is_retired:
+            message = f"{self.name}.{name} is retired in this member's version"
+            raise Refusal(ErrorCode.METHOD_NOT_FOUND, message)
+        try:
+            return method, method.command.encode((), method.read_arguments(body))
+        except TypeError as error:
+            raise invalid(
+                f"the arguments do not match this member's version of {self.name}: "
+                f"{str(error)[:500]}"
+            ) from None
+        except ValueError as error:
+            raise Refusal(ErrorCode.TOO_LARGE, str(error)) from None
+
+    def _check_served(self) -> None:
+        if not self._interface.is_served:
+            raise Refusal(ErrorCode.PATH_NOT_FOUND, self._interface.not_served)
+
+    def _check_available(self) -> None:
+        """Refuse at once what would have to wait, so that the caller goes elsewhere."""
+        requests = self._requests
+        requests.check_write(OnFollower.FORWARD)
+        try:
+            self._service.current_state()
+        except Failed as error:
+            raise _refusal(error, ErrorCode.STALE) from None
+        if self._server.consensus.leader_id is None:
+            raise requests.refusal(NotLeader(None))
+
+
+def _refusal(error: Failed, code: ErrorCode = ErrorCode.NO_LEADER) -> Refusal:
+    if isinstance(error, Closed):
+        code = ErrorCode.STOPPING
+    return unavailable(ErrorCode(error.code) if error.code else code, str(error))
+
+
+def _result(outcome: bytes, error: BaseException | None) -> bytes:
+    """
+    Return the JSON of a result.
+
+    :param error: why the call has no outcome, if it has none.
+    :raises Refusal: if there is no result.
+    """
+    if isinstance(error, Failed):
+        raise _refusal(error)
+    if isinstance(error, KeyReused):
+        raise Refusal(
+            ErrorCode.IDEMPOTENCY_KEY_REUSED,
+            "this idempotency key was already used for a different call",
+        )
+    if error is not None:
+        raise unknown(str(error))
+    if not outcome:
+        raise unknown("the call has run, but this member no longer has its result")
+    if outcome.startswith(RESULT):
+        return outcome[1:]
+    raised = msgspec.json.decode(outcome[1:], type=dict[str, msgspec.Raw])
+    kind, message = (msgspec.json.decode(raised[key]) for key in ("type", "message"))
+    raise Refusal(ErrorCode.APPLICATION_ERROR, f"{kind}: {message}", exception=raised)

@@ -1,0 +1,272 @@
+"""
+Calls a replicated object from a program that is not a member.
+
+Each class here wraps one of the three clients, and so has its retries, errors, TLS,
+users and behaviour after a fork.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Self,
+    TypedDict,
+    TypeVar,
+    Unpack,
+)
+from urllib.parse import quote
+
+from hraftd.client import Client, aio, blocking
+from hraftd.client.request import Request, RequestKind
+from hraftd.client.responses import InvalidResponse, read
+from hraftd.client.retry import Call
+from hraftd.replicated.classes import Application
+from hraftd.replicated.exceptions import Raised, rebuild_exception
+from hraftd.replicated.queries import RemoteInterface
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from pathlib import Path
+    from random import Random
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.client.responses import Reply
+    from hraftd.client.retry import Session
+    from hraftd.client.validation import Duration
+    from hraftd.replicated.json_calls import RemoteMethod
+
+_State = TypeVar("_State")
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+_LOCAL = ("localhost:11000",)
+
+#: A result and ``None``, or ``None`` and the exception for the caller.
+_Outcome = tuple[Any, Exception | None]
+
+
+class _ClientOptions(TypedDict, total=False):
+    timeout: Duration
+    wait_for_nodes: bool
+    ca: str | Path | None
+    user: str | None
+    secure: str | Path | None
+
+
+class _BaseRemote(Generic[_State]):
+    """Builds the requests of the three classes below."""
+
+    def __init__(self, cls: type[_State], options: Mapping[str, object]) -> None:
+        if unknown := options.keys() - _ClientOptions.__annotations__.keys():
+            raise TypeError(f"unknown option {min(unknown)!r}")
+        self._cls = cls
+        self._interface = RemoteInterface(Application(cls))
+        if not self._interface.is_served:
+            raise TypeError(self._interface.not_served)
+
+    def _call(
+        self, command: object, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> Callable[[Session], Call[_Outcome]]:
+        method = self._find(self._interface.commands, command, "command")
+        body = method.write_arguments(args, kwargs)
+        return partial(self._request, RequestKind.WRITE, method, body)
+
+    def _read(
+        self, query: object, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> Callable[[Session], Call[_Outcome]]:
+        method = self._find(self._interface.queries, query, "query")
+        body = method.write_arguments(args, kwargs)
+        return partial(self._request, RequestKind.READ, method, body)
+
+    def _find(
+        self, methods: Mapping[str, RemoteMethod], function: object, kind: str
+    ) -> RemoteMethod:
+        found = methods.get(getattr(function, "__name__", ""))
+        if found is None or found.command.method is not function:
+            name = getattr(function, "__qualname__", repr(function))
+            raise TypeError(
+                f"{name} is not a {kind} of {self._cls.__name__}; mark it with "
+                f"@{kind}, and pass it as {self._cls.__name__}.method"
+            )
+        return found
+
+    def _request(
+        self, kind: RequestKind, method: RemoteMethod, body: bytes, session: Session
+    ) -> Call[_Outcome]:
+        route, headers = "query", {}
+        if kind is RequestKind.WRITE:
+            route, headers = "call", {"Idempotency-Key": session.random_hex(16)}
+        path = f"/{route}/{quote(method.command.name)}"
+        parameters = {"class": self._interface.name}
+        request = Request(
+            kind,
+            "POST",
+            path,
+            parameters,
+            headers,
+            body,
+            expected=(200, 422),
+            # Another member may run another version of the class, or of hraftd.
+            node_specific=(400, 404),
+        )
+        return Call(request, partial(self._outcome, method), None)
+
+    def _outcome(self, method: RemoteMethod, reply: Reply) -> _Outcome:
+        """Read a response. The client must not see the method's own exception."""
+        if reply.status != 200:
+            raised = read(reply.content.get("exception"), Raised)
+            return None, rebuild_exception(raised, self._cls.__module__)
+        if "result" not in reply.content:
+            raise InvalidResponse("the response has no result")
+        try:
+            return method.read_result(reply.content["result"]), None
+        except TypeError as error:
+            return None, error
+
+
+def _result(outcome: _Outcome) -> Any:
+    result, error = outcome
+    if error is not None:
+        raise error
+    return result
+
+
+class Remote(_BaseRemote[_State]):
+    """
+    Calls a replicated object over HTTP, with a blocking API. Any thread may use it.
+
+    Use it as a context manager, or call :meth:`close`.
+    """
+
+    def __init__(
+        self,
+        cls: type[_State],
+        endpoints: Iterable[str] | str = _LOCAL,
+        **options: Unpack[_ClientOptions],
+    ) -> None:
+        """
+        Create a caller. Nothing is sent until the first call.
+
+        :param endpoints: the HTTP addresses of the members.
+        :param options: ``timeout``, ``wait_for_nodes``, ``ca``, ``user`` and
+            ``secure``, as for :class:`hraftd.client.Client`.
+        :raises TypeError: if the class does not accept remote calls.
+        """
+        super().__init__(cls, options)
+        self._client = blocking.Client(endpoints, **options)
+
+    def call(
+        self,
+        command: Callable[Concatenate[_State, _P], _T],
+        /,
+        *args: _P.args,
+        **kwargs: _P.kwargs,
+    ) -> _T:
+        """
+        Run a command once on every member; return its result or raise its exception.
+
+        :raises Failed: if the command has not run, and never will.
+        :raises OutcomeUnknown: if the command may have run, or may still run. It never
+            runs more than once.
+        """
+        result: _T = _result(self._client._request(self._call(command, args, kwargs)))
+        return result
+
+    def read(
+        self,
+        query: Callable[Concatenate[_State, _P], _T],
+        /,
+        *args: _P.args,
+        **kwargs: _P.kwargs,
+    ) -> _T:
+        """
+        Run a ``@query`` on a member; return its result or raise its exception.
+
+        The result reflects every call that has completed.
+
+        :raises Failed: if no member has run the query within the timeout.
+        """
+        result: _T = _result(self._client._request(self._read(query, args, kwargs)))
+        return result
+
+    def close(self) -> None:
+        """Cancel all calls in flight, and close all connections."""
+        self._client.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncRemote(_BaseRemote[_State]):
+    """Like :class:`Remote`, for asyncio. The outcome of a cancelled call is unknown."""
+
+    _client: Any
+
+    def __init__(
+        self,
+        cls: type[_State],
+        endpoints: Iterable[str] | str = _LOCAL,
+        **options: Unpack[_ClientOptions],
+    ) -> None:
+        super().__init__(cls, options)
+        self._client = aio.Client(endpoints, **options)
+
+    async def call(
+        self,
+        command: Callable[Concatenate[_State, _P], _T],
+        /,
+        *args: _P.args,
+        **kwargs: _P.kwargs,
+    ) -> _T:
+        """See :meth:`Remote.call`."""
+        prepare = self._call(command, args, kwargs)
+        result: _T = _result(await self._client._request(prepare))
+        return result
+
+    async def read(
+        self,
+        query: Callable[Concatenate[_State, _P], _T],
+        /,
+        *args: _P.args,
+        **kwargs: _P.kwargs,
+    ) -> _T:
+        """See :meth:`Remote.read`."""
+        prepare = self._read(query, args, kwargs)
+        result: _T = _result(await self._client._request(prepare))
+        return result
+
+    async def close(self) -> None:
+        """See :meth:`Remote.close`."""
+        await self._client.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        await self._client.__aexit__(kind)
+
+
+class TwistedRemote(AsyncRemote[_State]):
+    """Like :class:`AsyncRemote`, for Twisted."""
+
+    def __init__(
+        self,
+        cls: type[_State],
+        endpoints: Iterable[str] | str = _LOCAL,
+        *,
+        reactor: IReactorTime | None = None,
+        rng: Random | None = None,
+        **options: Unpack[_ClientOptions],
+    ) -> None:
+        """``reactor`` and ``rng`` are as for :class:`hraftd.client.Client`."""
+        _BaseRemote.__init__(self, cls, options)
+        self._client = Client(endpoints, reactor=reactor, rng=rng, **options)

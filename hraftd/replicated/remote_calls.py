@@ -1,0 +1,136 @@
+"""
+The idempotency keys of remote calls, with their outcomes.
+
+A remote caller that gets no response repeats its call, perhaps at another member. Each
+replica therefore records the key and the outcome of every remote call, and answers a
+repetition from that record (dissertation 6.3). Checkpoints include the records.
+
+Whether a call runs depends on whether its key is known, so all members must forget a
+key at the same moment. Keys are therefore limited by their number alone. The size of an
+outcome may differ between versions of a class, so a member that holds too many bytes
+discards the oldest outcomes, but keeps their keys.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from attrs import Factory, define
+from msgspec.msgpack import Decoder, encode
+
+from hraftd.replicated.checkpoints import to_chunks
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+#: Keys are forgotten a *segment* at a time. Both numbers are part of the format.
+SEGMENT_KEYS = 256
+MAX_SEGMENTS = 512
+
+#: The total size of the outcomes that a member keeps.
+MAX_OUTCOME_BYTES = 32 << 20
+
+#: Larger outcomes are discarded first, so that a few cannot displace all the others.
+_LARGE_BYTES = 64 << 10
+
+_KEY_BYTES, _DIGEST_BYTES = 16, 8
+
+_SEGMENT = Decoder(dict[bytes, bytes])
+
+
+class KeyReused(Exception):
+    """An idempotency key was already used for another call."""
+
+
+def tag_of(key: str, call: bytes) -> bytes:
+    """Return a call's *tag*: a digest of its idempotency key, and one of the call."""
+    return (
+        blake2b(key.encode(), digest_size=_KEY_BYTES).digest()
+        + blake2b(call, digest_size=_DIGEST_BYTES).digest()
+    )
+
+
+@define(eq=False)
+class _Segment:
+    #: By the digest of each key: the digest of its call, followed by the outcome.
+    records: dict[bytes, bytes] = Factory(dict)
+    outcome_bytes: int = 0
+    #: The encoded records, unless they have changed since the last checkpoint.
+    chunks: list[bytes] | None = None
+
+
+class RemoteCalls:
+    """The most recent remote calls that a replica has applied."""
+
+    def __init__(self) -> None:
+        self._segments: deque[_Segment] = deque()
+        self._by_key: dict[bytes, _Segment] = {}
+        self._outcome_bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._by_key)
+
+    def find(self, tag: bytes) -> tuple[bytes, KeyReused | None] | None:
+        """
+        Look for an earlier call with this key; return ``None`` if there was none.
+
+        :return: its encoded outcome, which is empty if it has been discarded, and an
+            error if that call was a different one.
+        """
+        key = tag[:_KEY_BYTES]
+        if (segment := self._by_key.get(key)) is None:
+            return None
+        record = segment.records[key]
+        if record[:_DIGEST_BYTES] != tag[_KEY_BYTES:]:
+            return b"", KeyReused()
+        return record[_DIGEST_BYTES:], None
+
+    def record(self, tag: bytes, outcome: bytes) -> None:
+        """Record a call whose key is new."""
+        segments = self._segments
+        if not segments or len(segments[-1].records) == SEGMENT_KEYS:
+            segments.append(_Segment())
+        if len(segments) > MAX_SEGMENTS:
+            oldest = segments.popleft()
+            self._outcome_bytes -= oldest.outcome_bytes
+            for key in oldest.records:
+                del self._by_key[key]
+        key, segment = tag[:_KEY_BYTES], segments[-1]
+        self._by_key[key] = segment
+        segment.records[key] = tag[_KEY_BYTES:] + outcome
+        self._resize(segment, len(outcome))
+        if self._outcome_bytes > MAX_OUTCOME_BYTES:
+            self._discard_oldest_outcomes(larger_than=_LARGE_BYTES)
+        if self._outcome_bytes > MAX_OUTCOME_BYTES:
+            self._discard_oldest_outcomes(larger_than=0)
+
+    def _resize(self, segment: _Segment, added: int) -> None:
+        segment.chunks = None
+        segment.outcome_bytes += added
+        self._outcome_bytes += added
+
+    def _discard_oldest_outcomes(self, larger_than: int) -> None:
+        for segment in self._segments:
+            if segment.outcome_bytes <= larger_than:
+                continue
+            for key, record in segment.records.items():
+                if len(record) - _DIGEST_BYTES <= larger_than:
+                    continue
+                segment.records[key] = record[:_DIGEST_BYTES]
+                self._resize(segment, _DIGEST_BYTES - len(record))
+                if self._outcome_bytes <= MAX_OUTCOME_BYTES:
+                    return
+
+    def encode(self) -> Iterator[list[bytes]]:
+        """Yield the chunks of each segment. Nothing may be recorded meanwhile."""
+        for segment in self._segments:
+            if segment.chunks is None:
+                segment.chunks = [*to_chunks(encode(segment.records))]
+            yield segment.chunks
+
+    def load(self, encoded: bytes) -> None:
+        """Add the next segment of a checkpoint."""
+        for key, record in _SEGMENT.decode(encoded).items():
+            self.record(key + record[:_DIGEST_BYTES], record[_DIGEST_BYTES:])

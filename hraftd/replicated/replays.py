@@ -1,0 +1,137 @@
+"""
+Checks that replaying the journal rebuilds the object that a member had before.
+
+After a crash, a member runs the calls since its stored checkpoint again, perhaps with
+edited code. It compares the result with the last checksums that it reported, before it
+serves anything or replaces those calls with a checkpoint.
+
+No checksum covers the calls after that report, or a field whose type has changed. Other
+members would notice a difference there. A member that is alone instead refuses to
+replay such calls if their command's fingerprint has changed.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hraftd.replicated.batches import decode_batch
+from hraftd.replicated.comparisons import best_checksums, differences, field_in
+from hraftd.replicated.fingerprints import is_changed
+from hraftd.replicated.manifests import manifest_in
+from hraftd.replicated.schemas import moved_fields
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from hraftd.kv.journal import Journal
+    from hraftd.replicated.batches import Batch, Ledger, Report
+    from hraftd.replicated.classes import Application
+    from hraftd.replicated.manifests import Signature
+    from hraftd.replicated.versions import Versions
+
+
+class Incompatible(Exception):
+    """The running version of the class cannot apply the journal."""
+
+
+class Replay:
+    """
+    Checks the entries that are in the journal when a member starts to apply it.
+
+    :ivar end: the position after those entries.
+    """
+
+    def __init__(
+        self, application: Application[Any], versions: Versions, journal: Journal
+    ) -> None:
+        self.end = journal.end
+        self._application = application
+        self._versions = versions
+        self._start, self._entries = journal.start, journal.entries[:]
+        #: This member's last report, unless another member contradicted it.
+        self._expected: Report | None = None
+        #: An edited command that has been replayed, and whose effect is unconfirmed.
+        self._edited: str | None = None
+
+    def prepare(self) -> Iterator[None]:
+        """Find this member's last report, in steps."""
+        entries, self._entries = self._entries, []
+        own: Report | None = None
+        reports: list[Report] = []
+        while entries and (own is None or self._start + len(entries) > own.position):
+            batch = decode_batch(entries.pop())
+            if batch.report is not None:
+                reports.append(batch.report)
+                if own is None and batch.member == self._versions.member:
+                    own = batch.report
+            yield
+        if own is not None and not any(
+            other.position == own.position and differences(own, other)
+            for other in reports
+        ):
+            self._expected = own
+
+    def has_checksums_at(self, position: int) -> bool:
+        return self._expected is not None and self._expected.position == position
+
+    def record(self, batch: Batch, ledger: Ledger) -> None:
+        """
+        Record that a batch is about to be replayed.
+
+        :raises Incompatible: if this version of the class would misread its arguments.
+        """
+        sender = manifest_in(ledger.offers.get(batch.member, frozenset()))
+        earlier = manifest_in(ledger.offers.get(self._versions.member, frozenset()))
+        commands = self._application.manifest.commands
+        for name, given in {(n, (*given,)): None for n, given in batch.calls}:
+            if sender and name in sender.commands:
+                self._check_arguments(sender.commands[name], commands[name], given)
+            before = earlier.commands.get(name) if earlier else None
+            if before and is_changed(before.code, commands[name].code):
+                self._edited = name
+
+    def _check_arguments(
+        self, sent: Signature, own: Signature, given: Iterable[str]
+    ) -> None:
+        for name in given:
+            written, read = sent.parameters.get(name, {}), own.parameters.get(name, {})
+            for field in moved_fields(written, read) if written != read else ():
+                raise Incompatible(
+                    f"the cluster has already used {field}, which is missing from this "
+                    f"version of {self._application.name}; run a version that has it"
+                )
+
+    def check(self, report: Report | None = None) -> None:
+        """
+        Raise :exc:`Incompatible` if the replay so far may have changed the object.
+
+        :param report: the checksums of the object, if it has just been encoded.
+        """
+        expected, name = self._expected, self._application.name
+        if report and expected and report.position == expected.position:
+            self._expected = None
+            if differing := differences(report, expected):
+                self._refuse(
+                    f"this member's copy of {name}.{field_in(min(differing))} differs "
+                    "from the copy it had before it restarted: a command is not "
+                    "deterministic, or its code was changed"
+                )
+            if best_checksums(expected).keys() <= report.checksums.keys():
+                self._edited = None
+        if self._edited is not None and not self._versions.others:
+            self._refuse(
+                f"the code of {name}.{self._edited} was changed, and earlier calls to "
+                "it have to be replayed"
+            )
+
+    def finish(self) -> None:
+        """Check the replay for the last time, once it has reached :attr:`end`."""
+        self.check()
+        self._expected = self._edited = None
+
+    def _refuse(self, reason: str) -> None:
+        if not self._application.accepts_replay:
+            raise Incompatible(
+                f"{reason}. Run the previous version and stop it cleanly, or accept "
+                "the new result by setting hraftd_accept_replay = True in the class"
+            )

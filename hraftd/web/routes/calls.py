@@ -1,0 +1,77 @@
+"""The routes for remote calls of a replicated class (:mod:`hraftd.replicated`)."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING
+from urllib.parse import unquote
+
+from hraftd.common.parsing import quote_briefly
+from hraftd.server.error_codes import ErrorCode
+from hraftd.web.app import new_app
+from hraftd.web.parsing.headers import idempotency_key, no_preconditions
+from hraftd.web.parsing.target import on_follower, parameters_in
+from hraftd.web.responses import PendingResponse, Refusal, json_answer
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.gateway.application import Callee
+    from hraftd.web.request import Request
+
+#: Every member forwards calls, but clients may add ``forward`` to any write.
+_CALL_PARAMETERS = "class", "forward"
+_QUERY_PARAMETERS = ("class",)
+
+
+class CallAPI:
+    """The routes under ``/call`` and ``/query``."""
+
+    app = new_app()
+
+    def __init__(self, callee: Callable[[], Callee | None]) -> None:
+        """:param callee: returns the node's replicated object, if it has one."""
+        self._callee = callee
+
+    @app.route("/call/<segment>", methods=["POST"])
+    def call(self, request: Request, segment: str) -> PendingResponse:
+        """Run a command, with the arguments in the body."""
+        callee = self._find(request, _CALL_PARAMETERS)
+        key, user = idempotency_key(request), request.as_user
+        if key is not None and user is not None and user.is_known:
+            # Keys have no spaces, so no other user's key can be the same.
+            key = f"{user.name} {key}"
+        pending = callee.call(unquote(segment), request.body, key)
+        return PendingResponse(pending, _render)
+
+    @app.route("/query/<segment>", methods=["POST"])
+    def query(self, request: Request, segment: str) -> PendingResponse:
+        """Run a query, with the arguments in the body. It is linearizable."""
+        request.only_reads = True
+        callee = self._find(request, _QUERY_PARAMETERS)
+        pending = callee.query(unquote(segment), request.body)
+        return PendingResponse(pending, _render)
+
+    def _find(self, request: Request, known: tuple[str, ...]) -> Callee:
+        no_preconditions(request)
+        expected, callee = _expected_class(request.query, known), self._callee()
+        if callee is None:
+            message = "this node does not replicate a class"
+            raise Refusal(ErrorCode.PATH_NOT_FOUND, message)
+        if expected not in (None, callee.name):
+            message = (
+                f"this node replicates {callee.name}, not {quote_briefly(expected)}"
+            )
+            raise Refusal(ErrorCode.METHOD_NOT_FOUND, message)
+        return callee
+
+
+@lru_cache(16)
+def _expected_class(query: bytes, known: tuple[str, ...]) -> str | None:
+    parameters = parameters_in(query, known)
+    on_follower(parameters)
+    return parameters.get("class")
+
+
+def _render(request: Request, result: bytes) -> bytes:
+    return json_answer(request, 200, b'{"result": %b}\n' % result)

@@ -1,0 +1,73 @@
+"""The table of remote calls is bounded, and survives a checkpoint."""
+
+import pytest
+
+from hraftd.replicated import remote_calls
+from hraftd.replicated.checkpoints import from_chunks
+from hraftd.replicated.remote_calls import KeyReused, RemoteCalls, tag_of
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    monkeypatch.setattr(remote_calls, "SEGMENT_KEYS", 4)
+    monkeypatch.setattr(remote_calls, "MAX_SEGMENTS", 3)
+    monkeypatch.setattr(remote_calls, "MAX_OUTCOME_BYTES", 100)
+
+
+def tag(number):
+    return tag_of(f"key {number}", b"call")
+
+
+def filled(count, outcome=b"x"):
+    calls = RemoteCalls()
+    for number in range(count):
+        calls.record(tag(number), outcome)
+    return calls
+
+
+def outcomes(calls, count):
+    return [(calls.find(tag(number)) or [None])[0] for number in range(count)]
+
+
+def reloaded(calls):
+    loaded = RemoteCalls()
+    for chunks in calls.encode():
+        [segment] = from_chunks(chunks)
+        loaded.load(segment)
+    return loaded
+
+
+def test_key_belongs_to_one_call():
+    calls = filled(1)
+    assert calls.find(tag(0)) == (b"x", None)
+    assert isinstance(calls.find(tag_of("key 0", b"other"))[1], KeyReused)
+    assert calls.find(tag(1)) is None
+
+
+def test_oldest_keys_are_forgotten_whatever_the_size_of_the_outcomes():
+    for outcome in (b"x", b"x" * 60):
+        known = [each is not None for each in outcomes(filled(13, outcome), 13)]
+        assert known == [False] * 4 + [True] * 9
+
+
+def test_oldest_outcomes_are_discarded_before_their_keys():
+    assert outcomes(filled(6, b"x" * 40), 6) == [b""] * 4 + [b"x" * 40] * 2
+
+
+def test_large_outcomes_are_discarded_before_older_small_ones(monkeypatch):
+    monkeypatch.setattr(remote_calls, "_LARGE_BYTES", 10)
+    calls = filled(1)
+    for number in (1, 2):
+        calls.record(tag(number), b"y" * 60)
+    assert outcomes(calls, 3) == [b"x", b"", b"y" * 60]
+
+
+@pytest.mark.parametrize("count", range(15))
+def test_reloaded_table_goes_on_like_the_original(count):
+    original = filled(count, b"x" * 30)
+    loaded = reloaded(original)
+    for number in range(count, 30):
+        for calls in (original, loaded):
+            calls.record(tag(number), b"y" * 30)
+        assert outcomes(loaded, 30) == outcomes(original, 30)
+        assert outcomes(reloaded(original), 30) == outcomes(original, 30)

@@ -1,0 +1,37 @@
+"""A backup that is restored while a command is being retired."""
+
+import pytest
+
+from hraftd.replicated import Closed
+from tests.processes import DEADLINE, until
+from tests.replicated.test_members import hraftd, members, status
+from tests.replicated.test_upgrades import Account, Fixed, Retiring
+
+__all__ = ["members"]
+
+
+@pytest.mark.slow
+def test_retirement_starts_over_after_an_earlier_backup_is_restored(members, tmp_path):
+    def restore(member):
+        hraftd("restore", backup, "--yes", "--endpoint", member.address)
+
+    def until_deletable(member):
+        member.wait(lambda account: account.balance == 100, DEADLINE)
+        until(lambda: not status(member)["weaknesses"], "pay can be deleted")
+
+    a, backup = members.start(Account, "a"), tmp_path / "backup"
+    a.call(Account.pay, 100)
+    assert hraftd("backup", backup, "--endpoint", a.address).returncode == 0
+    a = members.start(Retiring, "a")
+    until_deletable(a)
+    a.call(Retiring.deposit, 1)
+    restore(a)
+    until_deletable(a)
+    # A new member would stop if the log or the snapshot still had the old call.
+    b = members.start(Fixed, "b", a)
+    assert b.call(Fixed.deposit, 1) is None
+    restore(a)
+    with pytest.raises(Closed, match="has already used pay"):
+        b.wait(lambda _: False, DEADLINE)
+    members.start(Retiring, "b", a)
+    until_deletable(a)

@@ -1,0 +1,400 @@
+"""Editing a class: mixed versions, replays with changed code, and retired commands."""
+
+from dataclasses import dataclass, field, make_dataclass
+from typing import Annotated, NamedTuple, NotRequired, TypedDict
+
+import attrs
+import msgspec
+import pytest
+
+from hraftd.replicated import Unavailable, command, retired
+from hraftd.replicated.batches import Report
+from hraftd.replicated.classes import Application
+from hraftd.replicated.comparisons import Comparisons, differences
+from hraftd.replicated.fingerprints import fingerprint, is_changed
+from tests.replicated.virtual import VirtualCluster
+
+
+def taking(annotation, *defaults):
+    """Return a class whose command ``take`` counts its calls."""
+
+    def take(self, x):
+        self.count += 1
+
+    take.__annotations__, take.__defaults__ = {"x": annotation}, defaults or None
+    return make_dataclass("App", [("count", int, 0)], namespace={"take": command(take)})
+
+
+def keeping(annotation):
+    """Return a class whose command ``add`` makes a record of a type, and keeps it."""
+
+    def add(self, b: int) -> None:
+        self.items.append(annotation(a=1, **({"b": b} if b else {})))
+
+    members = [("items", list[annotation], field(default_factory=list))]
+    return make_dataclass("App", members, namespace={"add": command(add)})
+
+
+def tagged(tag):
+    return msgspec.defstruct(tag, [("amount", int, 0)], tag=True)
+
+
+def at_most(limit):
+    return Annotated[int, msgspec.Meta(le=limit)]
+
+
+def validated(limit):
+    @attrs.define
+    class Checked:
+        n: int = attrs.field(validator=attrs.validators.le(limit))
+
+    return Checked
+
+
+class Full(TypedDict):
+    n: int
+
+
+class Partial(TypedDict):
+    n: NotRequired[int]
+
+
+@dataclass
+class Leaf:
+    next: None = None
+
+
+@dataclass
+class Chain:
+    next: "Chain | None" = None
+
+
+DEPOSIT, WITHDRAWAL, FEE = map(tagged, ["Deposit", "Withdrawal", "Fee"])
+LOOSE = validated(9)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "arguments", "reason"),
+    [
+        (
+            taking(DEPOSIT | WITHDRAWAL),
+            taking(DEPOSIT | WITHDRAWAL | FEE),
+            [FEE()],
+            "does not have .*Fee",
+        ),
+        (taking(int), taking(int, 1), [], r"requires take\(x\)"),
+        (taking(at_most(5)), taking(at_most(9)), [9], "limits .* to le=5"),
+        (taking(validated(5)), taking(LOOSE), [LOOSE(9)], "other validators"),
+        (taking(Full), taking(Partial), [{}], r"requires take\(x\).n"),
+        (taking(Leaf), taking(Chain), [Chain(Chain())], "does not have"),
+    ],
+)
+def test_call_waits_until_every_member_can_decode_it(old, new, arguments, reason):
+    cluster = VirtualCluster(old)
+    cluster.restart("c", new)
+    with pytest.raises(Unavailable, match=f"on a .*{reason}"):
+        cluster.call("c", "take", *arguments)
+    for member in "ab":
+        cluster.restart(member, new)
+    cluster.call("c", "take", *arguments)
+    assert [cluster.state(member).count for member in "abc"] == [1, 1, 1]
+
+
+def test_old_members_keep_calling_while_a_constraint_is_loosened():
+    cluster = VirtualCluster(taking(at_most(5)))
+    cluster.restart("c", taking(at_most(9)))
+    cluster.call("a", "take", 5)
+    assert cluster.state("c").count == 1
+
+
+def record(*names):
+    return make_dataclass("Record", [(name, int, 0) for name in names])
+
+
+def array(*names):
+    return msgspec.defstruct("Record", [(n, int, 0) for n in names], array_like=True)
+
+
+def test_reordering_nested_fields_is_not_a_divergence():
+    cluster = VirtualCluster(keeping(record("a", "b")))
+    cluster.call("a", "add", 2)
+    cluster.until_checkpoint()
+    cluster.restart("c", keeping(record("b", "a")))
+    cluster.until_checkpoint()
+    assert not cluster.stopped
+    assert not any(map(cluster.warnings, "abc"))
+
+
+def test_moving_a_required_field_past_an_optional_one_changes_the_checksum_key():
+    members = [("a", int), ("b", int, 0)]
+    first, second = (
+        Application(keeping(make_dataclass("Record", order, kw_only=True)))
+        for order in (members, members[::-1])
+    )
+    assert first.checkpoints.keys["items"][0] != second.checkpoints.keys["items"][0]
+
+
+def test_member_does_not_replay_arguments_whose_fields_have_moved():
+    old = array("a", "b")
+    cluster = VirtualCluster(taking(old))
+    cluster.call("a", "take", old(1, 2))
+    cluster.restart("c", taking(array("b", "a")))
+    assert "has already used take(x).a (position 0)" in cluster.stopped["c"]
+
+
+def test_checksums_are_compared_with_those_of_release_0_4_0():
+    [keys] = Application(keeping(record("a", "b"))).checkpoints.keys.values()
+    old = Report(1, {"items/2546543283": 8})
+    assert differences(Report(1, dict.fromkeys(keys, 7)), old)
+    assert not differences(Report(1, dict.fromkeys(keys, 8)), old)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "b", "is_refused"),
+    [
+        (record("a", "b"), record("a"), 2, True),
+        (record("a", "b"), record("a"), 0, False),
+        (array("a", "b"), array("b", "a"), 0, True),
+    ],
+)
+def test_edit_that_would_lose_nested_values_is_refused(old, new, b, is_refused):
+    cluster = VirtualCluster(keeping(old), "a")
+    cluster.call("a", "add", b)
+    cluster.stop("a")
+    cluster.restart("a", keeping(new))
+    assert ("has a field items[]." in cluster.stopped.get("a", "")) == is_refused
+
+
+class Pair(NamedTuple):
+    a: int
+    b: int = 0
+
+
+class Triple(NamedTuple):
+    a: int
+    b: int = 0
+    c: int = 0
+
+
+def test_old_member_can_catch_up_from_the_snapshot_of_an_upgraded_leader():
+    cluster = VirtualCluster(keeping(Pair), trailing=0)
+    cluster.kill("b")
+    cluster.restart("c", keeping(Triple))
+    cluster.call("c", "add", 2)
+    cluster.until_checkpoint()
+    assert "on a does not accept" in cluster.warnings("c")
+    cluster.lead("c")
+    cluster.snapshot("c")
+    cluster.restart("b", keeping(Pair))
+    assert cluster.state("b").items == [Pair(1, 2)]
+
+
+# Replaying calls with changed code.
+
+FEES = {"hidden": 0}
+
+
+@dataclass
+class Account:
+    hraftd_name = "Account"
+    balance: int = 0
+
+    @command
+    def pay(self, amount: int) -> None:
+        self.balance += amount - self.fee() - FEES["hidden"]
+
+    def fee(self):
+        return 0
+
+
+class Charging(Account):
+    def fee(self):
+        return 1
+
+
+def paid(names="a"):
+    cluster = VirtualCluster(Account, names)
+    for _ in range(3):
+        cluster.call("a", "pay", 100)
+    return cluster
+
+
+@pytest.mark.parametrize("names", ["a", "ab", "abc"])
+def test_member_stops_if_a_replay_contradicts_its_checksums(names, monkeypatch):
+    cluster = paid(names)
+    cluster.until_checkpoint()
+    # No fingerprint covers this change.
+    monkeypatch.setitem(FEES, "hidden", 1)
+    cluster.restart("a", Account)
+    assert "differs from the copy it had before" in cluster.stopped["a"]
+    assert not cluster.services["a"]._is_ready
+    monkeypatch.undo()
+    cluster.restart("a", Account)
+    assert cluster.state("a").balance == 300
+
+
+def test_replay_is_checked_even_if_the_last_checkpoint_was_never_reported(monkeypatch):
+    cluster = paid()
+    cluster.until_checkpoint()
+    with monkeypatch.context() as patch:
+        patch.setattr(Comparisons, "record_own", lambda *_: None)
+        cluster.call("a", "pay", 100)
+        cluster.until_checkpoint()
+    monkeypatch.setitem(FEES, "hidden", 1)
+    cluster.restart("a", Account)
+    assert "differs from the copy it had before" in cluster.stopped["a"]
+
+
+def test_lone_member_does_not_replay_unreported_calls_with_changed_code():
+    cluster = paid()
+    cluster.restart("a", Charging)
+    assert "the code of Account.pay was changed" in cluster.stopped["a"]
+    cluster.restart("a", Account)
+    cluster.stop("a")
+    cluster.restart("a", Charging)
+    cluster.call("a", "pay", 100)
+    assert cluster.state("a").balance == 399
+
+
+def test_clean_stop_right_after_a_snapshot_leaves_nothing_to_replay():
+    cluster = paid()
+    cluster.snapshot("a")
+    cluster.stop("a")
+    cluster.restart("a", Charging)
+    assert cluster.state("a").balance == 300
+
+
+def test_harmless_edit_is_accepted_if_checksums_confirm_the_replay():
+    class Refactored(Account):
+        def fee(self):
+            return int("0")
+
+    cluster = paid()
+    cluster.until_checkpoint()
+    cluster.restart("a", Refactored)
+    assert cluster.state("a").balance == 300
+
+
+def test_class_can_accept_the_result_of_a_replay():
+    class Accepting(Charging):
+        hraftd_accept_replay = True
+
+    cluster = paid()
+    cluster.until_checkpoint()
+    cluster.restart("a", Accepting)
+    assert cluster.state("a").balance == 297
+    cluster.restart("a", Charging)
+    assert cluster.state("a").balance == 297
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_different"),
+    [
+        ("def f(): return 1", "\n\ndef f():\n 'Text.'\n return 1  # Why.", False),
+        ("def f(): return 1", "def f(): return 2", True),
+        ("def f(x=1): pass", "def f(x=2): pass", True),
+        ("N = 1\ndef f(): return N", "N = 2\ndef f(): return N", True),
+        ("g = lambda: 1\ndef f(): g(f)", "g = lambda: 2\ndef f(): g(f)", True),
+        ("N = 1\ndef f(): pass", "N = 2\ndef f(): pass", False),
+    ],
+)
+def test_fingerprint_follows_the_code_that_runs(before, after, is_different):
+    def of(source):
+        namespace = {"__name__": "program"}
+        exec(source, namespace)
+        return fingerprint(namespace["f"], [])
+
+    assert is_changed(of(before), of(after)) == is_different
+
+
+# Retiring a command.
+
+
+@dataclass
+class Fixed:
+    hraftd_name = "Account"
+    balance: int = 0
+
+    @command
+    def deposit(self, amount: int) -> None:
+        self.balance += amount
+
+
+class Retiring(Fixed):
+    @retired
+    def pay(self, amount: int) -> None:
+        self.balance += amount - self.fee() - FEES["hidden"]
+
+    def fee(self):
+        return 0
+
+
+def until_deletable(cluster, names):
+    cluster.until(lambda: not any(map(cluster.warnings, names)))
+
+
+def assert_all_run(cluster, cls, names="abc", balance=300):
+    for member in names:
+        cluster.restart(member, cls)
+    cluster.call("a", "deposit", 1)
+    cluster.until_checkpoint()
+    assert not cluster.stopped
+    assert {cluster.state(member).balance for member in names} == {balance + 1}
+
+
+def test_retired_command_can_be_deleted_after_a_rolling_restart():
+    cluster = paid("abc")
+    for member in "ab":
+        cluster.restart(member, Retiring)
+    with pytest.raises(TypeError, match="pay is retired"):
+        cluster.call("a", "pay", 100)
+    cluster.call("c", "pay", 100)
+    cluster.run(5)
+    assert "pay yet: it has not been retired on c" in cluster.warnings("a")
+    cluster.restart("c", Retiring)
+    until_deletable(cluster, "abc")
+    assert_all_run(cluster, Fixed, balance=400)
+
+
+def test_deleting_a_command_too_early_stops_only_that_member_and_loses_nothing():
+    cluster = paid("abc")
+    cluster.restart("a", Retiring)
+    cluster.run(5)
+    cluster.stop("a")
+    cluster.restart("a", Fixed)
+    assert [*cluster.stopped] == ["a"]
+    assert "has already used pay" in cluster.stopped["a"]
+    assert_all_run(cluster, Retiring)
+
+
+def test_new_member_never_receives_the_calls_of_a_retired_command():
+    cluster = paid("abc")
+    for member in "abc":
+        cluster.restart(member, Retiring)
+    until_deletable(cluster, "abc")
+    cluster.add("d", Fixed)
+    assert cluster.state("d").balance == 300
+
+
+def test_member_that_was_down_finishes_the_retirement_later():
+    cluster = paid("abc")
+    for member in "abc":
+        cluster.restart(member, Retiring)
+    cluster.kill("c")
+    until_deletable(cluster, "ab")
+    cluster.restart("c", Retiring)
+    until_deletable(cluster, "c")
+    assert_all_run(cluster, Fixed)
+
+
+def test_member_that_was_rolled_back_cannot_stop_members_without_the_command():
+    cluster = paid("abc")
+    for member in "abc":
+        cluster.restart(member, Retiring)
+    until_deletable(cluster, "abc")
+    cluster.restart("a", Fixed)
+    cluster.restart("c", Account)
+    with pytest.raises(Unavailable, match="on a does not have pay"):
+        cluster.call("c", "pay", 100)
+    assert "has not been retired on c" in cluster.warnings("b")
+    assert not cluster.stopped

@@ -1,0 +1,256 @@
+"""What is stored comes back unchanged or is reported, and never stops a member."""
+
+from collections import namedtuple
+from dataclasses import dataclass, field, make_dataclass
+from datetime import datetime
+from decimal import Decimal
+from functools import cached_property, reduce
+from typing import Annotated, Any, ClassVar, Generic, TypeVar
+
+import attrs
+import msgspec
+import pytest
+
+from hraftd.replicated import command
+from hraftd.replicated.classes import Application
+from tests.replicated.virtual import VirtualCluster
+
+
+def holder(annotation, default=list, make=None):
+    """Return a class with one field, and a command that sets it to ``make()``."""
+
+    def fill(self) -> None:
+        self.x = make()
+
+    members = [("x", annotation, field(default_factory=default))]
+    return make_dataclass("App", members, namespace={"fill": command(fill)})
+
+
+def restored(state, cls=None):
+    codec = Application(type(state)).checkpoints
+    parts = [*map(codec.normalize, codec.split(state))]
+    return reduce(Application(cls or type(state)).checkpoints.merge, parts, None)
+
+
+@attrs.define
+class Counter:
+    _next: int = 1
+
+
+@attrs.define
+class Shop:
+    counters: list[Counter] = attrs.Factory(list)
+    _next_id: int = 1
+
+    @command
+    def order(self, counter: Counter) -> None:
+        self._next_id += 1
+        self.counters.append(counter)
+
+
+def test_private_attrs_fields_survive_a_restart():
+    cluster = VirtualCluster(Shop, "a")
+    cluster.call("a", "order", Counter(5))
+    cluster.stop("a")
+    cluster.restart("a", Shop)
+    assert cluster.state("a") == Shop([Counter(5)], 2)
+
+
+@dataclass
+class Job:
+    id: int = 0
+
+    def __eq__(self, other):
+        return self.id == other.id
+
+    @cached_property
+    def label(self):
+        return f"job {self.id}"
+
+
+class Spare:
+    __slots__ = ("cache",)
+
+
+@dataclass(slots=True)
+class Slotted(Spare):
+    id: int = 0
+
+
+@dataclass(frozen=True)
+class Place:
+    shelf: int
+
+
+T = TypeVar("T")
+Point = namedtuple("Point", "x y")
+
+
+@dataclass
+class Box(Generic[T]):
+    content: T
+
+
+class Crate(msgspec.Struct, Generic[T]):
+    content: T
+
+
+class Unprintable(BaseException):
+    def __str__(self):
+        raise ValueError
+
+
+def refuse_negative(_, __, value):
+    if value < 0:
+        raise Unprintable
+
+
+@attrs.define(on_setattr=attrs.setters.NO_OP)
+class Validated:
+    number: int = attrs.field(default=0, validator=refuse_negative)
+
+
+def changed(record, **attributes):
+    for name, value in attributes.items():
+        setattr(record, name, value)
+    return record
+
+
+def cyclic():
+    items = []
+    items.append(items)
+    return items
+
+
+@pytest.mark.parametrize(
+    ("annotation", "make", "reason"),
+    [
+        (list[Job], lambda: [changed(Job(), note=1)], "Job.note is not an annotated"),
+        (list[Slotted], lambda: [changed(Slotted(), cache=1)], "Slotted.cache is not"),
+        (list[Any], lambda: [0] * 6000 + [Decimal(1)], "would be decoded as str"),
+        (list[float], lambda: [2**53 + 1], "int would be decoded as float"),
+        (list[datetime], lambda: [datetime(2020, 1, 1, fold=1)], "would be changed"),
+        (list[Job], lambda: [Job()] * 2, "same Job is stored in two places"),
+        (list[list[int]], lambda: [[0] * 2000] * 2, "same list is stored in two"),
+        (list[Validated], lambda: [changed(Validated(), number=-1)], "Unprintable"),
+        (list[Any], cyclic, "recursion"),
+    ],
+)
+def test_value_that_cannot_be_stored_is_reported_and_its_calls_are_kept(
+    annotation, make, reason
+):
+    cls = holder(annotation, make=make)
+    cluster = VirtualCluster(cls, "a")
+    cluster.call("a", "fill")
+    cluster.until_checkpoint()
+    assert reason in cluster.warnings("a")
+    cluster.snapshot("a")
+    cluster.restart("a", cls)
+    assert len(cluster.state("a").x) == len(make())
+
+
+@pytest.mark.parametrize(
+    ("annotation", "default", "make"),
+    [
+        (Decimal, Decimal, lambda: Decimal("sNaN")),
+        (Job | None, lambda: None, lambda: Job(1)),
+        (dict[Place, float], dict, lambda: {Place(1): 0}),
+        (list[Place], list, lambda: [Place(1)] * 2),
+        (list[Box[Crate[int]]], list, lambda: [Box[Crate[int]](Crate(1))]),
+        (list[Point], list, lambda: [Point(1, 2)]),
+        (list[Job], list, lambda: [job for job in [Job()] if job.label]),
+    ],
+)
+def test_awkward_value_is_stored_without_a_warning(annotation, default, make):
+    cls = holder(annotation, default, make)
+    cluster = VirtualCluster(cls, "a")
+    cluster.call("a", "fill")
+    cluster.until_checkpoint()
+    assert not cluster.warnings("a")
+    before = repr(cluster.state("a")).replace("0.0", "0")
+    cluster.stop("a")
+    cluster.restart("a", cls)
+    assert repr(cluster.state("a")).replace("0.0", "0") == before
+
+
+class Uncopyable:
+    def __deepcopy__(self, memo):
+        raise Unprintable
+
+
+@dataclass
+class Troublesome:
+    @command
+    def give(self) -> object:
+        return Uncopyable()
+
+    @command
+    def throw(self) -> None:
+        raise KeyError(Uncopyable())
+
+
+def test_outcome_that_cannot_be_copied_does_not_stop_the_member():
+    cluster = VirtualCluster(Troublesome, "a")
+    with pytest.raises(TypeError, match="its result cannot be copied: Unprintable"):
+        cluster.call("a", "give")
+    with pytest.raises(KeyError):
+        cluster.call("a", "throw")
+    assert not cluster.stopped
+
+
+def test_change_to_an_unannotated_class_attribute_is_reported():
+    @dataclass
+    class Log:
+        cache: ClassVar[list[str]] = []
+        lines = []
+
+    codec, log = Application(Log).checkpoints, Log()
+    log.cache.append("allowed")
+    assert [*codec.split(log)]
+    log.lines.append("lost")
+    with pytest.raises(TypeError, match=r"Log\.lines has changed"):
+        [*codec.split(log)]
+
+
+def test_objects_do_not_share_a_mutable_default():
+    @attrs.define
+    class Log:
+        lines: list[str] = []  # noqa: RUF008
+
+    codec = Application(Log).checkpoints
+    codec.new().lines.append("first")
+    assert codec.new() == Log([])
+
+
+def test_pickling_methods_do_not_affect_a_checkpoint():
+    @dataclass
+    class Forgetful:
+        lines: list[str] = field(default_factory=list)
+        count: int = 0
+
+        def __getstate__(self):
+            return {"lines": self.lines}
+
+    assert restored(Forgetful(["a"], 1)) == Forgetful(["a"], 1)
+
+
+def test_field_that_init_does_not_set_has_the_same_checksum_after_a_restart():
+    late = make_dataclass("Late", [("n", int, field(default=3, init=False))])
+    state = holder(list[late])([late()])
+    codec = Application(type(state)).checkpoints
+    before, after = (
+        [*map(codec.normalize, codec.split(each))] for each in (state, restored(state))
+    )
+    assert before == after
+
+
+@pytest.mark.parametrize(
+    "wider", [list[int] | None, Annotated[list[int], msgspec.Meta(max_length=9)], Any]
+)
+def test_items_are_kept_if_the_new_annotation_is_not_split(wider):
+    assert restored(holder(list[int])([1, 2]), holder(wider)).x == [1, 2]
+
+
+def test_items_are_not_dropped_if_a_list_has_become_a_tuple():
+    with pytest.raises(TypeError, match="stored as another type"):
+        restored(holder(list[int])([1, 2]), holder(tuple[int, ...], tuple))
