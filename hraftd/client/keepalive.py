@@ -1,11 +1,11 @@
 """
-Renews and removes the keys that ``Client.lock`` and ``Client.present`` create.
+Removes the keys that ``Client.lock`` and ``Client.present`` create.
 
 Once the release of a lock has begun, it continues even if a timeout or Ctrl-C
 interrupts the caller. Otherwise other programs could not acquire the lock until its TTL
 ran out.
 
-Renewals and releases never queue behind a program's ordinary calls.
+Like renewals, releases never queue behind a program's ordinary calls.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorCore
 
-from hraftd.client.errors import HraftdError, PreconditionFailed
+from hraftd.client.errors import HraftdError
 from hraftd.client.retry import Call
 from hraftd.client.transactions import as_body
 from hraftd.common.timeouts import with_timeout
@@ -33,33 +33,6 @@ _T = TypeVar("_T")
 
 #: Seconds for which a stopping reactor waits for keys to be removed.
 _END_SECONDS = 1.5
-
-
-async def renew(
-    client: KeyIterators,
-    key: str,
-    value: str,
-    ttl: float,
-    index: int | None,
-    timeout: float | None = None,
-) -> int:
-    """
-    Set a key again to restart its TTL, and return its new index.
-
-    :param value: a value unique to this program, so that an earlier renewal whose
-        response was lost can be recognized.
-    :param index: the index of the previous renewal; ``None`` to set the key only if it
-        does not exist.
-    :raises PreconditionFailed: if another program has changed the key, or it is gone.
-    """
-    while True:
-        try:
-            return await client._renew(key, value, ttl, index, timeout)
-        except PreconditionFailed as other:
-            if other.found is None or other.found.value != value:
-                raise
-            # An earlier renewal succeeded, but its response was lost.
-            index = other.found.index
 
 
 def shield(pending: Deferred[_T]) -> Deferred[_T]:

@@ -43,10 +43,9 @@ from hraftd.client.errors import (
     LockLost,
     NotAcquired,
     OutcomeUnknown,
-    PreconditionFailed,
     Unavailable,
 )
-from hraftd.client.keepalive import await_at_shutdown, release_keys, renew, shield
+from hraftd.client.keepalive import await_at_shutdown, release_keys, shield
 from hraftd.client.lock_queue import QueueEntry
 from hraftd.client.transactions import Absent, Delete, Get, HasValue, Set
 from hraftd.client.validation import (
@@ -124,7 +123,6 @@ class Lock:
         self._margin = min(1.0, self._ttl / 3)
         self.token = None  # type: ignore[assignment]
         self._value = ""
-        self._index = 0
         self._valid_until = 0.0
         #: Why the lock is not held; ``None`` while no loss has been detected.
         self._reason: str | None = "it has not been acquired yet"
@@ -343,7 +341,7 @@ class Lock:
                     await deferLater(self._reactor, PAUSE)
                     continue
                 if outcome.succeeded:
-                    self._record_renewal(outcome.index, began)
+                    self._record_renewal(began)
                     if self.is_held:
                         break
                     # The response took so long that the key may have expired.
@@ -378,7 +376,7 @@ class Lock:
         entry.leave()
         self.token = outcome.index
 
-    def _record_renewal(self, index: int, began: float) -> None:
+    def _record_renewal(self, began: float) -> None:
         """
         Record that the lock's key was created or renewed.
 
@@ -386,7 +384,6 @@ class Lock:
             after that, so counting from ``began`` never overestimates how long the lock
             is held.
         """
-        self._index = index
         self._valid_until = began + self._ttl - self._margin
         self._reason = None
 
@@ -432,21 +429,18 @@ class Lock:
             began = self._seconds()
             renewal = began + self._ttl / 3
             try:
-                index = await renew(
-                    self._client,
-                    self.name,
-                    self._value,
-                    self._ttl,
-                    self._index,
+                outcome = await self._client._renew(
+                    self.condition,
+                    Set(self.name, self._value, self._ttl),
                     timeout=max(self._valid_until - began, PAUSE),
                 )
-            except PreconditionFailed:
-                raise LockLost("it has expired, or its key was removed") from None
             except (Unavailable, OutcomeUnknown):
                 renewal = self._seconds() + PAUSE
             else:
+                if not outcome.succeeded:
+                    raise LockLost("it has expired, or its key was removed")
                 if self.is_held:
-                    self._record_renewal(index, began)
+                    self._record_renewal(began)
                     self._on_renewal()
                 # Otherwise the program may already have seen the lock as lost.
 

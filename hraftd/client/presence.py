@@ -7,14 +7,16 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from hraftd.client.errors import Closed, HraftdError, PreconditionFailed
-from hraftd.client.keepalive import await_at_shutdown, release_keys, renew, shield
-from hraftd.client.transactions import Delete, HasValue
+from hraftd.client.errors import Closed, HraftdError
+from hraftd.client.keepalive import await_at_shutdown, release_keys, shield
+from hraftd.client.responses import VersionedValue
+from hraftd.client.transactions import Absent, Delete, HasValue, Set
 from hraftd.client.validation import in_path, renewable, utf8
 from hraftd.clock import sleep_until
 
 if TYPE_CHECKING:
     from hraftd.client.keys import KeyIterators
+    from hraftd.client.transactions import Condition
     from hraftd.client.validation import Duration
 
 _log = getLogger("hraftd.client")
@@ -40,14 +42,11 @@ class Presence:
         self._key = key
         self._value = value
         self._ttl = renewable(ttl)
-        #: The index of this program's last write to the key; ``None`` if the key is
-        #: gone or another program has overwritten it.
-        self._index: int | None = None
         self._renewing: Deferred[Any] = succeed(None)
 
     async def __aenter__(self) -> Presence:
         """Set the key, overwriting any value; raise if the cluster does not respond."""
-        self._index = await self._client.set(self._key, self._value, ttl=self._ttl)
+        await self._client.set(self._key, self._value, ttl=self._ttl)
         self._renewing = Deferred.fromCoroutine(self._renew())
         self._renewing.addErrback(lambda failure: failure.trap(CancelledError, Closed))
         return self
@@ -69,26 +68,16 @@ class Presence:
     async def _renew(self) -> None:
         """Renew the key periodically, unless another program has changed it."""
         seconds = self._client._session.seconds
+        operation = Set(self._key, self._value, self._ttl)
+        is_own = HasValue(self._key, self._value)
+        condition: Condition = is_own
         has_warned = False
         delay = self._ttl / 3
         while True:
             await sleep_until(self._reactor, seconds, seconds() + delay)
             delay = self._ttl / 3
             try:
-                self._index = await renew(
-                    self._client, self._key, self._value, self._ttl, self._index
-                )
-                has_warned = False
-            except PreconditionFailed as other:
-                self._index = None
-                if other.found is None:
-                    # It has expired, after an outage for example.
-                    delay = 0
-                elif not has_warned:
-                    _log.warning(
-                        "the presence key %r was changed by another client", self._key
-                    )
-                    has_warned = True
+                outcome = await self._client._renew(condition, operation)
             except Closed:
                 raise
             except HraftdError as error:
@@ -98,3 +87,18 @@ class Presence:
                     )
                     has_warned = True
                 delay = min(PAUSE, delay)
+                continue
+            condition, [found] = is_own, outcome.results
+            if outcome.succeeded:
+                has_warned = False
+            elif not isinstance(found, VersionedValue):
+                # It has expired, after an outage for example.
+                condition, delay = Absent(self._key), 0
+            elif found.value == self._value:
+                # An earlier attempt has set the key, though its response was lost.
+                delay = 0
+            elif not has_warned:
+                _log.warning(
+                    "the presence key %r was changed by another client", self._key
+                )
+                has_warned = True

@@ -15,7 +15,7 @@ from twisted.internet.defer import gatherResults
 from hraftd.client import Closed, Unavailable, aio, blocking
 from hraftd.client.background import Background
 from hraftd.client.connection_limit import MAX_IN_FLIGHT, ConnectionLimit, Ticket
-from tests.client import LOST, SILENT, A, B, World, done, found, led_by
+from tests.client import LOST, RENEWED, SILENT, A, B, World, done, found, led_by
 from tests.client.test_sockets import DEADLINE, Listener, answer, read_head
 
 if TYPE_CHECKING:
@@ -109,13 +109,13 @@ def test_cancelled_calls_give_up_their_places() -> None:
 @both_transports
 def test_renewals_and_releases_do_not_wait_behind_ordinary_calls() -> None:
     world = World(A)
-    world[A].otherwise = lambda asked: SILENT if asked.method == "GET" else done(1)
+    world[A].otherwise = lambda asked: SILENT if asked.method == "GET" else RENEWED
     presence = world.result_of(world.client.present("k", "v", 3).__aenter__())
     occupy(world)
     world.pass_time(2.5)
     world.result_of(presence.__aexit__(None), 0.01)
     methods = [one.method for one in world.asked if one.method != "GET"]
-    assert methods == ["PUT", "PUT", "PUT", "POST"]
+    assert methods == ["PUT", "POST", "POST", "POST"]
 
 
 def test_queues_of_nodes_that_are_no_longer_used_are_dropped() -> None:

@@ -9,9 +9,11 @@ from typing import Any
 import pytest
 
 from hraftd.client import (
+    Absent,
     NotAllowed,
     OutcomeUnknown,
     Refused,
+    Set,
     Unavailable,
     VersionedValue,
 )
@@ -19,6 +21,7 @@ from tests.cli import Shell
 from tests.client import (
     HEAD,
     LOST,
+    RENEWED,
     A,
     B,
     C,
@@ -136,8 +139,8 @@ def test_404_is_retried_once_the_address_has_worked() -> None:
 
 def test_renewal_outlasts_a_proxys_rejections() -> None:
     world = World(A)
-    world[A].script.extend([*[page(403)] * 5, done(2)])
-    assert world.result_of(world.client._renew("k", "v", 30, 1, None)) == 2
+    world[A].script.extend([*[page(403)] * 5, RENEWED])
+    assert world.result_of(world.client._renew(Absent("k"), Set("k", "v"))).succeeded
 
 
 def test_only_a_new_watch_fails_when_the_proxies_reject_it() -> None:

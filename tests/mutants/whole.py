@@ -195,8 +195,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a renewed lock's validity is counted from the response",
         "client.locks",
-        "                    self._record_renewal(index, began)\n",
-        "                    self._record_renewal(index, self._seconds())\n",
+        "                    self._record_renewal(began)\n",
+        "                    self._record_renewal(self._seconds())\n",
         only="lock holders",
     ),
 )
