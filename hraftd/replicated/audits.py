@@ -29,6 +29,7 @@ from hraftd.replicated.values import (
     LOST_KEYS,
     MAX_DEPTH,
     TOO_DEEP,
+    converted_defaults,
     field_names,
     type_change,
 )
@@ -167,7 +168,7 @@ def _flat(containers: Iterable[Iterable[Any]]) -> list[Any]:
 
 
 def _as_decoded(value: Any, copy: Any) -> Any:
-    """Allow an integer in place of an equal float, and no other change of type."""
+    """Allow only an integer in place of an equal float, which loading restores."""
     if type(value) is type(copy):
         return value
     if (type(value), type(copy)) != (int, float) or value != copy:
@@ -247,7 +248,10 @@ def _is_mutable(cls: Any) -> bool:
 def _defaults(cls: Any) -> dict[str, Any]:
     """Return the default of each field; ``NODEFAULT`` matches no value."""
     info: Any = types.type_info(cls)
-    return {field.name: _default(field) for field in info.fields}
+    defaults = {field.name: _default(field) for field in info.fields}
+    for name, (_, convert) in converted_defaults(cls).items():
+        defaults[name] = convert(defaults[name])
+    return defaults
 
 
 def _default(field: types.Field) -> Any:

@@ -3,7 +3,8 @@ Checks that replaying the journal rebuilds the object that a member had before.
 
 After a crash, a member runs the calls since its stored checkpoint again, perhaps with
 edited code. It compares the result with the last checksums that it reported, before it
-serves anything or replaces those calls with a checkpoint.
+serves anything or replaces those calls with a checkpoint. After a restore, the reports
+of the members that the backup came from serve in the same way.
 
 No checksum covers the calls after that report, or a field whose type has changed. Other
 members would notice a difference there. A member that is alone instead refuses to
@@ -48,22 +49,24 @@ class Replay:
         self._application = application
         self._versions = versions
         self._start, self._entries = journal.start, journal.entries[:]
-        #: This member's last report, unless another member contradicted it.
+        #: The last report of this member or a former one, unless it was contradicted.
         self._expected: Report | None = None
+        self._reporter = versions.member
         #: An edited command that has been replayed, and whose effect is unconfirmed.
         self._edited: str | None = None
 
     def prepare(self) -> Iterator[None]:
-        """Find this member's last report, in steps."""
+        """Find the report to compare with, in steps."""
         entries, self._entries = self._entries, []
         own: Report | None = None
         reports: list[Report] = []
+        others = self._versions.others
         while entries and (own is None or self._start + len(entries) > own.position):
             batch = decode_batch(entries.pop())
             if batch.report is not None:
                 reports.append(batch.report)
-                if own is None and batch.member == self._versions.member:
-                    own = batch.report
+                if own is None and batch.member not in others:
+                    own, self._reporter = batch.report, batch.member
             yield
         if own is not None and not any(
             other.position == own.position and differences(own, other)
@@ -81,7 +84,8 @@ class Replay:
         :raises Incompatible: if this version of the class would misread its arguments.
         """
         sender = manifest_in(ledger.offers.get(batch.member, frozenset()))
-        earlier = manifest_in(ledger.offers.get(self._versions.member, frozenset()))
+        own = manifest_in(ledger.offers.get(self._versions.member, frozenset()))
+        earlier = own or sender
         commands = self._application.manifest.commands
         for name, given in {(n, (*given,)): None for n, given in batch.calls}:
             if sender and name in sender.commands:
@@ -111,10 +115,13 @@ class Replay:
         if report and expected and report.position == expected.position:
             self._expected = None
             if differing := differences(report, expected):
+                other = f"the copy that {self._reporter} had"
+                if self._reporter == self._versions.member:
+                    other = "the copy it had before it restarted"
                 self._refuse(
                     f"this member's copy of {name}.{field_in(min(differing))} differs "
-                    "from the copy it had before it restarted: a command is not "
-                    "deterministic, or its code was changed"
+                    f"from {other}: a command is not deterministic, or its code was "
+                    "changed"
                 )
             if best_checksums(expected).keys() <= report.checksums.keys():
                 self._edited = None

@@ -16,10 +16,10 @@ import msgspec
 from msgspec import NODEFAULT
 from msgspec import inspect as types
 
-from hraftd.replicated.fingerprints import fingerprint, is_changed
+from hraftd.replicated.fingerprints import fingerprint, is_different
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
 _RECORDS = (
     *(types.DataclassType, types.StructType),
@@ -51,6 +51,10 @@ class Option(msgspec.Struct, omit_defaults=True):
 
 #: By path and kind, the values that a type allows.
 Schema: TypeAlias = dict[str, dict[str, Option]]
+
+#: A field of a class at any depth: the class's path and kind in the schema, the field's
+#: label, and whether any instance has a value other than the default.
+StoredField: TypeAlias = tuple[str, str, str, bool]
 
 
 class TypeDescription:
@@ -121,15 +125,12 @@ class TypeDescription:
         option = self._put(path, kind, info)
         option.is_closed = is_tuple or getattr(info, "forbid_unknown_fields", False)
         option.validators = _validators_of(cls)
-        omits_defaults = (
-            isinstance(info, types.StructType) and cls.__struct_config__.omit_defaults
-        )
         for number, field in enumerate(info.fields):
             label = _label(field, number if is_array else None)
             option.fields.append(label)
             if field.required:
                 option.required.append(label)
-            elif omits_defaults or field.default is field.default_factory is NODEFAULT:
+            elif field.default is field.default_factory is NODEFAULT:
                 option.omitted.append(label)
             self._add(field.type, f"{inner}.{label}", {**parents, info.cls: path})
 
@@ -170,42 +171,50 @@ def value_conflicts(writer: Schema, reader: Schema) -> Iterator[str]:
     """Yield each reason why a reader might refuse, or misread, a writer's value."""
     for path, options in writer.items():
         for kind, written in options.items():
-            read = reader.get(path, {}).get(kind)
+            read, where = reader.get(path, {}).get(kind), path.removeprefix(".")
             if read is None:
-                yield f"does not have {path}: {kind}"
+                yield f"does not have {where}: {kind}"
                 continue
             for name, limit in read.limits.items():
                 own = written.limits.get(name)
                 implies: Callable[..., Any] = _IMPLIES.get(name, operator.eq)
                 if own is None or not implies(own, limit):
-                    yield f"limits {path} to {name}={limit!r}"
+                    yield f"limits {where} to {name}={limit!r}"
             is_unchecked = read.validators and not written.validators
-            if is_unchecked or is_changed(written.validators, read.validators):
-                yield f"has other validators for {path}"
-            yield from _missing_fields(path, written, read)
+            if is_unchecked or is_different(written.validators, read.validators):
+                yield f"has other validators for {where}"
+            yield from _missing_fields(where, written, read)
+
+
+def lost_fields(stored: Iterable[StoredField], reader: Schema) -> Iterator[str]:
+    """Yield each stored field whose values a reader would drop or misplace."""
+    for path, kind, label, is_in_use in stored:
+        read = reader.get(path, {}).get(kind)
+        if read is None or label in read.fields:
+            continue
+        if is_in_use or is_displaced(label, read.fields):
+            yield f"{path}.{label}".removeprefix(".")
 
 
 def structure_conflicts(writer: Schema, reader: Schema) -> Iterator[str]:
     """
     Yield each reason why a reader could not decode a writer's copy of the same data.
 
-    Unlike :func:`value_conflicts`, this allows the writer more fields and wider types.
-    Readers ignore unknown fields, and only calls can bring in new values.
+    Unlike :func:`value_conflicts`, this allows the writer more fields, which readers
+    ignore.
     """
     for field in moved_fields(writer, reader):
         yield f"does not have {field}"
     for path, options in writer.items():
-        theirs = reader.get(path, {})
-        if options.keys() - theirs.keys() and theirs.keys() - options.keys():
-            yield f"has another type for {path}"
         for kind, written in options.items():
-            if (read := theirs.get(kind)) is None:
+            if (read := reader.get(path, {}).get(kind)) is None:
                 continue
-            yield from _missing_fields(path, written, read)
             for label in written.fields:
                 is_refused = read.is_closed or is_displaced(label, read.fields)
                 if is_refused and label not in read.fields:
                     yield f"does not accept {path}.{label}"
+    shared = {path: options for path, options in writer.items() if path in reader}
+    yield from value_conflicts(shared, reader)
 
 
 def moved_fields(writer: Schema, reader: Schema) -> Iterator[str]:

@@ -8,10 +8,13 @@ then behave differently from a member that still has the original.
 
 from __future__ import annotations
 
+from contextlib import suppress
+from copy import deepcopy
 from dataclasses import fields, is_dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+import attrs
 import msgspec
 from msgspec.msgpack import encode
 
@@ -55,9 +58,12 @@ def has_skipped_fields(cls: Any) -> bool:
     """
     Return whether msgspec may leave out some of a class's fields when it encodes it.
 
-    It skips the private fields of an attrs class, and any field of a dataclass that
-    ``__init__`` does not set. It decodes both.
+    It skips the private fields of an attrs class, any field of a dataclass that
+    ``__init__`` does not set, and the defaults of an ``omit_defaults`` struct, which
+    may be different by the time they are decoded. It decodes all of them.
     """
+    if hasattr(cls, "__struct_config__"):
+        return bool(cls.__struct_config__.omit_defaults)
     if hasattr(cls, "__attrs_attrs__"):
         return any(name.startswith("_") for name in field_names(cls))
     return is_dataclass(cls) and any(
@@ -81,7 +87,7 @@ def encoder_for(
 
 
 def _complete(value: Any) -> Any:
-    """Return a value with its dataclasses and attrs classes replaced by structs."""
+    """Return a value with its records replaced by structs that skip no fields."""
     cls: Any = type(value)
     if cls in ATOMS:
         return value
@@ -91,18 +97,48 @@ def _complete(value: Any) -> Any:
         return {_complete(key): _complete(item) for key, item in value.items()}
     if not (names := field_names(cls)):
         return value
-    children = {name: _complete(getattr(value, name)) for name in names}
-    if isinstance(value, msgspec.Struct):
-        # An empty list has to stay one, for ``omit_defaults`` to recognise it.
-        changes = {n: child for n, child in children.items() if child != ()}
-        return msgspec.structs.replace(value, **changes)
-    return _struct_with(names)(**children)
+    return _stand_in(cls)(*[_complete(getattr(value, name)) for name in names])
 
 
 @cache
-def _struct_with(names: tuple[str, ...]) -> Any:
+def _stand_in(cls: Any) -> Any:
+    names = field_names(cls)
+    options: dict[str, Any] = {}
+    if config := getattr(cls, "__struct_config__", None):
+        options = {n: getattr(config, n) for n in ("tag", "tag_field", "array_like")}
+        options["rename"] = dict(zip(names, cls.__struct_encode_fields__, strict=True))
     # Without equality it is hashable, so it can be the key of a dict.
-    return msgspec.defstruct("Fields", names, eq=False)
+    return msgspec.defstruct("Fields", names, eq=False, **options)
+
+
+def assign(record: Any, name: str, value: object) -> None:
+    """Set a field, even of a frozen record, without running any of the class's code."""
+    if isinstance(record, msgspec.Struct):
+        msgspec.structs.force_setattr(record, name, value)
+    else:
+        object.__setattr__(record, name, value)
+
+
+@cache
+def converted_defaults(cls: Any) -> dict[str, tuple[Any, Callable[[Any], Any]]]:
+    """Return each default that an attrs converter gives another type, and converter."""
+    found = {}
+    for field in getattr(cls, "__attrs_attrs__", ()):
+        default, convert = field.default, field.converter
+        if hasattr(convert, "takes_field"):
+            # This is an ``attrs.Converter``.
+            if convert.takes_self or convert.takes_field:
+                continue
+            convert = convert.converter
+        if convert is None or default is attrs.NOTHING:
+            continue
+        # If the converter refuses the default, no instance can have it.
+        with suppress(Exception):
+            if hasattr(default, "factory"):
+                default = default.factory()
+            if type(convert(deepcopy(default))) is not type(default):
+                found[field.name] = default, convert
+    return found
 
 
 def _children(value: Any) -> list[Any]:
@@ -155,7 +191,8 @@ def fill_defaults(value: Any) -> Any:
     When msgspec decodes a dataclass, it does not set a missing field on the instance,
     which falls back on the class attribute. msgspec then omits that field when it
     encodes the instance again. Without this fix, equal objects could be encoded
-    differently, and so have different checksums.
+    differently, and so have different checksums. Nor does msgspec pass a default
+    through its attrs converter, as ``__init__`` would.
     """
     cls: Any = type(value)
     if cls in ATOMS:
@@ -164,6 +201,10 @@ def fill_defaults(value: Any) -> Any:
         for name in field_names(cls):
             if name not in value.__dict__:
                 object.__setattr__(value, name, getattr(value, name))
+    for name, (default, convert) in converted_defaults(cls).items():
+        found = getattr(value, name)
+        if type(found) is type(default) and found == default:
+            assign(value, name, convert(found))
     for child in _children(value):
         fill_defaults(child)
     return value

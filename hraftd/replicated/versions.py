@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING, Any
 from attrs import frozen
 
 from hraftd.replicated.manifests import manifest_in
-from hraftd.replicated.schemas import structure_conflicts
+from hraftd.replicated.schemas import lost_fields, structure_conflicts
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from hraftd.replicated.batches import Ledger
     from hraftd.replicated.classes import Application, Invocation
+    from hraftd.replicated.schemas import StoredField
     from hraftd.server.raft_server import RaftServer
 
 
@@ -57,13 +58,17 @@ class Versions:
                     return _blame(member, conflict)
         return None
 
-    def checkpoint_obstacle(self, ledger: Ledger) -> str | None:
+    def checkpoint_obstacle(
+        self, ledger: Ledger, fields: list[StoredField]
+    ) -> str | None:
         """Return a warning if another member could not load this one's checkpoint."""
         own = self._application.manifest.state
         for member, offers in self._announced(ledger):
             if (manifest := manifest_in(offers)) and manifest.state != own:
                 for conflict in structure_conflicts(own, manifest.state):
                     return _blame(member, conflict)
+                for field in lost_fields(fields, manifest.state):
+                    return _blame(member, f"does not have {field}")
         return None
 
     def possible_callers(self, ledger: Ledger, name: str) -> list[str]:

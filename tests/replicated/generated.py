@@ -17,7 +17,7 @@ from hraftd.replicated import command
 
 LEAVES = {
     int: [0, 1, -7, 2**63],
-    float: [0.0, -0.0, 1.5, float("nan"), float("inf")],
+    float: [0.0, 3, -0.0, 1.5, float("nan"), float("inf")],
     str: ["", "a", "\u00e9\0"],
     bytes: [b"", b"\xff"],
     bool: [False, True],

@@ -1,6 +1,7 @@
 """Editing a class: mixed versions, replays with changed code, and retired commands."""
 
 from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
 from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
 import attrs
@@ -11,7 +12,6 @@ from hraftd.replicated import Unavailable, command, retired
 from hraftd.replicated.batches import Report
 from hraftd.replicated.classes import Application
 from hraftd.replicated.comparisons import Comparisons, differences
-from hraftd.replicated.fingerprints import fingerprint, is_changed
 from tests.replicated.virtual import VirtualCluster
 
 
@@ -189,9 +189,53 @@ def test_old_member_can_catch_up_from_the_snapshot_of_an_upgraded_leader():
     assert cluster.state("b").items == [Pair(1, 2)]
 
 
+@attrs.define
+class Priced:
+    a: int
+    cost: Decimal = attrs.field(default="1.5", converter=Decimal)
+
+
+@dataclass
+class Sized:
+    a: int
+    size: int = 0
+
+
+def optional(annotation, default):
+    return make_dataclass("Record", [("a", int), ("owner", annotation, default)])
+
+
+def sizing():
+    cls = keeping(Sized)
+    cls.add = command(lambda self, b: self.items.append(Sized(1, 7)))
+    cls.add.__name__, cls.add.__annotations__ = "add", {"b": int}
+    return cls
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_postponed"),
+    [
+        (keeping(record("a")), keeping(Priced), False),
+        (keeping(record("a")), sizing(), True),
+        (keeping(optional(str, "")), keeping(optional(str | None, None)), True),
+    ],
+)
+def test_snapshot_has_no_value_that_an_old_member_refuses(old, new, is_postponed):
+    cluster = VirtualCluster(old, trailing=0)
+    cluster.kill("b")
+    cluster.restart("c", new)
+    cluster.call("c", "add", 0)
+    cluster.until_checkpoint()
+    assert ("upgrade that member" in cluster.warnings("c")) == is_postponed
+    cluster.lead("c")
+    cluster.snapshot("c")
+    cluster.restart("b", old)
+    assert len(cluster.state("b").items) == 1
+
+
 # Replaying calls with changed code.
 
-FEES = {"hidden": 0}
+fees = {"hidden": 0}
 
 
 @dataclass
@@ -201,7 +245,7 @@ class Account:
 
     @command
     def pay(self, amount: int) -> None:
-        self.balance += amount - self.fee() - FEES["hidden"]
+        self.balance += amount - self.fee() - fees["hidden"]
 
     def fee(self):
         return 0
@@ -224,7 +268,7 @@ def test_member_stops_if_a_replay_contradicts_its_checksums(names, monkeypatch):
     cluster = paid(names)
     cluster.until_checkpoint()
     # No fingerprint covers this change.
-    monkeypatch.setitem(FEES, "hidden", 1)
+    monkeypatch.setitem(fees, "hidden", 1)
     cluster.restart("a", Account)
     assert "differs from the copy it had before" in cluster.stopped["a"]
     assert not cluster.services["a"]._is_ready
@@ -240,7 +284,7 @@ def test_replay_is_checked_even_if_the_last_checkpoint_was_never_reported(monkey
         patch.setattr(Comparisons, "record_own", lambda *_: None)
         cluster.call("a", "pay", 100)
         cluster.until_checkpoint()
-    monkeypatch.setitem(FEES, "hidden", 1)
+    monkeypatch.setitem(fees, "hidden", 1)
     cluster.restart("a", Account)
     assert "differs from the copy it had before" in cluster.stopped["a"]
 
@@ -287,26 +331,6 @@ def test_class_can_accept_the_result_of_a_replay():
     assert cluster.state("a").balance == 297
 
 
-@pytest.mark.parametrize(
-    ("before", "after", "is_different"),
-    [
-        ("def f(): return 1", "\n\ndef f():\n 'Text.'\n return 1  # Why.", False),
-        ("def f(): return 1", "def f(): return 2", True),
-        ("def f(x=1): pass", "def f(x=2): pass", True),
-        ("N = 1\ndef f(): return N", "N = 2\ndef f(): return N", True),
-        ("g = lambda: 1\ndef f(): g(f)", "g = lambda: 2\ndef f(): g(f)", True),
-        ("N = 1\ndef f(): pass", "N = 2\ndef f(): pass", False),
-    ],
-)
-def test_fingerprint_follows_the_code_that_runs(before, after, is_different):
-    def of(source):
-        namespace = {"__name__": "program"}
-        exec(source, namespace)
-        return fingerprint(namespace["f"], [])
-
-    assert is_changed(of(before), of(after)) == is_different
-
-
 # Retiring a command.
 
 
@@ -323,7 +347,7 @@ class Fixed:
 class Retiring(Fixed):
     @retired
     def pay(self, amount: int) -> None:
-        self.balance += amount - self.fee() - FEES["hidden"]
+        self.balance += amount - self.fee() - fees["hidden"]
 
     def fee(self):
         return 0

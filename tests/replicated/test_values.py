@@ -28,7 +28,7 @@ def holder(annotation, default=list, make=None):
 
 def restored(state, cls=None):
     codec = Application(type(state)).checkpoints
-    parts = [*map(codec.normalize, codec.split(state))]
+    parts = [*codec.split(state)]
     return reduce(Application(cls or type(state)).checkpoints.merge, parts, None)
 
 
@@ -95,6 +95,19 @@ class Crate(msgspec.Struct, Generic[T]):
     content: T
 
 
+class Reading(msgspec.Struct, array_like=True, tag=True, frozen=True):
+    low: float
+    high: float
+
+
+class Sample(Reading):
+    pass
+
+
+class Renamed(msgspec.Struct, rename="upper", omit_defaults=True):
+    value: float = 0.0
+
+
 class Unprintable(BaseException):
     def __str__(self):
         raise ValueError
@@ -155,6 +168,12 @@ def test_value_that_cannot_be_stored_is_reported_and_its_calls_are_kept(
         (Decimal, Decimal, lambda: Decimal("sNaN")),
         (Job | None, lambda: None, lambda: Job(1)),
         (dict[Place, float], dict, lambda: {Place(1): 0}),
+        (float, float, lambda: 1),
+        (dict[float, tuple[float, ...]], dict, lambda: {1: (2, 2.0), 1.5: ()}),
+        (dict[str, float], dict, lambda: dict.fromkeys(map(str, range(20)), 1)),
+        (list[Box[float] | None], list, lambda: [Box(1), None, Box(1.0)]),
+        (list[Reading | Sample], list, lambda: [Reading(1, 2.0), Sample(1.0, 2)]),
+        (list[Renamed], list, lambda: [Renamed(1)]),
         (list[Place], list, lambda: [Place(1)] * 2),
         (list[Box[Crate[int]]], list, lambda: [Box[Crate[int]](Crate(1))]),
         (list[Point], list, lambda: [Point(1, 2)]),
@@ -167,10 +186,10 @@ def test_awkward_value_is_stored_without_a_warning(annotation, default, make):
     cluster.call("a", "fill")
     cluster.until_checkpoint()
     assert not cluster.warnings("a")
-    before = repr(cluster.state("a")).replace("0.0", "0")
+    before = repr(cluster.state("a"))
     cluster.stop("a")
     cluster.restart("a", cls)
-    assert repr(cluster.state("a")).replace("0.0", "0") == before
+    assert repr(cluster.state("a")) == before
 
 
 class Uncopyable:
@@ -254,3 +273,41 @@ def test_items_are_kept_if_the_new_annotation_is_not_split(wider):
 def test_items_are_not_dropped_if_a_list_has_become_a_tuple():
     with pytest.raises(TypeError, match="stored as another type"):
         restored(holder(list[int])([1, 2]), holder(tuple[int, ...], tuple))
+
+
+def test_changing_a_default_does_not_change_what_an_omit_defaults_struct_stored():
+    old, new = (
+        msgspec.defstruct("Job", [("tries", int, n)], omit_defaults=True, tag=True)
+        for n in (3, 5)
+    )
+    assert restored(holder(list[old])([old(3)]), holder(list[new])).x == [new(3)]
+
+
+def test_added_field_gets_its_converted_default():
+    @attrs.define
+    class Priced:
+        id: int = 0
+        cost: Decimal = attrs.field(default="1.5", converter=Decimal)
+
+    state = restored(holder(list[Job])([Job()]), holder(list[Priced]))
+    assert state.x == [Priced()]
+    assert restored(state, holder(list[Job])).x == [Job()]
+
+
+@attrs.define
+class Person:
+    name: str = ""
+    age: int = 0
+
+
+@pytest.mark.parametrize("hint", [Counter, Renamed])
+def test_checksum_of_a_field_does_not_depend_on_the_other_fields(hint):
+    def checksums(*others):
+        many = "many", list[Person], field(default_factory=list)
+        cls = make_dataclass("App", [many, ("one", Person | None, None), *others])
+        codec, found = Application(cls).checkpoints, {}
+        for part in codec.split(cls([Person()], Person())):
+            codec.add_to_checksums(found, codec.normalize(part))
+        return found.items()
+
+    assert checksums() <= checksums(("added", hint | None, None))

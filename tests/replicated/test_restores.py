@@ -1,11 +1,11 @@
-"""A backup that is restored while a command is being retired."""
+"""Backups that are restored with another version of the class."""
 
 import pytest
 
 from hraftd.replicated import Closed
 from tests.processes import DEADLINE, until
 from tests.replicated.test_members import hraftd, members, status
-from tests.replicated.test_upgrades import Account, Fixed, Retiring
+from tests.replicated.test_upgrades import Account, Charging, Fixed, Retiring
 
 __all__ = ["members"]
 
@@ -35,3 +35,20 @@ def test_retirement_starts_over_after_an_earlier_backup_is_restored(members, tmp
         b.wait(lambda _: False, DEADLINE)
     members.start(Retiring, "b", a)
     until_deletable(a)
+
+
+@pytest.mark.slow
+def test_member_with_another_id_does_not_replay_a_backup_with_changed_code(
+    members, tmp_path
+):
+    a, backup = members.start(Account, "a"), tmp_path / "backup"
+    # A checkpoint would leave the backup without a call to replay.
+    a._service._is_checkpoint_due = lambda: False
+    a._service.replica._has_later_checkpoint = lambda: True
+    a.call(Account.pay, 100)
+    assert hraftd("backup", backup, "--endpoint", a.address).returncode == 0
+    z = members.start(Charging, "z")
+    z.read(repr)
+    hraftd("restore", backup, "--yes", "--endpoint", z.address)
+    with pytest.raises(Closed, match=r"the code of Account\.pay was changed"):
+        z.wait(lambda account: account.balance, DEADLINE)
