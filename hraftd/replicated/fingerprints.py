@@ -185,7 +185,8 @@ class _Walk:
 
 def _is_variable(name: str, value: Any) -> bool:
     """Return whether a value may be a cache or the like, which differs by process."""
-    is_mutable = isinstance(value, list | set | dict) or field_names(type(value))
+    cls: Any = type(value)
+    is_mutable = isinstance(value, list | set | dict) or field_names(cls)
     return bool(is_mutable) and not name.isupper()
 
 
