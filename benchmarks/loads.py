@@ -128,6 +128,12 @@ LOADS: dict[str, tuple[Load, ...]] = {
             "With values of 10 kB",
             setting=Setting(value_bytes=10_000),
         ),
+        _variant(
+            _PUT,
+            "remote-call",
+            "As a remote call of a replicated class",
+            features=Features(remote_calls=True),
+        ),
     ),
 }
 
@@ -248,14 +254,6 @@ GROUPS: dict[str, tuple[Measurement, ...]] = {
     **PUBLISHED,
     **SCENARIOS,
     "library": LIBRARY,
-    "remote": (
-        _variant(
-            _PUT,
-            "remote-call",
-            "As a remote call of a replicated class",
-            features=Features(remote_calls=True),
-        ),
-    ),
 }
 
 MEASUREMENTS: dict[str, Measurement] = {
