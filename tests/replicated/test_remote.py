@@ -45,6 +45,7 @@ from tests.replicated.test_members import (
     until_checkpoint,
     voters,
 )
+from tests.web import SLOW_HEADER
 
 __all__ = ["members"]
 
@@ -240,7 +241,9 @@ def test_mistake_is_found_before_anything_is_sent(call, error):
     ],
     ids=lambda value: repr(value)[:30],
 )
-@pytest.mark.parametrize("headers", [{}, {"Connection": "close"}], ids=["fast", "slow"])
+@pytest.mark.parametrize(
+    "headers", [{}, dict([SLOW_HEADER.split(": ")])], ids=["fast", "slow"]
+)
 def test_invalid_request_does_not_enter_the_log(
     member, path, body, status, text, headers
 ):

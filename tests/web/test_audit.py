@@ -12,7 +12,7 @@ from hraftd.node.log_writer import MAX_LENGTH
 from hraftd.web.audit import KEYS_LENGTH, AuditLog
 from hraftd.web.proxies import parse_proxy
 from hraftd.web.site import HttpSite
-from tests.web import OneNode
+from tests.web import SLOW_HEADER, OneNode
 from tests.web.secure import SECRET, Connection, Directory, request
 
 
@@ -68,7 +68,7 @@ def test_write_is_logged_with_all_fields(plain: Audited) -> None:
     }
 
 
-@pytest.mark.parametrize("header", ["Accept: */*", "X-Not-For-The-Fast-Path: 1"])
+@pytest.mark.parametrize("header", ["Accept: */*", SLOW_HEADER])
 @pytest.mark.parametrize(
     ("line", "user", "code"),
     [

@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 from hraftd.gateway.client_requests import Gateway
 from hraftd.interfaces import Applied
 from hraftd.kv.store import KeyValueStore
+from hraftd.simulator.whole.users.connection import _HARMLESS
 from hraftd.web.app import new_app
 from hraftd.web.channel import BUFFER_BYTES
 from hraftd.web.fast_path.dispatch import MAX_CACHED, MAX_CACHED_BYTES
@@ -29,7 +30,8 @@ from hraftd.web.site import CLOSE_SECONDS, TIMEOUT, HttpSite
 from tests.common.test_reactor_patches import Line
 from tests.servers import set_command
 from tests.timers import assert_quiet
-from tests.web import OneNode, ScriptedServer, connect, received
+from tests.web import SLOW_HEADER, OneNode, ScriptedServer, connect, received
+from tests.web.secure import SecureNodes
 from tests.web.test_channel import GET, SET, STATUS, Wire, post
 
 
@@ -78,6 +80,11 @@ FAST = [
     ),
     b"GET /key/foo HTTP/1.1\r\nHost: localhost:11000\r\nUser-Agent: requests/2\r\n"
     b"Accept-Encoding: gzip, deflate\r\nAccept: */*\r\nConnection: keep-alive\r\n\r\n",
+    # Requests as sent by proxies, Node's fetch(), Java and browsers.
+    post(b'{"foo": "bar"}', b"X-Forwarded-For: ::1, 10.0.0.1", b"traceparent: 00-1-2"),
+    post(b'{"foo": "bar"}', b"accept-language: *", b"sec-fetch-mode: cors"),
+    post(b'{"foo": "bar"}', b"Connection: Upgrade, HTTP2-Settings", b"Upgrade: h2c"),
+    post(b'{"foo": "bar"}', b"Origin: http://x", b"Cookie: a=" + b"\xe9" * 4000),
     # Requests as sent by hraftd's own clients.
     b"PUT /key/foo HTTP/1.1\r\nContent-Length: 3\r\nIdempotency-Key: 0a1b\r\n"
     b"Host: localhost:11000\r\n\r\nbar",
@@ -105,7 +112,9 @@ OTHERS = [
     b"GET /key/%ff HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/" + b"x" * 1025 + b" HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/foo?level=odd HTTP/1.1\r\nHost: x\r\n\r\n",
-    b"GET /key/foo HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
+    post(b'{"foo": "bar"}', SLOW_HEADER.encode()),
+    GET.replace(b"x\r\n", b"x\r\n%b\r\n" % SLOW_HEADER.encode()),
+    post(b'{"foo": "bar"}', b"Origin: http://other.example"),
     post(b'{"foo": "bar"}', b"Expect: 100-continue"),
     post(b""),
 ]
@@ -120,6 +129,44 @@ def test_common_key_requests_bypass_twisted_web(request_: bytes) -> None:
         clock.pump([0.0, 0.025, 0.025])
     assert visitor.seen == 0
     assert len(visitor.told()) == 3
+
+
+@pytest.mark.parametrize("request_", [GET, SET])
+@pytest.mark.parametrize("end", [b"1.0\r\n", b"1.1\r\nConnection: close\r\n"])
+def test_last_request_bypasses_twisted_web_and_nothing_after_it_is_served(
+    request_: bytes, end: bytes
+) -> None:
+    """TLS may deliver more bytes after the connection has begun to close."""
+    clock = Clock()
+    node = OneNode(clock)
+    visitor = Visitor(node.site)
+    later = post(b'{"later": ""}')
+    for data in (GET + request_.replace(b"1.1\r\n", end) + later, later, STATUS):
+        visitor.ask(data)
+        clock.pump([0.0, 0.025, 0.025])
+        assert visitor.transport.disconnecting
+    assert (visitor.seen, len(visitor.told())) == (0, 2)
+    assert node.store.permanent_record("later") is None
+
+
+def test_simulated_users_exercise_both_paths() -> None:
+    seen = []
+    for header in _HARMLESS:
+        visitor = Visitor(OneNode(Clock()).site)
+        visitor.ask(post(b'{"foo": "bar"}', header.encode()))
+        seen.append(visitor.seen)
+    assert seen == [0, 0, 1, 1]
+
+
+def test_response_to_a_page_is_not_cached() -> None:
+    """The same bytes are allowed over TLS, and refused without it."""
+    nodes = SecureNodes(anyone="read:foo")
+    nodes.ask("PUT /key/foo", "admin", "bar")
+    data = GET.replace(b": x", b": public.example\r\nSec-Fetch-Site: same-origin")
+    for is_plain, code in ((False, 200), (True, 403)):
+        fast, _ = nodes.connect(is_plain=is_plain)
+        fast.channel.dataReceived(data)
+        assert [answer.code for answer in received(fast.transport.value())] == [code]
 
 
 @pytest.mark.parametrize("request_", OTHERS)

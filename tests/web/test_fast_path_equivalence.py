@@ -3,13 +3,14 @@ The fast path and twisted.web respond identically to any input.
 
 Two identical nodes, one with the fast path and one without, receive the same bytes,
 split at the same places and at the same times. Their output is compared byte for byte,
-except for the ``Date`` header. Their metrics and stored data are compared too.
+except for the ``Date`` header. Their metrics, audit logs and stored data are compared
+too.
 """
 
 from __future__ import annotations
 
 import re
-from itertools import permutations
+from itertools import combinations, permutations
 from typing import TYPE_CHECKING, TypeAlias
 
 import pytest
@@ -30,6 +31,8 @@ from hraftd.kv.codec import decode_command
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.errors import NotLeader, TransferInProgress
+from hraftd.web.audit import AuditLog
+from hraftd.web.proxies import parse_proxy
 from hraftd.web.site import HttpSite
 from tests.servers import Group, set_command
 from tests.web import LEADER, OTHER, ScriptedServer, connect, http_figures
@@ -133,7 +136,22 @@ HEADERS = [
     *(b"Content-Length: 14, 14", b"Content-Length: 1_4", b"Accept: \x0b", b"\rX: y"),
     *(b"Authorization: Bearer app_password", b"authorization:Bearer  admin_password "),
     *(b"Authorization: Bearer wrong", b"Authorization: Basic !", b"Authorization:"),
+    *(b"X-Forwarded-For: 192.0.2.1, ::1", b"x-forwarded-for:", b"X-Request-Id: 1"),
+    *(b"X: a\rb", b"X: a\nContent-Length: 1", b"X: \x00", b"X_y.z: \xff", b"X:\t"),
+    *(b"Transfer_Encoding: chunked", b"Content-Length : 1", b"X: y\r\n\tExpect: z"),
+    *(b"Hostile: x", b"Origin:", b"Origin", b"Cookie: =; ;\xff", b"X: " + b"y" * 16000),
+    *(b"X:\r\n" * 90 + b"X:", b"X:\r\n" * 501 + b"X:", b"Connection: close, TE"),
+    *(b"Connection:", b"Connection: Upgrade, HTTP2-Settings", b"Connection: closed"),
 ]
+#: Headers of browsers and proxies, whose effects depend on each other.
+FROM_AFAR = [
+    *(b"Origin: http://allowed.example", b"Origin: http://other.example"),
+    *(b"Sec-Fetch-Site: same-origin", b"Sec-Fetch-Site: cross-site"),
+    *(b"Sec-Fetch-Mode: cors", b"Accept-Language: en", b"X-Forwarded-Proto: https"),
+    *(b"X-Forwarded-For: 192.0.2.1, 10.0.0.1", b"X-Forwarded-For: nonsense"),
+    *(b"Connection: close", b"Authorization: Bearer app_password"),
+]
+HEADERS += FROM_AFAR
 #: Valid and invalid idempotency keys; some are spellings of the same key.
 TOKENS = [
     *(b"Idempotency-Key: k", b"idempotency-key:k \t", b'Idempotency-Key: "k"'),
@@ -153,6 +171,9 @@ OTHERS = [
     b"DELETE /key/foo HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key?limit=3 HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/foo HTTP/1.0\r\nHost: x\r\n\r\n",
+    b"GET /key/foo HTTP/1.0\r\nHost: x\r\nConnection: keep-alive\r\n\r\n",
+    b"GET /key/foo HTTP/1.0\r\nHost: x\r\nConnection: close\r\n\r\n",
+    b"PUT /key/foo HTTP/1.0\r\nHost: x\r\nContent-Length: 1\r\n\r\nv",
     b"GET /nothing HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET http://x/key/foo HTTP/1.1\r\nHost: x\r\n\r\n",
     b"get /key/foo HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -210,7 +231,7 @@ TRANSACTIONS = [
     b'{"then": [{"get": "foo", "get": "a"}]}',
     b'{"then": []}',
 ]
-_conditions = st.lists(st.sampled_from(CONDITIONS), max_size=2)
+_conditions = st.lists(st.sampled_from([*CONDITIONS, *FROM_AFAR]), max_size=3)
 _queries = st.sampled_from([*QUERIES, b"?limit=1", b"?prefix=f", b"?after=%ff"])
 _other_routes = st.one_of(
     st.builds(
@@ -229,6 +250,7 @@ _headers = st.one_of(
     st.just(PLAIN),
     st.lists(st.sampled_from(HEADERS), max_size=3).map(lambda more: PLAIN[:1] + more),
     st.lists(st.sampled_from(HEADERS), max_size=3),
+    st.lists(st.sampled_from(FROM_AFAR), max_size=4).map(lambda more: PLAIN + more),
 )
 _requests = st.one_of(
     st.builds(get, st.sampled_from(KEYS), st.sampled_from(QUERIES), _headers),
@@ -264,6 +286,17 @@ def conversations(draw: st.DrawFn) -> list[Step]:
 # The nodes.
 
 
+def new_site(*arguments: object, audit: list[str], **options: object) -> HttpSite:
+    """Return a site that trusts one origin and every proxy, and has an audit log."""
+    return HttpSite(
+        *arguments,
+        allowed_origins=["http://allowed.example"],
+        trusted_proxies=[parse_proxy("0.0.0.0/0")],
+        audit=AuditLog(audit.append, int),
+        **options,
+    )
+
+
 class Cluster:
     """A deterministic in-memory cluster of a leader and a follower."""
 
@@ -278,7 +311,10 @@ class Cluster:
         clock = self.group.clock
         server = self.group.servers[asked]
         requests = Gateway(server, self.store, clock, limits=LIMITS, **options)
-        self.site = HttpSite(requests, server, clock, fast_path=fast_path)
+        self.audit: list[str] = []
+        self.site = new_site(
+            requests, server, clock, audit=self.audit, fast_path=fast_path
+        )
         self.session = Session(self.site, lambda: self.group.ticks(1))
 
     def state(self) -> object:
@@ -298,8 +334,14 @@ class Stage:
         for index, (key, value) in enumerate(KNOWN.items(), 1):
             store.apply(index, set_command(key, value))
         requests = Gateway(self.server, store, self.clock, limits=LIMITS)
-        self.site = HttpSite(
-            requests, self.server, self.clock, fast_path=fast_path, **options
+        self.audit: list[str] = []
+        self.site = new_site(
+            requests,
+            self.server,
+            self.clock,
+            audit=self.audit,
+            fast_path=fast_path,
+            **options,
         )
         self.session = Session(self.site, lambda: self.clock.advance(1.0))
 
@@ -323,6 +365,7 @@ def compare(fast: Node, slow: Node, steps: Sequence[Step]) -> None:
     for node in (fast, slow):
         node.session.lose()
     assert fast.session.counted() == slow.session.counted()
+    assert fast.audit == slow.audit
     for node in (fast, slow):
         assert not node.site.channels
 
@@ -339,6 +382,8 @@ IN_DISGUISE = [
 HALF_A_LINE = [Step(OTHERS[0] + b"X", 1), Step(get(b"foo"), 1)]
 #: One blank line is tolerated before a request, but no more.
 BLANK_LINES = [Step(OTHERS[0] + b"\r\n", 1), Step(get(b"foo"), 1), Step(b"\r\n", 1)]
+#: An unfinished request that is already malformed is rejected without waiting.
+MALFORMED_START = [Step(get(b"foo") + b"GET /key/foo HTTP/1.1\nHost: x\r\n", 1)]
 
 
 def compare_for_any_bytes(pair: Callable[[], tuple[Node, Node]], examples: int) -> None:
@@ -350,6 +395,7 @@ def compare_for_any_bytes(pair: Callable[[], tuple[Node, Node]], examples: int) 
     @example(AT_ONCE)
     @example(IN_DISGUISE)
     @example(HALF_A_LINE)
+    @example(MALFORMED_START)
     @example([*BLANK_LINES, *ONE_BY_ONE])
     @settings(max_examples=examples, deadline=None)
     def converse(steps: list[Step]) -> None:
@@ -423,6 +469,23 @@ def test_fast_path_matches_twisted_web_for_authenticated_requests() -> None:
             for fast_path in (True, False)
         )
         compare(*pair, [step, step, Step(get(b"foo"), 2)])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_secure", [False, True])
+@pytest.mark.parametrize("host", [b"Host: x", b"Host: rebound.example"])
+def test_fast_path_matches_twisted_web_for_browsers_and_proxies(
+    host: bytes, is_secure: bool
+) -> None:
+    options = {"security": Directory(**RIGHTS)} if is_secure else {}
+    for some in (each for size in range(4) for each in combinations(FROM_AFAR, size)):
+        headers = [host, *some]
+        for request in (get(b"foo", headers=headers), put(b"foo", b"v", headers)):
+            pair = (
+                Stage(SCRIPTS["applied"], fast_path=fast_path, **options)
+                for fast_path in (True, False)
+            )
+            compare(*pair, [Step(request, 2)] * 2)
 
 
 @pytest.mark.parametrize("insecure_too", [False, True])

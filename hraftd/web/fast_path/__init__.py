@@ -14,9 +14,9 @@ the fast path first:
    the response.
 
 The fast path knows nothing about what requests do, so a new ``KeyAPI`` route is fast
-without any change here. Anything unusual, and any request that is refused, is passed to
-twisted.web untouched. A request that the fast path does not recognise is therefore
-slower, but still handled correctly.
+without any change here, unless it reads a new header. Anything unusual, and any request
+that is refused, is passed to twisted.web untouched. A request that the fast path does
+not recognise is therefore slower, but still handled correctly.
 
 ``tests/web/test_fast_path_equivalence.py`` sends the same bytes to two identical nodes,
 one of them without a fast path (``HttpSite(..., fast_path=False)``), and compares all

@@ -10,7 +10,12 @@ from twisted.python.failure import Failure
 from hraftd.common.reactor_patches import write_directly
 from hraftd.gateway.pending import Pending
 from hraftd.web.channel import BUFFER_BYTES, TURN_SECONDS
-from hraftd.web.fast_path.reading import MAX_BYTES, REQUEST_LINE, HeaderBlocks
+from hraftd.web.fast_path.reading import (
+    MAX_BLOCK_BYTES,
+    MAX_LINE_BYTES,
+    REQUEST_LINE,
+    HeaderBlocks,
+)
 from hraftd.web.fast_path.request import Context, LightRequest, Route
 from hraftd.web.parsing.target import segments
 from hraftd.web.responses import PendingResponse, Refusal, failed, rendered
@@ -23,6 +28,7 @@ if TYPE_CHECKING:
     from hraftd.gateway.client_requests import Gateway
     from hraftd.web.channel import Channel
     from hraftd.web.http_metrics import HttpMetrics, RouteStats
+    from hraftd.web.origin_checks import OriginChecks
     from hraftd.web.permissions import Permissions
     from hraftd.web.request import Request
     from hraftd.web.responses import Dependency
@@ -53,6 +59,7 @@ class FastPath:
         requests: Gateway,
         traffic: HttpMetrics,
         clock: IReactorTime,
+        browsers: OriginChecks,
         permissions: Permissions | None,
         record: Callable[[Any, int | None], object] | None,
     ) -> None:
@@ -70,6 +77,7 @@ class FastPath:
         self._max_body_bytes = min(requests.limits.max_body_bytes, BUFFER_BYTES)
         self._look_up = requests.store.permanent_record
         self._traffic = traffic
+        self._browsers = browsers
         self._permissions = permissions
         self._blocks = HeaderBlocks(permissions)
         #: Maps the raw bytes of a read to its response, the response's dependency and
@@ -117,7 +125,7 @@ class FastPath:
 
     def forget_users(self) -> None:
         """Clear cached logins and responses; call this when the users change."""
-        self._blocks.clear()
+        self._blocks.forget()
         self._cache.clear()
 
     def serve(self, channel: Channel, data: bytes, began: float) -> int:
@@ -165,6 +173,9 @@ class FastPath:
                 position = end
                 break
             answer = request.finish(body)
+            if request.head.is_last:
+                channel.answered_last(answers + answer)
+                return end
             if request.depends_on is not None:
                 self._cache_response(data[position:end], answer, request)
             answers += answer
@@ -195,7 +206,7 @@ class FastPath:
             if the request's body is incomplete, and ``(None, 0)`` if the fast path does
             not recognise the request.
         """
-        line = REQUEST_LINE.match(data, position, position + MAX_BYTES)
+        line = REQUEST_LINE.match(data, position, position + MAX_LINE_BYTES)
         if line is None:
             return None, 0
         beginning, parameter, query = line.groups()
@@ -204,11 +215,14 @@ class FastPath:
             route = self._etcd_route_table.get(beginning)
         if route is None or route.has_parameter is not bool(parameter):
             return None, 0
-        last = data.find(b"\r\n\r\n", start, start + MAX_BYTES)
-        head = None if last < 0 else self._blocks[data[start : last + 2]]
-        if head is None or head[0] > route.max_length:
+        last = data.find(b"\r\n\r\n", start, start + MAX_BLOCK_BYTES)
+        parsed = None if last < 0 else self._blocks[data[start : last + 2]]
+        if parsed is None:
             return None, 0
-        length, user, headers = head
+        head, headers = parsed
+        length = head.length
+        if length > route.max_length:
+            return None, 0
         end = last + 4 + length
         if end > len(data):
             return None, end
@@ -222,8 +236,9 @@ class FastPath:
             query,
             query or b"",
             body,
+            head,
             headers,
-            user,
+            head.user,
         ), end
 
     def _call_route(self, request: LightRequest) -> bytes | None:
@@ -237,6 +252,8 @@ class FastPath:
         route = request.route
         arguments = (request.parameter.decode(),) if route.has_parameter else ()
         try:
+            if request.head.is_from_page:
+                self._browsers.check(cast("Request", request))
             if self._permissions is not None:
                 parts = route.first_part, *arguments
                 self._permissions.check_found(cast("Request", request), parts)
@@ -258,12 +275,13 @@ class FastPath:
         Cache the response to a read, if it is small.
 
         Never cache the response to a request that was allowed despite lacking TLS or a
-        user, because such requests need to be logged.
+        user, because such requests need to be logged. Nor cache a response to a web
+        page, because the origin checks depend on the connection and the membership.
         """
         if (
             request.code == 200
             and request.depends_on is not None
-            and not request.is_insecure
+            and not (request.is_insecure or request.head.is_from_page)
             and len(raw_request) + len(answer) <= MAX_CACHED_BYTES
         ):
             if len(self._cache) >= MAX_CACHED:

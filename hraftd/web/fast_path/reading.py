@@ -1,146 +1,209 @@
 """
 Parses the request line and headers of a simple request.
 
-A simple request uses HTTP/1.1 and has only the headers listed in this module, each at
-most once. The parser is deliberately strict. A request that it does not recognise is
-served by twisted.web, which is merely slower, whereas accepting bytes that twisted.web
-would parse as a different request would be a bug.
+This module lists every header that can change how a node serves the fast path's routes.
+A simple request has each of them at most once, with an ordinary value. Any other header
+is skipped if it is well formed. So code that starts to read a header must add it to
+:data:`KNOWN_HEADERS`, which ``tests/web/test_fast_path_headers.py`` enforces.
+
+The parser is deliberately strict. A request that it does not recognise is served by
+twisted.web, which is merely slower, whereas accepting bytes that twisted.web would
+parse as a different request would be a bug.
 """
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hraftd.web.origin_checks import ORIGIN_HEADERS, is_from_page
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable
 
     from hraftd.security.users import User
     from hraftd.web.permissions import Permissions
 
-#: A longer request line, or a longer block of headers, is left to twisted.web.
-MAX_BYTES = 1024
+#: A longer request line, a longer block of headers, or a block with more lines is left
+#: to twisted.web. These limits must stay below its own.
+MAX_LINE_BYTES = 1024
+MAX_BLOCK_BYTES = 8192
+MAX_LINES = 100
 
 #: How many distinct header blocks are cached.
 MAX_BLOCKS = 512
 
 #: Captures the method and the path up to its parameter, then the parameter, then the
-#: query. The target must be printable ASCII, and each percent sign in the path must
-#: encode a byte.
+#: query, and ends before the version. The target must be printable ASCII, and each
+#: percent sign in the path must encode a byte.
 REQUEST_LINE = re.compile(
     rb"([A-Z]{1,9} /(?:v3/[a-z/]{1,30}|[a-z]{1,20}/?))"
     rb"([!-$&->@-~]*(?:%[0-9A-Fa-f]{2}[!-$&->@-~]*)*)"
-    rb"(?:\?([!-~]*))? HTTP/1\.1(?=\r\n)"
+    rb"(?:\?([!-~]*))? (?=HTTP/1\.[01]\r\n)"
 )
 
-#: The headers that routes read, by their names in lower case.
-_FOR_ROUTES = {
-    name.lower(): name for name in (b"Idempotency-Key", b"If-Match", b"If-None-Match")
+_IDEMPOTENCY_KEY = b"Idempotency-Key"
+
+#: The headers whose values differ from request to request.
+_VARYING = (_IDEMPOTENCY_KEY, b"If-Match", b"If-None-Match", b"X-Forwarded-For")
+
+_ANY, _NONE = re.compile(rb"[ -~]*"), re.compile(rb"(?!)")
+
+#: The other headers that matter, and the values that the fast path accepts for each.
+_STABLE = {
+    **dict.fromkeys((*ORIGIN_HEADERS, b"Authorization", b"Hraftd-Sent-On"), _ANY),
+    b"Host": re.compile(rb"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]+)?"),
+    b"Connection": re.compile(rb"close|(?!.*close)[ -~]*", re.IGNORECASE),
+    b"Content-Length": re.compile(rb"[0-9]{1,9}"),
+    b"Content-Type": re.compile(rb"(?!multipart/)[ -~]*", re.IGNORECASE),
+    b"Content-Encoding": _NONE,
+    b"Content-Range": _NONE,
+    b"Expect": _NONE,
+    b"Transfer-Encoding": _NONE,
 }
-_HEADER_FOR_ROUTES = re.compile(
-    rb"\r\n((?i:%b)): ?([!-~]+)(?=\r\n)" % b"|".join(_FOR_ROUTES)
+
+#: The headers that are never skipped, by their names in lower case. Code must ask for a
+#: header with the spelling that it has here.
+KNOWN_HEADERS = {name.lower(): name for name in (*_VARYING, *_STABLE)}
+
+
+def _any_of(names: Iterable[bytes]) -> bytes:
+    """Return a pattern that matches the names in any case."""
+    # The engine quickly rules out an alternative that starts with a character class.
+    return b"|".join(
+        b"[%b%b](?i:%b)" % (name[:1].upper(), name[:1].lower(), name[1:])
+        for name in names
+    )
+
+
+_SKIPPED = rb"(?!(?:%b):)[\w.-]++:[\t -~\x80-\xff]*+" % _any_of(KNOWN_HEADERS)
+
+#: Matches a varying header, and captures its name and value; or matches a run of
+#: headers that do not matter. It matches only whole, well-formed lines, so removing
+#: them neither hides a malformed line nor changes the meaning of another.
+_REMOVABLE = re.compile(
+    rb"\r\n(?:(%b): ?([!-~][ -~]*+)(?<! )|%b(?:\r\n%b)*)(?=\r\n)"
+    % (_any_of(_VARYING), _SKIPPED, _SKIPPED)
 )
 
-_HEADER = re.compile(rb"\r\n([A-Za-z-]+):[ \t]*([ -~]*?)[ \t]*(?=\r\n)")
-
-#: The other permitted headers, and the values that each may have. Browsers send
-#: additional headers, so their requests go through hraftd.web.origin_checks.
-_HARMLESS = {
-    **dict.fromkeys((b"accept", b"accept-encoding", b"user-agent"), re.compile(rb".*")),
-    b"content-type": re.compile(rb"(?!multipart/).*", re.IGNORECASE),
-    b"host": re.compile(rb"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]+)?"),
-    b"connection": re.compile(rb"keep-alive", re.IGNORECASE),
-    b"content-length": re.compile(rb"[0-9]{1,9}"),
-    b"authorization": re.compile(rb".*"),
-}
+#: Responses, formatted as twisted.web would format them.
+_RESPONSE = b"%b %%b\r\n%bServer: hraftd\r\nDate: %%b\r\n%%b\r\n%%b"
+_KEEP_ALIVE = _RESPONSE % (b"HTTP/1.1", b"")
+_CLOSE = _RESPONSE % (b"HTTP/1.1", b"Connection: close\r\n")
+_HTTP_1_0 = _RESPONSE % (b"HTTP/1.0", b"")
 
 
 class Headers(dict[bytes, list[bytes]]):
-    """The subset of twisted.web's ``Headers`` that routes and permissions use."""
+    """The subset of twisted.web's ``Headers`` that routes and checks use."""
 
     getRawHeaders = dict.get
     hasHeader = dict.__contains__
 
-    def getAllRawHeaders(self) -> Iterator[tuple[bytes, list[bytes]]]:
-        return iter(self.items())
+
+class Head(msgspec.Struct, frozen=True):
+    """What a request's version and headers mean, apart from the varying headers."""
+
+    #: The length of the body.
+    length: int
+    #: ``None`` if the request may do everything.
+    user: User | None
+    #: Whether the request needs the origin checks.
+    is_from_page: bool
+    #: Whether the connection closes after the response.
+    is_last: bool
+    #: A template for the response's status, date, other headers and body.
+    response: bytes
 
 
-#: The length of the body, the user (``None`` if the request may do everything), and the
-#: headers that routes read.
-Head: TypeAlias = "tuple[int, User | None, Headers]"
+#: A parsed block with all its known headers; ``None`` if it is left to twisted.web.
+Parsed = tuple[Head, Headers] | None
 
 
-class HeaderBlocks(dict[bytes, "Head | None"]):
+class HeaderBlocks(dict[bytes, Parsed]):
     """
     A cache of parsed header blocks.
 
-    A block is the raw header lines of one request, and starts and ends with a line
-    break. A client sends nearly the same headers with every request, and a cache lookup
-    is much faster than parsing them. A block that only twisted.web can handle is cached
-    as ``None``.
+    A block is the HTTP version and the raw header lines of one request, and ends with a
+    line break. A client sends nearly the same block with every request, and a cache
+    lookup is much faster than parsing it.
 
-    ``Idempotency-Key``, ``If-Match`` and ``If-None-Match``, which the routes read,
-    differ from request to request, so they are removed from a block before it is
-    cached.
+    Some blocks never repeat, because they carry a trace id or an idempotency key. So a
+    second cache holds what remains without the varying and the skipped headers.
     """
 
     def __init__(self, permissions: Permissions | None) -> None:
         self._permissions = permissions
+        self._stable: dict[bytes, Parsed] = {}
 
-    def __missing__(self, block: bytes) -> Head | None:
-        # Splits into: other headers, then (name, value, other headers) for each header
-        # that routes read.
-        parts = _HEADER_FOR_ROUTES.split(block)
-        if len(parts) == 1:
-            return self._remember(block)
-        head = self[b"".join(parts[::3])]
-        if head is None:
+    def forget(self) -> None:
+        """Empty both caches."""
+        self.clear()
+        self._stable.clear()
+
+    def __missing__(self, block: bytes) -> Parsed:
+        if block.count(b"\n") > MAX_LINES:
             return None
-        length, user, others = head
-        headers = Headers(others)
-        for position in range(1, len(parts), 3):
-            name = _FOR_ROUTES[parts[position].lower()]
-            if name in headers:
+        # Splits into: stable lines, then (name, value, stable lines) for each match.
+        parts = _REMOVABLE.split(block)
+        stable = b"".join(parts[::3])
+        parsed = self._stable.get(stable)
+        if parsed is None:
+            try:
+                parsed = self._read(stable)
+            except LookupError:
+                # Not cached, because a flood of wrong passwords would evict real users.
                 return None
-            headers[name] = [parts[position + 1]]
-        return length, user, headers
+            if parsed is None:
+                return _remember(self, block, None)
+            _remember(self._stable, stable, parsed)
+        headers = Headers(parsed[1])
+        for position in range(1, len(parts), 3):
+            if parts[position] is not None:
+                name = KNOWN_HEADERS[parts[position].lower()]
+                if name in headers:
+                    return None
+                headers[name] = [parts[position + 1]]
+        parsed = parsed[0], headers
+        return parsed if _IDEMPOTENCY_KEY in headers else _remember(self, block, parsed)
 
-    def _remember(self, block: bytes) -> Head | None:
-        try:
-            head = self._read(block)
-        except LookupError:
-            # Not cached, because a flood of wrong passwords would evict real users.
-            return None
-        if len(self) >= MAX_BLOCKS:
-            self.clear()
-        self[block] = head
-        return head
-
-    def _read(self, block: bytes) -> Head | None:
+    def _read(self, block: bytes) -> Parsed:
         """
-        Parse a header block whose per-request headers have been removed.
+        Parse a block from which the varying and the skipped headers have been removed.
 
         :raises LookupError: if the credentials match no user, or if login throttling
             means that they are accepted only from some client addresses.
         """
+        version, *lines, _ = block.split(b"\r\n")
         found: dict[bytes, bytes] = {}
-        position = 0
-        while position < len(block) - 2:
-            header = _HEADER.match(block, position)
-            if header is None:
-                return None
-            name, value = header[1].lower(), header[2]
-            allowed = _HARMLESS.get(name)
-            if allowed is None or name in found or not allowed.fullmatch(value):
+        for line in lines:
+            sent, colon, value = line.partition(b":")
+            name, value = KNOWN_HEADERS.get(sent.lower(), b""), value.strip(b" \t")
+            allowed = _STABLE.get(name, _NONE)
+            if not colon or name in found or not allowed.fullmatch(value):
                 return None
             found[name] = value
-            position = header.end()
-        if b"host" not in found:
+        if b"Host" not in found:
             return None
-        user, headers = None, Headers()
+        user = None
         if self._permissions is not None:
-            authorization = found.get(b"authorization")
-            user = self._permissions.find_for_any_address(authorization)
-            if authorization is not None:
-                headers[b"Authorization"] = [authorization]
-        return int(found.get(b"content-length", 0)), user, headers
+            user = self._permissions.find_for_any_address(found.get(b"Authorization"))
+        if version == b"HTTP/1.0":
+            response = _HTTP_1_0
+        elif found.get(b"Connection", b"").lower() == b"close":
+            response = _CLOSE
+        else:
+            response = _KEEP_ALIVE
+        headers = Headers({name: [value] for name, value in found.items()})
+        length = int(found.get(b"Content-Length", 0))
+        is_last = response is not _KEEP_ALIVE
+        head = Head(length, user, is_from_page(headers.hasHeader), is_last, response)
+        return head, headers
+
+
+def _remember(cache: dict[bytes, Parsed], block: bytes, parsed: Parsed) -> Parsed:
+    if len(cache) >= MAX_BLOCKS:
+        cache.clear()
+    cache[block] = parsed
+    return parsed

@@ -9,6 +9,7 @@ from attrs import define
 from twisted.python.failure import Failure
 from twisted.web.http import RESPONSES, datetimeToString
 
+from hraftd.web.proxies import address_of
 from hraftd.web.responses import PHRASES, REVALIDATE, failed
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from hraftd.security.users import User
     from hraftd.server.error_codes import ErrorCode
     from hraftd.web.channel import Channel
-    from hraftd.web.fast_path.reading import Headers
+    from hraftd.web.fast_path.reading import Head, Headers
     from hraftd.web.http_metrics import RouteStats
     from hraftd.web.responses import Dependency, PendingResponse
 
@@ -30,8 +31,6 @@ _STATUS = {
     code: b"%d %b" % (code, text) for code, text in (RESPONSES | PHRASES).items()
 }
 
-#: A response, formatted as twisted.web would format it.
-_ANSWER = b"HTTP/1.1 %b\r\nServer: hraftd\r\nDate: %b\r\n%b\r\n%b"
 _WITHOUT_BODY = b"Cache-Control: %b\r\n" % REVALIDATE
 _WITH_BODY = _WITHOUT_BODY + b"Content-Type: %b\r\nContent-Length: %d\r\n"
 
@@ -84,6 +83,7 @@ class LightRequest(msgspec.Struct, eq=False):
     raw_query: bytes | None
     query: bytes
     body: bytes
+    head: Head
     requestHeaders: Headers
     as_user: User | None
     is_insecure: bool = False
@@ -97,7 +97,7 @@ class LightRequest(msgspec.Struct, eq=False):
     depends_on: Dependency | None = None
     #: The status and headers of the response.
     code: int = 200
-    _head: bytes = b""
+    _headers: bytes = b""
     #: The pending result that the response is waiting for.
     _later: PendingResponse | None = None
 
@@ -115,8 +115,7 @@ class LightRequest(msgspec.Struct, eq=False):
 
     @property
     def address(self) -> str:
-        # Requests with X-Forwarded-For are left to twisted.web.
-        return self.channel.address
+        return address_of(self)
 
     def isSecure(self) -> bool:
         return self.channel.isSecure()
@@ -128,11 +127,11 @@ class LightRequest(msgspec.Struct, eq=False):
         self.outcome = index, ran_else
 
     def setHeader(self, name: bytes, value: bytes) -> None:
-        self._head += b"%b: %b\r\n" % (name, value)
+        self._headers += b"%b: %b\r\n" % (name, value)
 
     def describe(self, code: int, kind: bytes | None, length: int) -> None:
         self.code = code
-        self._head += _WITHOUT_BODY if kind is None else _WITH_BODY % (kind, length)
+        self._headers += _WITHOUT_BODY if kind is None else _WITH_BODY % (kind, length)
 
     def finish(self, body: bytes) -> bytes:
         """Record the request in the metrics, and return the response as bytes."""
@@ -144,7 +143,8 @@ class LightRequest(msgspec.Struct, eq=False):
         if context.record is not None:
             self.answer_begins = body
             context.record(self, self.code)
-        return _ANSWER % (_STATUS[self.code], context.date, self._head, body)
+        status = _STATUS[self.code]
+        return self.head.response % (status, context.date, self._headers, body)
 
     # Deferred responses. The connection serves no other request in the meantime.
 
@@ -162,7 +162,11 @@ class LightRequest(msgspec.Struct, eq=False):
         return None
 
     def _resolved(self, outcome: object) -> None:
-        self.channel.answered(self.finish(self._render(outcome)))
+        answer = self.finish(self._render(outcome))
+        if self.head.is_last:
+            self.channel.answered_last(answer)
+        else:
+            self.channel.answered(answer)
 
     def _render(self, outcome: Any) -> bytes:
         later, self._later = self._later, None

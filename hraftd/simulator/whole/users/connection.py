@@ -20,8 +20,13 @@ if TYPE_CHECKING:
     from hraftd.client.request import Request
     from hraftd.simulator.whole.users.user import User
 
-#: Headers that change nothing, although some take a request off the node's fast path.
-_HARMLESS = ("Accept: */*", "User-Agent: a", "X-Request-Id: 1", "Cookie: a=b")
+#: Headers that change nothing, although two take a request off the node's fast path.
+_HARMLESS = (
+    "Cookie: a=b",
+    "X-Forwarded-For: 192.0.2.1",
+    "Content-Encoding: utf-8",
+    "Content-Encoding: identity",
+)
 
 #: Seconds without a byte after which the connection is given up. A node responds within
 #: ten seconds, and a watch sends something every fifteen.
