@@ -27,8 +27,9 @@ Some commands work without a running cluster. ``dev`` starts its own nodes
 :mod:`~hraftd.cli.completion`, :mod:`~hraftd.cli.manual`).
 
 Without a command, ``hraftd`` runs a node (:mod:`hraftd.node`).
-:mod:`~hraftd.cli.node_options` parses its options, :mod:`~hraftd.cli.tap` is the
-``twistd`` plugin, and :mod:`~hraftd.cli.run_node` runs that plugin in the foreground.
+:mod:`~hraftd.cli.node_usage` declares its options, :mod:`~hraftd.cli.node_options`
+validates them, :mod:`~hraftd.cli.tap` is the ``twistd`` plugin, and
+:mod:`~hraftd.cli.run_node` runs that plugin in the foreground.
 
 A short command spends most of its time on imports, so modules that only some commands
 need are imported inside their functions.

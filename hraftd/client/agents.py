@@ -1,4 +1,9 @@
-"""The Twisted agents through which treq sends requests to nodes."""
+"""
+Sends requests to nodes through treq and Twisted's agents.
+
+This module is slow to import, so the client imports it only when it is needed; see
+:func:`hraftd.client.connections.import_agents`.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +11,32 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 from hyperlink import URL
-from twisted.web.client import Agent, HTTPConnectionPool
-from twisted.web.iweb import IAgentEndpointFactory
+from treq.client import HTTPClient
+from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.python.components import proxyForInterface
+from twisted.web.client import (
+    Agent,
+    HTTPConnectionPool,
+    ResponseFailed,
+    ResponseNeverReceived,
+)
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgentEndpointFactory, IResponse
 from zope.interface import implementer
 
 from hraftd.client.connector import CONNECT_SECONDS, HANDSHAKE_SECONDS
 from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
+from hraftd.client.transport_errors import NoResponse, NotHttp
 from hraftd.common.addresses import Host
+
+try:
+    from twisted.web._newclient import ParseError
+except ImportError:
+    # Twisted has no public name for this class. Without it, a response that is not HTTP
+    # counts as lost, which is safe but less informative.
+    class ParseError(Exception):  # type: ignore[no-redef]
+        pass
+
 
 if TYPE_CHECKING:
     from weakref import WeakKeyDictionary
@@ -24,11 +48,12 @@ if TYPE_CHECKING:
         IStreamClientEndpoint,
     )
     from twisted.web.client import URI
-    from twisted.web.http_headers import Headers
-    from twisted.web.iweb import IAgent, IBodyProducer, IResponse
+    from twisted.web.iweb import IAgent, IBodyProducer
 
+    from hraftd.client.bodies import ResponseBody
+    from hraftd.client.request import Request
     from hraftd.client.suspects import Peer
-    from hraftd.security.access import Latest
+    from hraftd.security.access import Access, Latest
 
 
 def new_agent(
@@ -58,6 +83,67 @@ def new_pool(reactor: IReactorTime) -> HTTPConnectionPool:
     pool.retryAutomatically = False
     assert isinstance(pool, HTTPConnectionPool)
     return pool
+
+
+async def send(
+    reactor: Any,
+    agent: IAgent,
+    host: str,
+    request: Request,
+    body: IBodyProducer | None,
+    access: Access | None,
+) -> IResponse:
+    """Send a request to ``host:port``, and wait for the response headers."""
+    headers = SecretHeaders({name: [value] for name, value in request.headers.items()})
+    if access is not None and access.authorization is not None:
+        headers.addRawHeader(b"Authorization", access.authorization)
+    scheme = "http" if access is None else "https"
+    node: Any = NodeAgent(agent, f"{scheme}://{host}")
+    response: IResponse = await HTTPClient(node).request(
+        request.method,
+        request.target,
+        headers=headers,
+        data=body,
+        allow_redirects=False,
+        unbuffered=True,
+        reactor=reactor,
+    )
+    return response
+
+
+def cause_of(error: BaseException) -> BaseException:
+    """Return the underlying cause of an error from Twisted's HTTP client."""
+    cause = error
+    if isinstance(error, ResponseFailed) and error.reasons:
+        cause = error.reasons[0].value
+    if isinstance(cause, ParseError):
+        return NotHttp(cause.data)
+    # The connection may close at any time; what matters is whether it closed before any
+    # response.
+    is_end = isinstance(cause, ConnectionDone | ConnectionLost)
+    if is_end and isinstance(error, ResponseNeverReceived):
+        return NoResponse()
+    return cause
+
+
+class SecretHeaders(Headers):
+    """Headers whose ``repr`` hides the values, to keep passwords out of tracebacks."""
+
+    def __repr__(self) -> str:
+        names = b", ".join(name for name, _ in self.getAllRawHeaders())
+        return f"<headers {names.decode('latin-1')}>"
+
+
+class Stream(proxyForInterface(IResponse)):  # type: ignore[misc]
+    """A streamed response, which tells its body where it comes from."""
+
+    def __init__(self, response: IResponse, peer: Peer) -> None:
+        super().__init__(response)
+        self._peer = peer
+
+    def deliverBody(self, body: ResponseBody) -> None:
+        body.peer = self._peer
+        self.original.deliverBody(body)
 
 
 @frozen

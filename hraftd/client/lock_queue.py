@@ -16,10 +16,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
 
 from hraftd.client.errors import Closed, HraftdError
 from hraftd.client.transactions import Delete, Set
+from hraftd.client.waiters import sleep
 from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class QueueEntry:
             return
         except HraftdError:
             # The program tries for the lock again anyway, after a delay.
-            await deferLater(self._reactor, self._renewal_interval)
+            await sleep(self._reactor, self._renewal_interval)
 
     def _wake(self, result: object) -> None:
         self._watching = None

@@ -34,7 +34,6 @@ from twisted.internet.defer import (
     fail,
     succeed,
 )
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import (
@@ -55,6 +54,7 @@ from hraftd.client.validation import (
     renewable,
     utf8,
 )
+from hraftd.client.waiters import sleep
 from hraftd.clock import sleep_until
 
 if TYPE_CHECKING:
@@ -338,7 +338,7 @@ class Lock:
                     if not entry.key:
                         raise
                     # A queued program keeps waiting while there is no majority.
-                    await deferLater(self._reactor, PAUSE)
+                    await sleep(self._reactor, PAUSE)
                     continue
                 if outcome.succeeded:
                     self._record_renewal(began)
@@ -368,7 +368,7 @@ class Lock:
                 # would delay them. The cleanup is deferred, because nothing that a
                 # coroutine awaits may fire while it is being closed.
                 remove = self._removal()
-                later: Deferred[Any] = deferLater(self._reactor, 0)
+                later: Deferred[Any] = sleep(self._reactor, 0)
                 later.addCallback(lambda _: taking)
                 later.addBoth(lambda _: Deferred.fromCoroutine(remove()))
                 self._removing = await_at_shutdown(self._reactor, later)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import frozen
 from twisted.internet.defer import CancelledError, succeed
 
+from hraftd.client.connections import import_agents
 from hraftd.client.errors import Closed
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ class Prober:
                 if suspect.claim_probe(now, interval):
                     due.append((address, ip))
         if due:
+            import_agents()
             await waiter.run_in_reactor(partial(self._start_all, due))
 
     def _start_all(self, due: Iterable[tuple[str, str | None]]) -> Deferred[None]:

@@ -37,7 +37,6 @@ from weakref import WeakKeyDictionary
 
 from attrs import define, frozen
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.task import deferLater
 
 from hraftd.client.attempt_timeout import AttemptTimeout
 from hraftd.client.connection_limit import MAX_IN_FLIGHT, Ticket
@@ -66,7 +65,7 @@ from hraftd.client.validation import (
     checked_level,
     checked_timeout,
 )
-from hraftd.client.waiters import ReactorWaiter
+from hraftd.client.waiters import ReactorWaiter, sleep
 from hraftd.clock import steady_seconds
 
 if TYPE_CHECKING:
@@ -266,7 +265,7 @@ class RetryingRequest(Generic[_T]):
         if left / 2 < _SHORTEST_ATTEMPT:
             self._give_up("timed out")
         delay = min(max(backoff(rounds, session.rng), requested_delay), left / 2)
-        await self._waiter.run_in_reactor(partial(deferLater, session.reactor, delay))
+        await self._waiter.run_in_reactor(partial(sleep, session.reactor, delay))
 
     async def _follow(self, round_: Round, follower: str, leader: str) -> None:
         """Follow a redirect, and probe the leader if that takes a detour."""
@@ -578,7 +577,7 @@ class Session:
         if kind is GeneratorExit:
             # The coroutine is being closed. It cannot wait, and nothing that it waits
             # for may fire before it is closed.
-            deferLater(self.reactor, 0, close)
+            sleep(self.reactor, 0).addCallback(lambda _: close())
         else:
             await close()
 

@@ -22,6 +22,7 @@ from hraftd.client.auth import choose_access
 from hraftd.client.background import background, closed_error
 from hraftd.client.client import Client
 from hraftd.client.cluster import ClusterMethods
+from hraftd.client.connections import import_agents
 from hraftd.client.endpoints import Endpoints
 from hraftd.client.errors import Closed
 from hraftd.client.keys import KeyMethods
@@ -194,7 +195,8 @@ def makes(
     """
 
     def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        # This needs no other thread, and so never blocks an event loop.
+        import_agents()
+        # This needs no other thread, so an event loop never waits for the reactor.
         return kind(self._background, method(self._twisted(), *args, **kwargs))
 
     returns = getattr(kind, "__annotations__", {}).get("return", kind.__name__)

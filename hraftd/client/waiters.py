@@ -21,11 +21,20 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from socket import socket
 
+    from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hraftd.client.connection_limit import Ticket
 
 _T = TypeVar("_T")
+
+
+def sleep(reactor: IReactorTime, seconds: float) -> Deferred[None]:
+    """Return a Deferred that fires after a delay, unless it is cancelled."""
+    # This imports the code of reactors, which importing the client should not do.
+    from twisted.internet.task import deferLater
+
+    return deferLater(reactor, seconds)
 
 
 class Waiter(Protocol):

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from attrs import frozen
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.task import deferLater
 
 from hraftd.client.bodies import ResponseBody
 from hraftd.client.connections import NotSent, ResponseLost
@@ -28,6 +27,7 @@ from hraftd.client.responses import InvalidResponse, index_in, pages, read
 from hraftd.client.retry import Call, backoff
 from hraftd.client.sse import Event, EventStreamParser
 from hraftd.client.validation import checked_timeout, query, utf8
+from hraftd.client.waiters import sleep
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Sequence
@@ -508,7 +508,7 @@ class Watch:
                 self._reset_backoff()
                 raise Unavailable(f"cannot watch: {reason}", code=code)
             delay = min(delay, left / 2)
-        await deferLater(self._session.reactor, delay)
+        await sleep(self._session.reactor, delay)
 
     async def _connect(
         self, address: str, after: _Cursor, seconds: float

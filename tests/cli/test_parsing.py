@@ -344,3 +344,13 @@ def test_commands_import_only_what_they_use() -> None:
     assert not imported & {"rich", "cryptography", "klein", "sqlite3", "hraftd.node"}
     for words in (["--version"], ["get", "--help"], ["get"]):
         assert not imported_by(*words) & {"twisted.web", "zope", "hraftd.client"}
+
+
+@pytest.mark.parametrize("word", ["--help", "-h", "-help", "help"])
+def test_help_imports_neither_a_node_nor_a_reactor(word: str) -> None:
+    imported = imported_by(word)
+    assert {name for name in imported if name.startswith("hraftd.")} == {
+        "hraftd.cli",
+        "hraftd.common",
+    }
+    assert not imported & {"asyncio", "attr", "twisted.internet", "zope"}

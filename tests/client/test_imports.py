@@ -1,0 +1,46 @@
+"""The client imports slow modules only when it needs them, and in a harmless place."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.client.test_blocking import run
+
+_HTTP_CLIENT = {"hyperlink", "treq", "twisted.web.client", "twisted.web.http"}
+_REACTOR = {"OpenSSL", "cryptography", "twisted.internet.posixbase"}
+
+
+def imported_by(program: str) -> set[str]:
+    output, _ = run(f"{program}\nimport sys\nprint(*sys.modules)")
+    return set(output.split())
+
+
+@pytest.mark.parametrize("module", ["client", "client.blocking", "client.aio"])
+def test_importing_a_client_loads_neither_a_reactor_nor_treq(module: str) -> None:
+    imported = imported_by(f"import hraftd.{module}")
+    assert f"hraftd.{module}" in imported
+    assert not imported & (_HTTP_CLIENT | _REACTOR)
+
+
+def test_plain_requests_do_not_load_treq(address: str) -> None:
+    imported = imported_by(f"""
+from hraftd.client.blocking import Client
+
+with Client("{address}", timeout=50) as client:
+    client.set("a", "1")
+    assert client.get("a").value == "1"
+""")
+    assert not imported & _HTTP_CLIENT
+
+
+@pytest.mark.parametrize("call", ["watch('a')", "lock('a', ttl=5)"])
+def test_treq_is_loaded_before_the_background_thread_needs_it(
+    address: str, call: str
+) -> None:
+    """An import in that thread would delay the renewal of locks."""
+    imported = imported_by(f"""
+from hraftd.client.blocking import Client
+
+Client("{address}").{call}
+""")
+    assert "treq" in imported
