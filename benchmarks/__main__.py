@@ -190,12 +190,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         signal.signal(number, _end)
     is_partial = given.names or given.systems
     folder = given.output or (ROOT / "build" / "benchmarks" if is_partial else _DOCS)
-    file = folder / "results.json"
+    # Only a complete run replaces the saved results.
+    file = folder / "results.partial.json"
     try:
         results = run_plan(plan, skipped, file, log)
     except KeyboardInterrupt:
         print(f"\ninterrupted; the figures so far are in {file}")
         return 130
+    file.replace(folder / "results.json")
     print()
     _report(results, folder)
     if given.publish:

@@ -6,6 +6,8 @@ import re
 from textwrap import fill
 from typing import TYPE_CHECKING
 
+from benchmarks.loads import LOADS
+
 if TYPE_CHECKING:
     from pathlib import Path
 
@@ -40,8 +42,29 @@ def headline(results: Results) -> str:
         "reads a second. A single thread using the Python client makes "
         f"{rate('client-get', 'blocking')} reads or "
         f"{rate('client-set', 'blocking')} writes a second."
+        f"{_beside_etcd(results)}"
     )
     return fill(text, _WIDTH)
+
+
+def _beside_etcd(results: Results) -> str:
+    """Return the sentences that compare hraftd with etcd, if that was measured."""
+
+    def ratios(*groups: str) -> dict[str, float]:
+        loads = [load for group in groups for load in LOADS[group] if load.clients > 1]
+        found = {it.title: results.ratio(it.name, "hraftd", "etcd") for it in loads}
+        return {title: ratio.median for title, ratio in found.items() if ratio}
+
+    if not (native := ratios("requests").values()):
+        return ""
+    version = results.record["versions"]["etcd"].partition(" ")[0]
+    text = (
+        f" Depending on the request, the cluster has {min(native):.1f} to "
+        f"{max(native):.1f} times the throughput of etcd {version} over gRPC."
+    )
+    everything = ratios("requests", "http", "gateway")
+    slower = [title.replace(" *", "") for title, it in everything.items() if it <= 1]
+    return f"{text} etcd is faster for {' and '.join(slower)}." if slower else text
 
 
 def update_readme(results: Results, readme: Path) -> None:

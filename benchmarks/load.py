@@ -45,6 +45,7 @@ class Load(Measurement):
     kind: Kind
     clients: int = 64
     has_idempotency_key: bool = False
+    headers: tuple[str, ...] = ()
     at_follower: bool = False
     setting: Setting = field(factory=Setting)
     features: Features = field(factory=Features)
@@ -56,7 +57,7 @@ class Load(Measurement):
     target: float | None = None
     #: The lowest acceptable throughput, as a share of an earlier version's. In a full
     #: run, the other checkout is measured only on loads that have this target.
-    regression_target: float | None = None
+    regression_target: float | None = 0.9
 
     def why_missing(self) -> str | None:
         return None if shutil.which("wrk") else INSTALL
@@ -162,6 +163,7 @@ class _Contender:
             self._keys(),
             value,
             load.has_idempotency_key,
+            load.headers,
         )
         return self.system.run_load(node.http, workload)
 

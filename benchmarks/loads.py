@@ -14,7 +14,7 @@ from benchmarks.load import Load
 from benchmarks.measurements import Measurement, Setting
 from benchmarks.recovery import Recovery
 from benchmarks.relay_server import Link
-from benchmarks.requests import Kind
+from benchmarks.requests import TOKEN, Kind
 from benchmarks.slow_disks import HungLeader, SlowFailover, SlowLeader
 from benchmarks.systems.hraftd import Features
 from hraftd.kv.idempotency import MAX_TOKENS
@@ -35,7 +35,19 @@ __all__ = [
 _STORES = ("hraftd", "etcd", "pysyncobj")
 _DURABLE = ("hraftd", "etcd")
 
-_POST = Load("post", "POST /key", _STORES, kind=Kind.WRITE, regression_target=0.8)
+_POST = Load("post", "POST /key", _STORES, kind=Kind.WRITE)
+_GET = Load("get", "GET", _STORES, kind=Kind.LOCAL_READ)
+
+#: What a request has after a proxy with tracing. Two values differ in each request.
+_PROXY_HEADERS = (
+    "X-Forwarded-For: 203.0.113.7",
+    "X-Forwarded-Proto: https",
+    f"X-Request-Id: {TOKEN}",
+    f"traceparent: 00-{TOKEN}-00f067aa0ba902b7-01",
+    "User-Agent: benchmark/1.0",
+    "Accept: */*",
+    "Cookie: session=0123456789abcdef",
+)
 
 
 def _request(name: str, title: str, kind: Kind, target: float, **fields: Any) -> Load:
@@ -66,8 +78,28 @@ def _variant(baseline: Load, name: str, title: str, **changes: Any) -> Load:
         systems=("hraftd",),
         baseline=baseline,
         target=None,
-        regression_target=None,
         **changes,
+    )
+
+
+def _real_clients(baseline: Load, name: str) -> tuple[Load, ...]:
+    """Return the loads that show what a proxy and a new connection cost."""
+    ways = (
+        ("proxy", "with proxy headers", _PROXY_HEADERS),
+        ("close", "with a new connection", ("Connection: close",)),
+    )
+    return tuple(
+        evolve(
+            baseline,
+            name=f"{name}-{suffix}",
+            title=f"{baseline.title} {title}",
+            systems=_DURABLE,
+            headers=headers,
+            baseline=baseline,
+            target=None,
+            regression_target=None,
+        )
+        for suffix, title, headers in ways
     )
 
 
@@ -85,7 +117,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
             "put-forwarded", "PUT at a follower", Kind.PUT, 0.4, at_follower=True
         ),
         _request("list", "Listing of 10 keys", Kind.LIST, 0.5),
-        Load("get", "GET", _STORES, kind=Kind.LOCAL_READ, regression_target=0.8),
+        _GET,
         Load(
             "get-linearizable",
             "GET, linearizable",
@@ -97,9 +129,9 @@ LOADS: dict[str, tuple[Load, ...]] = {
             name="single-client",
             title="POST /key, one client",
             clients=1,
-            regression_target=1.0,
         ),
     ),
+    "http": (*_real_clients(_GET, "get"), *_real_clients(_PUT, "put")),
     "gateway": (
         Load("gateway-put", "/v3/kv/put", _DURABLE, kind=Kind.GATEWAY_PUT),
         Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
@@ -133,6 +165,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
             "remote-call",
             "As a remote call of a replicated class",
             features=Features(remote_calls=True),
+            regression_target=None,
         ),
     ),
 }

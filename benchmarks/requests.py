@@ -13,7 +13,7 @@ from enum import Enum
 from random import Random
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -109,6 +109,8 @@ class Workload:
     value: str
     #: Ignored by systems that have no idempotency keys.
     has_idempotency_key: bool = False
+    #: Header lines that a real client or proxy would add. etcd then gets HTTP too.
+    headers: tuple[str, ...] = ()
 
 
 @frozen
@@ -130,6 +132,9 @@ class Request:
     #: 200.
     expected: str = ""
     expected_count: int = 1
+
+    def with_headers(self, *headers: str) -> Request:
+        return evolve(self, headers=(*self.headers, *headers))
 
     def template(self, count: int = 1) -> str:
         """Return the text of a request with ``count`` items, with its placeholders."""

@@ -118,10 +118,35 @@ def _beside_etcd(results: Results, group: str, title: str) -> Table:
                 *_medians(results, load.name, "hraftd", "rate", "p99_ms"),
                 *_medians(results, load.name, "etcd", "rate", "p99_ms"),
                 _range(ratio),
-                "hraftd" if ratio.median > 1 else "**etcd**",
+                _faster(ratio),
             ]
         )
     return Table(title, rows)
+
+
+def _real_clients(results: Results) -> Table:
+    rows = [["Request", "hraftd/s", "Share of plain", "etcd/s", "Ratio", "Faster"]]
+    for load, share in _compared(results, LOADS["http"], BASELINE):
+        ratio = results.ratio(load.name, "hraftd", "etcd")
+        rows.append(
+            [
+                load.title,
+                *_medians(results, load.name, "hraftd", "rate"),
+                _range(share),
+                *_medians(results, load.name, "etcd", "rate"),
+                _range(ratio),
+                _faster(ratio),
+            ]
+        )
+    return Table(
+        "Requests as real clients send them, compared with etcd's gateway", rows
+    )
+
+
+def _faster(ratio: Summary | None) -> str:
+    if ratio is None:
+        return "-"
+    return "hraftd" if ratio.median > 1 else "**etcd**"
 
 
 def _beside_post(results: Results) -> Table:
@@ -226,6 +251,7 @@ def tables(results: Results) -> list[Table]:
     """Return the comparisons for which anything was measured."""
     found = [
         _beside_etcd(results, "requests", "Requests, compared with etcd through gRPC"),
+        _real_clients(results),
         _beside_etcd(
             results, "gateway", "etcd's JSON API, compared with its own gateway"
         ),

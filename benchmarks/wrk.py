@@ -107,6 +107,7 @@ def run_wrk(port: int, request: Request, workload: Workload) -> Result:
     if isinstance(port, TlsPort):
         scheme, warm_up = "https", _HANDSHAKE_SECONDS
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
+        request = request.with_headers(*workload.headers)
         file.write(_script(request, workload.keys, warm_up))
         file.flush()
         output = run_clients(

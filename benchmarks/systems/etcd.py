@@ -1,9 +1,9 @@
 """
 etcd, which is loaded through gRPC, its fastest interface.
 
-Its HTTP gateway only serves to fill a cluster, to find the leader, and for the
-scenarios, whose request rates are low. All options have their defaults, except for a
-larger database quota and less logging.
+Its HTTP gateway serves to fill a cluster, to find the leader, for the scenarios, whose
+request rates are low, and for the loads that are about HTTP itself. All options have
+their defaults, except for a larger database quota and less logging.
 """
 
 from __future__ import annotations
@@ -126,12 +126,15 @@ class Etcd(System):
         return EtcdCluster(folder)
 
     def request(self, kind: Kind, value: str) -> Request:
-        """Return a ``put`` for a write, or a ``range`` for a linearizable read."""
+        """Return a ``put`` for a write, or a ``range`` for a read."""
         match kind:
-            case Kind.WRITE:
+            case Kind.WRITE | Kind.PUT:
                 return gateway_request(Kind.GATEWAY_PUT, value)
             case Kind.LINEARIZABLE_READ:
                 item = f'{{"key": "{KEY}"}}'
+                return Request("POST", "/v3/kv/range", "", item, "", True)
+            case Kind.LOCAL_READ:
+                item = f'{{"key": "{KEY}", "serializable": true}}'
                 return Request("POST", "/v3/kv/range", "", item, "", True)
             case _:
                 raise NotImplementedError(kind)
@@ -146,6 +149,8 @@ class Etcd(System):
         if workload.kind in (Kind.GATEWAY_PUT, Kind.GATEWAY_TRANSACTION):
             request = gateway_request(workload.kind, workload.value)
             return run_wrk(port, request, workload)
+        if workload.headers:
+            return run_wrk(port, self.request(workload.kind, workload.value), workload)
         return run_grpc(port, workload)
 
 

@@ -6,7 +6,7 @@ import ssl
 import sys
 from typing import TYPE_CHECKING, Any, assert_never
 
-from attrs import define, evolve, field, frozen
+from attrs import define, field, frozen
 
 from benchmarks.asking import TlsPort, ask, until
 from benchmarks.machine import checkout_version
@@ -182,7 +182,7 @@ class Hraftd(System):
             arguments = f'{{"key": "{KEY}", "value": "{value}"}}'
             request = Request("POST", "/call/put", item=arguments)
         if self.features.user:
-            return _with_header(request, f"Authorization: {_AUTHORIZATION}")
+            return request.with_headers(f"Authorization: {_AUTHORIZATION}")
         return request
 
     def body_of_many(self, value: str) -> Request:
@@ -191,12 +191,8 @@ class Hraftd(System):
     def run_load(self, port: int, workload: Workload) -> Result:
         request = self.request(workload.kind, workload.value)
         if workload.has_idempotency_key:
-            request = _with_header(request, f"Idempotency-Key: {TOKEN}")
+            request = request.with_headers(f"Idempotency-Key: {TOKEN}")
         return run_wrk(port, request, workload)
-
-
-def _with_header(request: Request, header: str) -> Request:
-    return evolve(request, headers=(*request.headers, header))
 
 
 def _request(kind: Kind, value: str) -> Request:

@@ -42,7 +42,11 @@ def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
         {
             "date": "2026-11-24",
             "machine": {"cores": "2", "system": "Linux_6 *"},
-            "versions": {"hraftd": "0.4.0", OTHER_CHECKOUT: "0.3.0"},
+            "versions": {
+                "hraftd": "0.4.0",
+                "etcd": "3.5.1 (Go 1)",
+                OTHER_CHECKOUT: "0.3.0",
+            },
             "rounds": 3,
             "seconds": 1,
             "problems": list(problems),
@@ -82,9 +86,9 @@ def test_ratios_compare_results_from_the_same_round() -> None:
         ("txn", "etcd", 999.0, "**etcd**"),
         ("txn", BASELINE, 400.0, "0.4, met"),
         ("txn", BASELINE, 399.0, "0.4, **missed**"),
-        ("get", OTHER_CHECKOUT, 800.0, "0.8, met"),
-        ("single-client", OTHER_CHECKOUT, 999.0, "1, **missed**"),
-        ("txn", OTHER_CHECKOUT, 1.0, "-"),
+        ("get", OTHER_CHECKOUT, 900.0, "0.9, met"),
+        ("single-client", OTHER_CHECKOUT, 899.0, "0.9, **missed**"),
+        ("remote-call", OTHER_CHECKOUT, 1.0, "-"),
     ],
 )
 def test_comparison_row_names_the_faster_system_or_says_if_the_target_is_met(
@@ -175,6 +179,18 @@ def test_updating_the_readme_replaces_only_the_performance_summary(
     assert readme.read_text() == old
     update_readme(everything(), readme)
     assert readme.read_text() == f"Before.\n\n{headline(everything())}\n\nAfter.\n"
+
+
+def test_readme_summary_names_the_requests_for_which_etcd_is_faster() -> None:
+    run = everything()
+    for each in run.record["turns"]:
+        if each["contender"] == "etcd":
+            is_faster = each["measurement"] == "gateway-put"
+            each["figures"]["rate"] = 2000.0 if is_faster else 500.0
+    assert " ".join(headline(run).split()).endswith(
+        "2.0 to 2.0 times the throughput of etcd 3.5.1 over gRPC. "
+        "etcd is faster for /v3/kv/put."
+    )
 
 
 def test_report_files_are_identical_for_identical_results(tmp_path: Path) -> None:

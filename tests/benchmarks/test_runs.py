@@ -115,7 +115,8 @@ def test_full_run_uses_the_second_checkout_only_for_regression_checks(
     found = planned(monkeypatch, "--beside", str(ROOT))
     assert list(found) == [each.name for group in PUBLISHED.values() for each in group]
     compared = [name for name, systems in found.items() if OTHER_CHECKOUT in systems]
-    assert compared == ["post", "get", "single-client"]
+    assert {"post", "gateway-put", "tls"} <= set(compared)
+    assert {"get-proxy", "remote-call", "client-get"}.isdisjoint(compared)
 
 
 def test_second_checkout_is_included_in_every_explicitly_requested_measurement(
@@ -180,6 +181,9 @@ def is_alive(pid: int) -> bool:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_interrupted_run_stops_all_its_servers(tmp_path: Path, number: int) -> None:
     """Their data is removed too, unless the run is killed with SIGKILL."""
+    saved = tmp_path / "output" / "results.json"
+    saved.parent.mkdir()
+    saved.write_text("an earlier run")
     process = subprocess.Popen(
         [
             *(sys.executable, "-m", "benchmarks", "get", "--systems", "hraftd"),
@@ -206,6 +210,7 @@ def test_interrupted_run_stops_all_its_servers(tmp_path: Path, number: int) -> N
     finally:
         process.kill()
         process.wait()
+    assert saved.read_text() == "an earlier run"
     if number != signal.SIGKILL:
         assert list(tmp_path.glob("hraftd-bench-*")) == []
 

@@ -27,7 +27,7 @@ def _bug(
 
 
 WHOLE_MUTANTS = (
-    # Bugs that hraftd 0.4.0 had.
+    # Bugs that hraftd 0.4.0 had, or that later features could have.
     _bug(
         "a recovered cluster keeps its id, so former members can return",
         "node.recovery",
@@ -115,6 +115,12 @@ WHOLE_MUTANTS = (
         "                self._taken = self._reached\n",
         "                pass\n",
         only="lagging nodes",
+    ),
+    _bug(
+        "a repeated remote call runs again",
+        "replicated.replica",
+        "if tag and (earlier := self.remote_calls.find(tag)) is not None:",
+        "if earlier := None:",
     ),
     # Bugs that were chosen without knowledge of the checks.
     _bug(
