@@ -14,6 +14,7 @@ from twisted.internet.defer import gatherResults
 
 from hraftd.client.keys import KeyMethods
 from hraftd.client.responses import InvalidResponse, parse_optional_value
+from hraftd.gateway.forwarding import SEEN_SECONDS
 from hraftd.gateway.reads import ReadLevel
 from hraftd.server.refusals import invalid
 from hraftd.simulator.checks.linearizability import FRESH
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from hraftd.client.request import Request as HttpRequest
     from hraftd.client.responses import Reply
     from hraftd.kv.commands import DeletePrefix, Write
+    from hraftd.simulator.checks.linearizability import Operation
     from hraftd.simulator.whole.checks.history import Request
     from hraftd.simulator.whole.users.actions import Action, Outcome
     from hraftd.simulator.whole.users.user import User
@@ -120,6 +122,11 @@ async def pipeline(user: User, who: str, choose: Callable[[], Exchange]) -> None
         connection.close()
 
 
+def _first_of(request: Operation) -> Operation:
+    """Return the first request of the pipeline that a request belongs to."""
+    return request if request.previous is None else _first_of(request.previous)
+
+
 @frozen
 class _Batch:
     """Requests that are sent on one connection without waiting for responses."""
@@ -166,6 +173,10 @@ class _Batch:
             user.judge(
                 Call(self._who, exchange.name, request.invoked, error, host=host)
             )
+        is_local_read = request.command is None and not request.is_fresh_read
+        if is_local_read and user.now - _first_of(request).invoked >= SEEN_SECONDS:
+            # A lagging node may have acknowledged a write that it has not applied yet.
+            request.previous = None
         if reply is None or status == 504:
             return None
         if is_definite:
