@@ -8,6 +8,7 @@ import shlex
 import signal
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -61,6 +62,8 @@ class Terminal:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.nodes: dict[str, Node] = {}
+        #: What the test itself has started, and :meth:`end` has to close.
+        self.resources = ExitStack()
         self._programs: list[Program] = []
         self._base = free_base()
         here = Path(sys.executable).parent
@@ -218,6 +221,7 @@ class Terminal:
 
     def end(self) -> None:
         """End all that still runs, and show what it has logged."""
+        self.resources.close()
         ended = {program.pid for program in self._programs}
         for program in self._programs:
             program.kill()

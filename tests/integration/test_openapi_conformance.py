@@ -110,10 +110,11 @@ def test_responses_match_the_openapi_document(
     """
     nobody = f"127.0.0.1:{free_port()}"
     codes: set[int] = set()
+    examples = request.config.getoption("--api-examples") or enough(began)
 
     @seed(SEED)
     @settings(
-        max_examples=request.config.getoption("--api-examples") or enough(began),
+        max_examples=examples,
         database=None,
         deadline=None,
         phases=[Phase.explicit, Phase.generate],
@@ -134,7 +135,9 @@ def test_responses_match_the_openapi_document(
 
     with requests.Session() as session:
         ask()
-    if mode is MODES[0] and not operation.path.startswith(NOT_MADE_UP):
+    # A couple of random requests may all break a rule that no schema can express.
+    is_thorough = examples >= EXAMPLES
+    if is_thorough and mode is MODES[0] and not operation.path.startswith(NOT_MADE_UP):
         assert codes - {400}, "nothing that one may ask for is understood"
 
 

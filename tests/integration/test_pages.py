@@ -7,6 +7,7 @@ Each page has a fresh folder, and so has each section of the one on operations.
 from __future__ import annotations
 
 import re
+import runpy
 import shutil
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import evolve
 
+from hraftd.replicated import Member
 from tests.integration.terminal import Terminal
 from tests.project.pages import (
     PAGES,
@@ -117,6 +119,20 @@ def start_cluster(terminal: Terminal, size: int = 3, options: str = "") -> None:
         terminal.type(Command(line + options))
 
 
+def start_member(terminal: Terminal, source: str) -> None:
+    """Run one member, in this process, with the class that a page defines."""
+    path = terminal.folder / "jobs.py"
+    path.write_text(source)
+    member = Member(
+        runpy.run_path(str(path))["Queue"],
+        id="a",
+        data=terminal.folder / "a",
+        haddr=terminal.here("localhost:11000"),
+        raddr=terminal.here("localhost:12000"),
+    )
+    terminal.resources.enter_context(member).read(repr)
+
+
 #: These begin with nothing.
 _WITHOUT_CLUSTER = {
     *("README.rst", "docs/quick-start.rst", "docs/security.rst", "docs/teaching.rst"),
@@ -137,6 +153,8 @@ def prepare(terminal: Terminal, part: str) -> None:
             jobs, *_, total = blocks(text_of(part), "python")
             (terminal.folder / "jobs.py").write_text(terminal.here(jobs))
             (terminal.folder / "total.py").write_text(terminal.here(total))
+        case "docs/remote-calls.rst":
+            start_member(terminal, blocks(text_of(part), "python")[0])
         case "docs/config-files.rst":
             start_cluster(terminal)
             terminal.type(Command("hraftd set staging/debug yes"))

@@ -500,8 +500,9 @@ MUTANTS = (
     Mutant(
         "a batch that sets a TTL has no timestamp",
         "hraftd.kv.declarations",
-        "if type(part) not in _TIMELESS and needs_time(part):",
-        "if type(command) is not Batch and needs_time(part):",
+        "        for part in declaration.parts(command):\n            kind",
+        "        for part in () if type(command) is Batch else "
+        "declaration.parts(command):\n            kind",
         "hraftd",
     ),
     Mutant(

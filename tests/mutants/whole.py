@@ -201,8 +201,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a renewed lock's validity is counted from the response",
         "client.locks",
-        "                    self._record_renewal(began)\n",
-        "                    self._record_renewal(self._seconds())\n",
+        "self._record_renewal(began)\n                    self._on_renewal()",
+        "self._record_renewal(self._seconds())\n                    self._on_renewal()",
         only="lock holders",
     ),
 )
