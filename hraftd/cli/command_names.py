@@ -24,7 +24,7 @@ COMMANDS = {
     "watch": "stream changes, or run a command when keys change",
     "lock": "run a command while holding a lock",
     "run": "run a command with keys as environment variables",
-    "import": "set keys from a JSON, TOML, YAML or .env file",
+    "import": "set keys from a JSON, TOML, YAML, .env or .properties file",
     "export": "export the keys under a prefix as JSON",
     "status": "show the state of every member",
     "nodes": "list the members, as seen by one node",

@@ -284,3 +284,25 @@ def test_export_is_not_delayed_by_concurrent_no_op_writes(
     start = shell.group.clock.seconds()
     assert json.loads(shell.run("export ''").out) == values
     assert shell.group.clock.seconds() - start < 2
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.yml", "---\na: 1\n---\n---\na: 2\n"),
+        ("a.properties", "#---\na=1\n#---\n\na=2\n"),
+    ],
+)
+def test_user_chooses_one_of_several_documents(
+    shell: Shell, name: str, text: str
+) -> None:
+    Path(name).write_text(text, "utf-8")
+    refused = shell.run(f"import {name}")
+    assert refused.status == FAILED
+    assert "2 documents (at lines 2, 5); choose one with --document N" in refused.err
+    assert "no document 3" in shell.run(f"import {name} --document 3").err
+    assert shell.run(f"import {name} --document 0").status == USAGE
+    assert stored(shell) == {}
+    for number in "12":
+        shell.run(f"import {name} --document {number}")
+        assert stored(shell) == {"a": number}

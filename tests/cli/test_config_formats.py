@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+import tracemalloc
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -239,8 +240,19 @@ BROKEN = [
     ("json", '{"a": {"x": "\\":"},\n"b": 1,\n"a": 2}', 3, "already set on line 1"),
     ("json", '{"a": {\n"b": 1},\n"a/b": 2}', 3, "'a/b' is already set on line 2"),
     ("json", '{"a": [{"b": 1,\n"b": 2}]}', 2, "'b' is already set"),
-    ("json", '{\n"a": 1,}', 2, "trailing comma"),
-    ("json", '{\n// why\n"a": 1}', 2, "comments are not allowed"),
+    ("json", '{\n"a": [,]}', 2, "Expecting value"),
+    ("json", '{\n"a": [1,,]}', 2, "Expecting value"),
+    ("json", '{\n"a": 1/**/2}', 2, "(column 11)"),
+    ("json", '{\n# why\n"a": 1}', 2, "must begin with //"),
+    ("json", '{"a": 1}\n/*/', 2, "comment is not closed"),
+    ("json", '{/* "a":\n*/ "a": 1, // :\n"a": 2}', 3, "already set on line 2"),
+    ("properties", "a=1\\\n2\n\na:3", 4, "'a' is already set on line 1"),
+    ("properties", "\na=C:\\users", 2, "four hexadecimal digits"),
+    ("properties", "\na=\\ud800", 2, "surrogate"),
+    ("properties", "```properties\na=1\n```", 1, "Markdown code fence"),
+    ("properties", "a\xa0=\xa01", 1, "non-breaking space"),
+    ("env", "A='a\\\\b\\'c'", 1, "in double quotes"),
+    ("env", "A='open\nB='2'", 1, "expected NAME=VALUE"),
     ("json", '{"a": 1}\n{"b": 2}', 2, "Extra data"),
     ("json", '{\n"a": "\\ud800"}', 2, "surrogate"),
     ("json", '{\n"": "1"}', 2, "only with --prefix"),
@@ -277,7 +289,7 @@ CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}]\n" for n in rang
 BROKEN_YAML = [
     ("a: 1\nb: 2\n'a': 3", 3, "'a' is already set on line 1"),
     ("a:\n  b: 1\na/b: 2", 3, "'a/b' is already set on line 2"),
-    ("a: 1\n---\nb: 2", 2, "multiple YAML documents"),
+    ("a: &a 1\n---\nb: *a", 3, "undefined or recursive"),
     ("\n- a", 2, "expected a mapping"),
     ("a: 1\nb: c: d", 2, "invalid YAML"),
     ("a:\n\tb: 1", 2, "not tabs"),
@@ -325,7 +337,11 @@ def test_yaml_error_includes_the_file_name_and_line_number(
 def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "TOML file is limited to" in error("a.toml", "?" * (2 << 20))
     assert "split it" in error("a.env", "?\n" * 300_000)
+    assert "split it" in error("a.properties", "?\n" * 300_000)
+    assert "limited to 8 MiB" in error("a.properties", "?" * (9 << 20))
+    assert "%TAG lines" in error("a.yaml", "%TAG ! ?\n" * 2000)
     monkeypatch.setattr(json_format, "MAX_NODES", 10)
+    assert "split it" in error("a.json", "//\n" * 40)
     assert "split it" in error("a.json", "[" + "?," * 20)
     monkeypatch.setattr(reading, "MAX_SIZE", 10)
     assert "larger than" in error("a.yaml", "?" * 11)
@@ -334,3 +350,86 @@ def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None
 def test_total_size_of_flattened_key_names_is_limited() -> None:
     members = ", ".join(f'"{number}": 1' for number in range(400))
     assert "exceed 32 MiB" in error("a.json", f'{{"{"x" * 100_000}": {{{members}}}}}')
+
+
+@pytest.mark.parametrize("value", [r"\\server\share", r"pa\\ss", "C:\\data\\", r"\n\""])
+def test_single_quotes_in_env_files_keep_backslashes(value: str) -> None:
+    text = f"A='{value}'\nB='{value}' # it's\n"
+    assert read(".env", text) == {"A": value, "B": value}
+
+
+def test_escaped_quotes_in_env_files() -> None:
+    text = "\n".join([r"A='it\'s'", r'B="\"\\n\d\\"', "C=#1 #2"])
+    assert read(".env", text) == {"A": "it's", "B": '"\\n\\d\\', "C": "#1"}
+
+
+@pytest.mark.parametrize("name", ["appsettings.json", "a.jsonc", "settings"])
+def test_json_may_have_comments_and_trailing_commas(name: str) -> None:
+    text = r"""// It's "quoted
+    {"url": "http://x/*y*/", /* "old": [1,
+        2], */ "path": "C:\\", // \
+     "text": "\",]//", "list": [1, [2,], 3 , /**/ ], "last": {"a": true,},
+    } // end"""
+    assert read(name, text) == {
+        "url": "http://x/*y*/",
+        "path": "C:\\",
+        "text": '",]//',
+        "list": "[1, [2], 3]",
+        "last/a": "true",
+    }
+
+
+def test_properties_are_read_as_java_reads_them() -> None:
+    lines = [
+        "# A comment is not continued. \\",
+        "db.url = jdbc:x://h?a=b # kept ",
+        "  ! Another comment.",
+        "!---",
+        "colon:=1",
+        'space "${a}"',
+        "bare",
+        r"a\ b\=c\\=C:\\new\t\d",
+        "list=a,\\",
+        "   #b",
+        r"text=ü\u00fc\ud83d\ude00",
+        "last=1\\",
+    ]
+    assert read("a.properties", "\n".join(lines)) == {
+        "db.url": "jdbc:x://h?a=b # kept ",
+        "colon": "=1",
+        "space": '"${a}"',
+        "bare": "",
+        "a b=c\\": "C:\\new\td",
+        "list": "a,#b",
+        "text": "üü😀",
+        "last": "1",
+    }
+
+
+#: Files on which a careless parser needs quadratic time, which would take hours, or
+#: memory for each character. A piece is repeated between a start and an end.
+REPETITIVE = [
+    ("env", "a=x", " ", "y"),
+    ("env", "a='", "x", "'"),
+    ("env", 'a="', "\\n", '"'),
+    ("json", '{"a": "', "\\n", '"}'),
+    ("json", '{"a": 1 /*', "/* ", "*/}"),
+    ("properties", "a=x", " ", "y"),
+    ("properties", "a=", "xxxxxxxxxxxxxxxxxx\\\n", ""),
+]
+
+
+@pytest.mark.parametrize(("extension", "start", "piece", "end"), REPETITIVE)
+def test_long_values_need_memory_in_proportion_to_their_size(
+    extension: str, start: str, piece: str, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    size = 1_000_000
+    monkeypatch.setattr(reading, "MAX_SIZE", 2 * size)
+    text = start + piece * (size // len(piece)) + end
+    tracemalloc.start()
+    try:
+        assert list(read(f"a.{extension}", text)) == ["a"]
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 25 * size

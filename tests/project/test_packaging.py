@@ -127,7 +127,7 @@ def test_wheel_has_the_right_version_and_dependencies(built: Path) -> None:
     imported = {name for row in section("libraries").values() for name in row}
     # Only pytest itself loads the plugin.
     imported.discard("pytest")
-    distributions = {"dotenv": "python_dotenv", "yaml": "pyyaml"}
+    distributions = {"yaml": "pyyaml"}
     assert required == {distributions.get(name, name) for name in imported}
 
 

@@ -4,8 +4,9 @@
 An import passes through these modules, in this order:
 
 1. :mod:`.reading` decodes the file and picks a parser: :mod:`.json_format` (with
-   :mod:`.dumps` for Consul and etcd), :mod:`.toml_format`, :mod:`.yaml_format` or
-   :mod:`.env_format`. Each returns the same kind of :mod:`.tree`.
+   :mod:`.dumps` for Consul and etcd), :mod:`.toml_format`, :mod:`.yaml_format`,
+   :mod:`.env_format` or :mod:`.properties_format`. Each returns the same kind of
+   :mod:`.tree`.
 2. :mod:`.flattening` turns the tree into keys and values.
 3. :mod:`.changes` compares them with the store, and builds the transaction.
 4. :mod:`.report` prints the result.

@@ -34,7 +34,9 @@ def prepare_import(options: Namespace) -> None:
 
     if options.prune and not options.prefix:
         raise CommandError(USAGE, "--prune requires a non-empty --prefix")
-    options.settings = read_settings(options.file, options.format, options.prefix)
+    options.settings = read_settings(
+        options.file, options.format, options.prefix, options.document
+    )
     if options.prune and not options.settings:
         raise CommandError(
             FAILED,

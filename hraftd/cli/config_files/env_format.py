@@ -1,17 +1,14 @@
 """
-Parses ``.env`` files with python-dotenv's parser.
+Parses ``.env`` files.
 
-The library's higher-level ``dotenv_values`` function is not used, because it skips
-invalid lines, hides duplicate names and does not report line numbers.
+python-dotenv is not used, because it drops backslashes in single quotes, takes
+quadratic time for a run of spaces, and needs hundreds of bytes per quoted character.
 """
 
 from __future__ import annotations
 
 import re
-from io import StringIO
 from typing import TYPE_CHECKING
-
-from dotenv.parser import parse_stream
 
 from hraftd.cli.config_files.tree import (
     MAX_NODES,
@@ -19,6 +16,7 @@ from hraftd.cli.config_files.tree import (
     InvalidFile,
     Member,
     Scalar,
+    mask_escapes,
     new_table,
 )
 
@@ -27,8 +25,16 @@ if TYPE_CHECKING:
 
     from hraftd.cli.config_files.tree import Table
 
-#: A valid name. python-dotenv accepts anything, even ``"A"``, ``A+`` or ``;A``.
-_NAME = re.compile(r"[\w./:-]+")
+_ASSIGNMENT = re.compile(
+    r"[^\S\n]*(?:export[^\S\n]+)?('?)(?P<name>[\w./:-]+)\1[^\S\n]*=[^\S\n]*"
+)
+#: The rest of a line that holds nothing but a comment, if that.
+_LINE_END = re.compile(r"[^\S\n]*(?:#.*)?(?:\n|\Z)")
+_UNQUOTED_END = re.compile(r"(?<=\s)#|\n|\Z")
+_ESCAPES = dict(zip("'\"abfnrtv", "'\"\a\b\f\n\r\t\v", strict=True))
+
+# The message does not echo the line, as it may contain a secret.
+_MALFORMED = "expected NAME=VALUE, with balanced quotes"
 
 
 def parse(text: str) -> Table:
@@ -40,13 +46,47 @@ def parse(text: str) -> Table:
 
 
 def _members(text: str) -> Iterator[tuple[str, Member]]:
-    for name, value, original, is_broken in parse_stream(StringIO(text)):
-        if name is None and not is_broken:
-            continue
-        # The parser's line number points at the blank lines before the binding.
-        blank = original.string.removesuffix(original.string.lstrip())
-        line = original.line + blank.count("\n")
-        if name is None or value is None or not _NAME.fullmatch(name):
-            # Do not echo the line, as it may contain a secret.
-            raise InvalidFile("expected NAME=VALUE, with balanced quotes", line)
-        yield name, Member(Scalar(value), line)
+    masked = mask_escapes(text, "'\"")
+    position, line = 0, 1
+    while position < len(text):
+        end = position
+        if assignment := _ASSIGNMENT.match(text, position):
+            value, end = _value(text, masked, assignment.end(), line)
+            yield assignment["name"], Member(Scalar(value), line)
+        rest = _LINE_END.match(text, end)
+        if rest is None:
+            raise InvalidFile(_MALFORMED, line)
+        line += text.count("\n", position, rest.end())
+        position = rest.end()
+
+
+def _value(text: str, masked: str, start: int, line: int) -> tuple[str, int]:
+    """Return the value that begins at ``start``, and the position after it."""
+    quote = text[start : start + 1]
+    if quote not in ("'", '"'):
+        found = _UNQUOTED_END.search(text, start)
+        assert found is not None
+        return text[start : found.start()].rstrip(), found.start()
+    if quote == "'":
+        end = text.find(quote, start + 1)
+        if end >= 0 and _LINE_END.match(text, end + 1):
+            return text[start + 1 : end], end + 1
+    end = masked.find(quote, start + 1)
+    if end < 0:
+        raise InvalidFile(_MALFORMED, line)
+    if quote == '"':
+        return _unescape(text[start + 1 : end]), end + 1
+    # A shell rejects 'it\'s', but python-dotenv writes it. Any other backslash in such
+    # a value could be either an escape or text.
+    value = text[start + 1 : end].replace("\\'", "'")
+    if "\\" in value:
+        raise InvalidFile(f"{_MALFORMED}; put this value in double quotes", line)
+    return value, end + 1
+
+
+def _unescape(value: str) -> str:
+    # NUL can stand in for a backslash, because a file that contains it is rejected.
+    value = value.replace("\\\\", "\0")
+    for letter, character in _ESCAPES.items():
+        value = value.replace(f"\\{letter}", character)
+    return value.replace("\0", "\\")

@@ -44,7 +44,7 @@ def flatten(table: Table, prefix: str) -> dict[str, Setting]:
     """
     settings: dict[str, Setting] = {}
     size = 0
-    for key, setting in _settings(table, prefix, depth=1):
+    for key, setting in _settings(table, (prefix,)):
         if not key:
             raise InvalidFile(
                 "an empty key is allowed only with --prefix", setting.line
@@ -66,18 +66,21 @@ def flatten(table: Table, prefix: str) -> dict[str, Setting]:
     return settings
 
 
-def _settings(table: Table, prefix: str, depth: int) -> Iterator[tuple[str, Setting]]:
+def _settings(table: Table, path: tuple[str, ...]) -> Iterator[tuple[str, Setting]]:
+    # The path is joined only for a key, which counts towards the size limit. Otherwise
+    # a long name would be copied for each of the empty tables below it.
+    depth = len(path)
     for name, member in table.items():
         if depth > MAX_DEPTH:
             raise InvalidFile(TOO_DEEP, member.line)
         match member.value:
             case dict() as nested:
-                yield from _settings(nested, f"{prefix}{name}/", depth + 1)
+                yield from _settings(nested, (*path, f"{name}/"))
             case Scalar(text):
-                yield prefix + name, Setting(text, member.line)
+                yield "".join([*path, name]), Setting(text, member.line)
             case items:
                 text = _as_json(items, depth + 1, member.line)
-                yield prefix + name, Setting(text, member.line)
+                yield "".join([*path, name]), Setting(text, member.line)
 
 
 def _as_json(node: Node, depth: int, line: Line) -> str:

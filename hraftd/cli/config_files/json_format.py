@@ -1,4 +1,9 @@
-"""Parses JSON, preserving the text of numbers and the line number of each key."""
+"""
+Parses JSON, preserving the text of numbers and the line number of each key.
+
+Comments and trailing commas are replaced with spaces before :mod:`json` sees the text,
+so that its errors have the right line and column.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +21,7 @@ from hraftd.cli.config_files.tree import (
     InvalidFile,
     Member,
     Scalar,
+    mask_escapes,
     new_table,
 )
 
@@ -24,17 +30,17 @@ if TYPE_CHECKING:
 
     from hraftd.cli.config_files.tree import Node, Table
 
-#: A string or punctuation. The closing quote is optional so that a broken file, too, is
-#: scanned only once.
-_TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[][{}:,]')
+#: A string, a comment or punctuation. Closing delimiters are optional so that a broken
+#: file, too, is scanned only once.
+_TOKEN = re.compile(r'"[^"]*"?|//.*|/\*(?s:.*?)(?:\*/|\Z)|[][{}:,]')
 
 
 def parse(text: str) -> Table:
     """Parse a JSON object, or the output of ``consul kv export`` or ``etcdctl``."""
+    text, lines = _scan(text)
     if not text.strip():
         # A failed export typically leaves an empty file or pipe.
         raise InvalidFile("the input is empty")
-    lines = _lines_of_names(text)
     literal = partial(Scalar, is_string=False)
     try:
         document = json.loads(
@@ -55,42 +61,63 @@ def parse(text: str) -> Table:
 
 
 def _reason(error: json.JSONDecodeError) -> str:
-    before, rest = error.doc[: error.pos].rstrip(), error.doc[error.pos :]
-    if rest.startswith(("//", "/*", "#")):
-        reason = "comments are not allowed"
-    elif before.endswith(",") and rest.startswith(("}", "]")):
-        reason = "a trailing comma is not allowed"
+    if error.doc.startswith("#", error.pos):
+        reason = "a comment must begin with // or /*"
     else:
         reason = error.msg.removesuffix(" at").removesuffix(" starting")
     return f"{reason} (column {error.colno})"
 
 
-def _lines_of_names(text: str) -> list[int]:
+def _scan(text: str) -> tuple[str, list[int]]:
     """
-    Return the line number of each member name, which :mod:`json` does not report.
+    Return strict JSON, and the line of each name, which :mod:`json` does not report.
 
     :raises InvalidFile: if the JSON is too deeply nested or too large to parse.
     """
-    lines = []
-    line, counted, depth, nodes = 1, 0, 0, 0
-    for token in _TOKEN.finditer(text):
-        position = token.start()
-        symbol = text[position]
-        if symbol == '"':
-            line += text.count("\n", counted, position)
-            counted = position
-            continue
-        if symbol == ":":
-            lines.append(line)
-        elif symbol in "[{":
-            depth += 1
-        elif symbol in "]}":
-            depth -= 1
-        nodes += 1
-        if depth > MAX_DEPTH or nodes > MAX_NODES:
-            reason = TOO_DEEP if depth > MAX_DEPTH else TOO_MANY
-            raise InvalidFile(reason, line + text.count("\n", counted, position))
-    return lines
+    lines: list[int] = []
+    pieces: list[str] = []
+    line = name_line = 1
+    end = depth = nodes = 0
+    #: The index in ``pieces`` of a comma that follows a value and precedes none so far.
+    comma: int | None = None
+    follows_value = False
+    for count, token in enumerate(_TOKEN.finditer(mask_escapes(text, '"'))):
+        gap, piece = text[end : token.start()], text[token.start() : token.end()]
+        end = token.end()
+        line += gap.count("\n")
+        if gap.strip():
+            comma, follows_value = None, True
+        symbol = piece[0]
+        if symbol == "/":
+            piece = _blank(piece, line)
+        else:
+            if symbol == '"':
+                name_line = line
+            elif symbol == ":":
+                lines.append(name_line)
+            elif symbol in "[{":
+                depth += 1
+            elif symbol in "]}":
+                depth -= 1
+                if comma is not None:
+                    pieces[comma] = " "
+            comma = len(pieces) + 1 if symbol == "," and follows_value else None
+            follows_value = symbol in '"]}'
+            if symbol != '"':
+                nodes += 1
+        # Besides its punctuation, a node may have a string and a comment.
+        if depth > MAX_DEPTH or nodes > MAX_NODES or count > 3 * MAX_NODES:
+            raise InvalidFile(TOO_DEEP if depth > MAX_DEPTH else TOO_MANY, line)
+        pieces += gap, piece
+        line += piece.count("\n")
+    return "".join([*pieces, text[end:]]), lines
+
+
+def _blank(comment: str, line: int) -> str:
+    """Return whitespace that ends in the same line and column as a comment."""
+    if comment.startswith("/*") and not comment.endswith("*/", 2):
+        raise InvalidFile("invalid JSON: the comment is not closed with */", line)
+    return "\n" * comment.count("\n") + " " * len(comment.rpartition("\n")[2])
 
 
 def _node(value: object, lines: Iterator[int]) -> Node:

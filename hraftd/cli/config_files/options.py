@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from argparse import ArgumentTypeError
 from typing import TYPE_CHECKING
 
 from hraftd.cli.option_values import text
@@ -9,12 +10,18 @@ from hraftd.cli.option_values import text
 if TYPE_CHECKING:
     from argparse import ArgumentParser
 
-FORMATS = ("json", "toml", "yaml", "env")
+FORMATS = ("json", "toml", "yaml", "env", "properties")
 
 
 def _prefix(typed: str) -> str:
     """Parse a prefix. ``app`` becomes ``app/``, so that it never matches ``apple/``."""
     return f"{text(typed)}/" if typed[-1:].isalnum() else text(typed)
+
+
+def _document(typed: str) -> int:
+    if not typed.isdecimal() or int(typed) < 1:
+        raise ArgumentTypeError(f"expected a number from 1 up, not {typed!r}")
+    return int(typed)
 
 
 def add_export_options(parser: ArgumentParser) -> None:
@@ -31,8 +38,8 @@ def add_import_options(parser: ArgumentParser) -> None:
     parser.add_argument(
         "file",
         metavar="FILE",
-        help="a JSON, TOML, YAML or .env file, or the output of consul kv export or "
-        "etcdctl get -w json; - reads standard input",
+        help="a JSON, TOML, YAML, .env or .properties file, or the output of consul kv "
+        "export or etcdctl get -w json; - reads standard input",
     )
     parser.add_argument(
         "--prefix",
@@ -51,4 +58,10 @@ def add_import_options(parser: ArgumentParser) -> None:
     )
     parser.add_argument(
         "--format", choices=FORMATS, help="file format [detected from the file name]"
+    )
+    parser.add_argument(
+        "--document",
+        type=_document,
+        metavar="N",
+        help="which document of a YAML or .properties file to import; the first is 1",
     )

@@ -11,33 +11,38 @@ from typing import TYPE_CHECKING
 
 from hraftd.cli.config_files.flattening import flatten
 from hraftd.cli.config_files.options import FORMATS
-from hraftd.cli.config_files.tree import MAX_SIZE, InvalidFile
+from hraftd.cli.config_files.tree import MAX_SIZE, Document, InvalidFile
 from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 
 if TYPE_CHECKING:
     from hraftd.cli.config_files.flattening import Setting
     from hraftd.cli.config_files.tree import Table
 
-_EXTENSIONS = {"yml": "yaml", **{name: name for name in FORMATS}}
+_EXTENSIONS = {"jsonc": "json", "yml": "yaml", **{name: name for name in FORMATS}}
 
-#: Matches the start of a JSON object or list of objects, but not a TOML table.
-_JSON_START = re.compile(r"\s*(\{|\[\s*[]{])")
+#: Matches the start of a JSON object, list of objects or comment, but not a TOML table.
+_JSON_START = re.compile(r"\s*(\{|\[\s*[]{]|/[/*])")
+
+#: How many documents an error message lists.
+_LISTED = 10
 
 
 def read_settings(
-    file: str, file_format: str | None, prefix: str
+    file: str, file_format: str | None, prefix: str, document: int | None = None
 ) -> dict[str, Setting]:
     """
     Read the settings from a file, or from standard input if ``file`` is ``-``.
 
     :param file_format: one of ``FORMATS``, or ``None`` to detect it.
+    :param document: which of the file's documents to read, counted from 1.
     :raises CommandError: if the file cannot be imported. The message names the file,
         the line and the problem.
     """
     text = ""
     try:
         text = _decode(_read(file))
-        return flatten(_parse(text, file_format or _format_of(file, text)), prefix)
+        documents = _parse(text, file_format or _format_of(file, text))
+        return flatten(_choose(documents, document), prefix)
     except InvalidFile as error:
         hint = "" if error.line is None else _hint(text, error.line)
         raise CommandError(
@@ -115,15 +120,37 @@ def _format_of(file: str, text: str) -> str:
     )
 
 
-def _parse(text: str, file_format: str) -> Table:
+def _parse(text: str, file_format: str) -> list[Document]:
     # Each library takes a while to import, and only one is needed.
     match file_format:
+        case "yaml":
+            from hraftd.cli.config_files import yaml_format
+
+            return yaml_format.parse(text)
+        case "properties":
+            from hraftd.cli.config_files import properties_format
+
+            return properties_format.parse(text)
         case "toml":
             from hraftd.cli.config_files.toml_format import parse
-        case "yaml":
-            from hraftd.cli.config_files.yaml_format import parse
         case "env":
             from hraftd.cli.config_files.env_format import parse
         case _:
             from hraftd.cli.config_files.json_format import parse
-    return parse(text)
+    return [Document(parse(text), line=1)]
+
+
+def _choose(documents: list[Document], number: int | None) -> Table:
+    count = len(documents)
+    if number is None and count > 1:
+        lines = ", ".join(str(document.line) for document in documents[:_LISTED])
+        more = ", ..." if count > _LISTED else ""
+        raise InvalidFile(
+            f"the file has {count} documents (at lines {lines}{more}); choose one with "
+            f"--document N, from 1 to {count}"
+        )
+    if number is None:
+        return documents[0].table if documents else {}
+    if number > count:
+        raise InvalidFile(f"there is no document {number}; the file has {count}")
+    return documents[number - 1].table

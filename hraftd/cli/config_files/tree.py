@@ -69,6 +69,26 @@ Table: TypeAlias = dict[str, Member]
 Node: TypeAlias = "Scalar | list[Node] | Table"
 
 
+@frozen
+class Document:
+    """One of the documents in a file, with the line number on which it begins."""
+
+    table: Table
+    line: int
+
+
+def mask_escapes(text: str, characters: str) -> str:
+    """
+    Overwrite escaped backslashes and escaped ``characters``, keeping all positions.
+
+    A plain search of the result finds the next unescaped character. A regular
+    expression that skips escapes would need memory for each of them.
+    """
+    for character in f"\\{characters}":
+        text = text.replace(f"\\{character}", "__")
+    return text
+
+
 def new_table(members: Iterable[tuple[str, Member]]) -> Table:
     """
     Build a table from ``(name, member)`` pairs.

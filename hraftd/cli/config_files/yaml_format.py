@@ -18,6 +18,7 @@ from hraftd.cli.config_files.tree import (
     MAX_SIZE,
     TOO_DEEP,
     TOO_MANY,
+    Document,
     InvalidFile,
     Member,
     Scalar,
@@ -35,15 +36,20 @@ _PLAIN_TAGS = {_STANDARD + name for name in ("int", "float", "bool", "null", "me
 _OTHER_TAGS = {_STANDARD + name for name in ("str", "timestamp", "seq", "map")}
 _TAGS = {None, "!", *_PLAIN_TAGS, *_OTHER_TAGS}
 
+#: libyaml compares each of these directives with all earlier ones.
+_MAX_TAG_DIRECTIVES = 1000
+
 _MERGE_KEY = Scalar("<<", is_string=False)
 _NOTHING = Scalar("", is_string=False)
 
 
-def parse(text: str) -> Table:
-    """Parse a YAML file with one document, or raise :exc:`InvalidFile`."""
+def parse(text: str) -> list[Document]:
+    """Return the documents that are not empty, or raise :exc:`InvalidFile`."""
+    if text.count("\n%TAG") > _MAX_TAG_DIRECTIVES:
+        raise InvalidFile(f"the file has more than {_MAX_TAG_DIRECTIVES} %TAG lines")
     loader = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
     try:
-        return _Composer(yaml.parse(text, loader)).document()
+        return list(_Composer(yaml.parse(text, loader)).documents())
     except yaml.MarkedYAMLError as error:
         reason = f"invalid YAML: {error.problem}"
         if error.context and error.context_mark:
@@ -73,25 +79,18 @@ class _Composer:
         #: Each complete anchor, with its numbers of nodes and characters.
         self._anchors: dict[str | None, tuple[Node, int, int]] = {}
 
-    def document(self) -> Table:
-        """Return the file's only YAML document, ignoring empty documents."""
-        root: Table | None = None
+    def documents(self) -> Iterator[Document]:
         for event in self._events:
             if not isinstance(event, yaml.DocumentStartEvent):
                 continue
+            self._anchors.clear()
             first = next(self._events)
             node = self._node(first, depth=1)
             if node == _NOTHING:
                 continue
-            if root is not None:
-                reason = (
-                    "multiple YAML documents are not supported; import one at a time"
-                )
-                raise InvalidFile(reason, _line(event))
             if not isinstance(node, dict):
                 raise InvalidFile("expected a mapping (name: value)", _line(first))
-            root = node
-        return root or {}
+            yield Document(node, _line(first))
 
     def _node(self, event: yaml.Event, depth: int) -> Node:
         if isinstance(event, yaml.AliasEvent):
