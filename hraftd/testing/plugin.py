@@ -44,21 +44,33 @@ def hraftd_endpoint(
 
     During the test ``HRAFTD_ENDPOINTS`` is set to this address, and all other
     ``HRAFTD_`` variables are unset, so ``Client.from_env()`` and the ``hraftd`` command
-    connect to this store.
+    connect to this store, even after ``monkeypatch.undo()``.
     """
     from hraftd.common.environment import ENDPOINTS
     from hraftd.testing.controller import HostError
 
-    for name in list(os.environ):
-        if name.startswith("HRAFTD_"):
-            monkeypatch.delenv(name)
+    def unset_variables() -> None:
+        for name in list(os.environ):
+            if name.startswith("HRAFTD_"):
+                monkeypatch.delenv(name)
+
+    def undo_other_patches() -> None:
+        pytest.MonkeyPatch.undo(monkeypatch)
+        unset_variables()
+        monkeypatch.setenv(ENDPOINTS, endpoint)
+
+    unset_variables()
     try:
         endpoint = _hraftd_controller.start_node()
     except HostError as error:
         message = f"cannot start a hraftd node for this test: {error}"
         raise pytest.fail.Exception(message, pytrace=False) from None
     monkeypatch.setenv(ENDPOINTS, endpoint)
-    yield endpoint
+    # A plain undo() would point the test at the developer's real cluster. A separate
+    # MonkeyPatch is not enough, because the test's may hold the real values too.
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr(monkeypatch, "undo", undo_other_patches)
+        yield endpoint
     _hraftd_controller.stop_node()
 
 

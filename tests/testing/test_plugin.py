@@ -58,6 +58,20 @@ def test_fixture_points_the_environment_at_its_node(hraftd_client, hraftd_endpoi
         own.set("a", "1")
     assert hraftd_client.value("a") == "1"
 
+@pytest.fixture
+def earlier_patch(monkeypatch):
+    monkeypatch.delenv("HRAFTD_ENDPOINTS")
+
+def test_undo_keeps_the_node(earlier_patch, hraftd_endpoint, monkeypatch):
+    monkeypatch.setenv("HRAFTD_USER", "patched")
+    monkeypatch.undo()
+    assert "HRAFTD_USER" not in os.environ
+    assert os.environ["HRAFTD_ENDPOINTS"] == hraftd_endpoint
+    assert "HRAFTD_SECURE" not in os.environ
+
+def test_patches_may_be_requested_before_the_fixture(monkeypatch, hraftd_endpoint):
+    monkeypatch.setenv("HRAFTD_ENDPOINTS", "patched")
+
 def test_environment_is_restored_after_the_fixture_ends():
     assert os.environ["HRAFTD_ENDPOINTS"] == "not an address"
     assert os.environ["HRAFTD_SECURE"] == "missing"
@@ -93,7 +107,7 @@ def is_listening(address: str) -> bool:
 
 def test_fixture_gives_each_test_a_fresh_store(tmp_path: Path) -> None:
     output = run(tmp_path, ISOLATION, PYTEST + ALONE, **NO_AUTOLOAD, **USERS_VARIABLES)
-    assert output.splitlines()[-1].startswith("5 passed in"), output
+    assert output.splitlines()[-1].startswith("7 passed in"), output
     assert {path.name for path in tmp_path.iterdir()} <= {
         "test_suite.py",
         "__pycache__",
