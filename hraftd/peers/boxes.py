@@ -12,6 +12,7 @@ Interpreting the boxes is left to the subclasses in :mod:`hraftd.peers.inbound` 
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.interfaces import ISystemHandle, ITCPTransport
@@ -52,6 +53,8 @@ SILENT_SECONDS = 10
 #: The socket options that enforce this. Not every system supports all of them.
 _TCP_OPTIONS = (
     ("TCP_KEEPIDLE", SILENT_SECONDS),
+    # The name of TCP_KEEPIDLE on macOS.
+    ("TCP_KEEPALIVE", SILENT_SECONDS),
     ("TCP_KEEPINTVL", 2),
     ("TCP_KEEPCNT", 5),
     ("TCP_USER_TIMEOUT", SILENT_SECONDS * 1000),
@@ -116,13 +119,19 @@ class BoxStream(Protocol):
 
     def connectionMade(self) -> None:
         """Turn off Nagle's algorithm, and turn on TCP keepalive."""
-        if ITCPTransport.providedBy(self.transport):
+        if not ITCPTransport.providedBy(self.transport):
+            return
+        # macOS and the BSDs refuse options on a connection that was just reset. The
+        # reactor reports the loss of such a connection as usual.
+        with suppress(OSError):
             self.transport.setTcpNoDelay(True)
+        with suppress(OSError):
             self.transport.setTcpKeepAlive(True)
-            if ISystemHandle.providedBy(self.transport):
-                tcp: Any = self.transport.getHandle()
-                for name, value in _TCP_OPTIONS:
-                    if (option := getattr(socket, name, None)) is not None:
+        if ISystemHandle.providedBy(self.transport):
+            tcp: Any = self.transport.getHandle()
+            for name, value in _TCP_OPTIONS:
+                if (option := getattr(socket, name, None)) is not None:
+                    with suppress(OSError):
                         tcp.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def send(self, written: bytes) -> None:

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+from errno import EINVAL
+from types import SimpleNamespace
+
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.error import ConnectionLost
+from twisted.internet.interfaces import ISystemHandle, ITCPTransport
 from twisted.internet.testing import StringTransport
 from twisted.protocols.amp import AmpBox, parseString
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
+from zope.interface import implementer
 
 from hraftd.peers.boxes import MAX_FIRST_BOX, PAIR_COST, BoxStream
 
@@ -125,3 +131,40 @@ def test_amp_boxes_are_parsed_exactly_as_twisted_parses_them(
     stream.dataReceived(data)
     assert stream.boxes == boxes
     assert not stream.complaints
+
+
+@implementer(ITCPTransport, ISystemHandle)
+class TcpTransport(StringTransport):
+    """Acts as its own socket, which records its options and refuses one of them."""
+
+    def __init__(self, refused: str | None) -> None:
+        super().__init__()
+        self.refused = refused
+        self.options: dict[str, int] = {}
+
+    def getHandle(self) -> TcpTransport:
+        return self
+
+    def setsockopt(self, _: object, option: str, value: int) -> None:
+        if option == self.refused:
+            raise OSError(EINVAL, "Invalid argument")
+        self.options[option] = value
+
+    def setTcpNoDelay(self, enabled: bool) -> None:
+        self.setsockopt(None, "no delay", enabled)
+
+    def setTcpKeepAlive(self, enabled: bool) -> None:
+        self.setsockopt(None, "keepalive", enabled)
+
+
+@pytest.mark.parametrize("refused", [None, "no delay", "keepalive", "count"])
+def test_each_tcp_option_that_macos_accepts_is_set(
+    monkeypatch: pytest.MonkeyPatch, refused: str | None
+) -> None:
+    macos = SimpleNamespace(IPPROTO_TCP=6, TCP_KEEPALIVE="idle", TCP_KEEPCNT="count")
+    monkeypatch.setattr("hraftd.peers.boxes.socket", macos)
+    transport = TcpTransport(refused)
+    Stream().makeConnection(transport)
+    expected = {"no delay": True, "keepalive": True, "idle": 10, "count": 5}
+    expected.pop(refused, None)
+    assert transport.options == expected
