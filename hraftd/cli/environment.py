@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.cli.exit_codes import USAGE, CommandError
-from hraftd.common.environment import CA, SECURE, USER, endpoints_variable
+from hraftd.common.environment import CA, LEVEL, SECURE, USER, endpoints_variable
+from hraftd.common.parsing import READ_LEVELS
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -42,10 +43,11 @@ def given_endpoints(environment: Mapping[str, str]) -> list[str]:
 
 def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
     """
-    Fill in the TLS options and the user's credentials from the environment.
+    Fill in how to access the cluster: the read level, TLS and the user's credentials.
 
     :raises CommandError: if the variables conflict or are invalid.
     """
+    _add_level(options, environment)
     options.ca = options.user = None
     if options.secure is not None:
         return
@@ -64,3 +66,16 @@ def add_access(options: Namespace, environment: Mapping[str, str]) -> None:
         raise CommandError(
             USAGE, f"the environment variable {USER} must have the form NAME:PASSWORD"
         )
+
+
+def _add_level(options: Namespace, environment: Mapping[str, str]) -> None:
+    """Fill in ``--level``, if the command would otherwise let the node choose."""
+    level = environment.get(LEVEL)
+    if not level or "level" not in options or options.level is not None:
+        return
+    if level not in READ_LEVELS:
+        raise CommandError(
+            USAGE,
+            f"the environment variable {LEVEL} must be one of {', '.join(READ_LEVELS)}",
+        )
+    options.level = level

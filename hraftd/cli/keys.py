@@ -97,17 +97,21 @@ async def _wait_for_key(client: Client, options: Namespace) -> VersionedValue | 
     """
     clock = options.reactor
     end = clock.seconds() + options.wait
+    level = options.level
     while True:
         # Give the last read enough time to complete.
         timeout = min(options.timeout, max(end - clock.seconds(), 1.0))
         try:
-            found = await client.get(options.key, level=options.level, timeout=timeout)
+            found = await client.get(options.key, level=level, timeout=timeout)
         except Unavailable:
             if clock.seconds() >= end:
                 raise
         else:
             if found is not None or clock.seconds() >= end:
                 return found
+            # A node that is cut off would report the key as missing forever. It cannot
+            # serve a linearizable read, so the client moves on to another node.
+            level = options.level or "linearizable"
         await deferLater(clock, max(min(_POLL_SECONDS, end - clock.seconds()), 0))
 
 

@@ -18,6 +18,7 @@ ENDPOINT = "HRAFTD_ENDPOINT"
 SECURE = "HRAFTD_SECURE"
 CA = "HRAFTD_CA"
 USER = "HRAFTD_USER"
+LEVEL = "HRAFTD_LEVEL"
 
 #: What commands and ``Client.from_env`` read, and what each variable is for.
 CLIENT_VARIABLES = {
@@ -29,7 +30,12 @@ CLIENT_VARIABLES = {
         "security directory"
     ),
     USER: "the credentials for a secure cluster, as NAME:PASSWORD",
+    LEVEL: "the read consistency level, in place of --level",
 }
+
+#: What hraftd sets for a program that it starts in response to the store's state. The
+#: program may ask a different node than hraftd did, and must not see an older state.
+FRESH_READS = {LEVEL: "linearizable"}
 
 FENCING_TOKEN = "HRAFTD_FENCING_TOKEN"
 LOCK = "HRAFTD_LOCK"
@@ -58,6 +64,7 @@ _MEANT = {
     "END|POINT|ADDR|HOST|URL|URI|PORT|SERVER|NODE|CLUSTER": ENDPOINTS,
     "USER|PASS|AUTH": USER,
     "SECUR": SECURE,
+    "READ_LEVEL|CONSISTEN": LEVEL,
     "_CA|CERT": CA,
 }
 

@@ -353,3 +353,39 @@ def test_get_with_the_wait_option_retries_while_the_cluster_is_unreachable() -> 
     shell.network.sites["localhost:11000"] = site
     shell.until(lambda: waiting.outcome.called)
     assert shell.ended(waiting) == Ran(0, "yes\n", "")
+
+
+CUT_OFF_FIRST = "--endpoint localhost:11002,localhost:11000"
+
+
+def test_get_with_the_wait_option_leaves_a_node_that_is_cut_off() -> None:
+    shell = Shell()
+    waiting = shell.begin(f"get ready --wait 20s {CUT_OFF_FIRST}")
+    shell.group.cut("node2")
+    shell.run("set ready yes")
+    shell.until(lambda: waiting.outcome.called)
+    assert shell.ended(waiting) == Ran(0, "yes\n", "")
+
+
+def test_get_with_the_wait_option_needs_no_leader_if_the_node_has_the_key() -> None:
+    shell = Shell()
+    shell.run("set ready yes")
+    shell.group.cut("node2")
+    assert shell.run("get ready --wait 5s --endpoint localhost:11002").out == "yes\n"
+
+
+def test_level_variable_is_the_default_for_the_level_option(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    shell = Shell()
+    shell.run("set a old")
+    shell.group.cut("node2")
+    shell.run("set a new")
+    monkeypatch.setenv("HRAFTD_LEVEL", "linearizable")
+    assert shell.run(f"get a {CUT_OFF_FIRST}") == Ran(0, "new\n", "")
+    assert "new" in shell.run(f"list {CUT_OFF_FIRST}").out
+    assert shell.run(f"get a --level none {CUT_OFF_FIRST}").out == "old\n"
+    monkeypatch.setenv("HRAFTD_LEVEL", "newest")
+    refused = shell.run("get a")
+    assert refused.status == USAGE
+    assert "HRAFTD_LEVEL must be one of none, local" in refused.err

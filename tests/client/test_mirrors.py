@@ -281,6 +281,15 @@ def test_from_env_accepts_hraftd_endpoint_and_warns_about_misspelled_variables(
     assert seen[0].filename == __file__
 
 
+def test_from_env_takes_the_default_read_level_from_the_environment(
+    monkeypatch: Any,
+) -> None:
+    monkeypatch.setenv("HRAFTD_LEVEL", "linearizable")
+    for given, level in (({}, "linearizable"), ({"level": "none"}, "none")):
+        client = Client.from_env(reactor=World(A).clock, **given)
+        assert client._session.level_of(None) == level
+
+
 def test_durations_may_be_numbers_or_strings_with_units() -> None:
     world = World(A)
     world[A].otherwise = done(5)

@@ -18,6 +18,7 @@ from hraftd.cli.programs.variables import (
     to_variables,
 )
 from hraftd.client import HraftdError, Unavailable
+from hraftd.common.environment import FRESH_READS
 from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
@@ -68,12 +69,14 @@ class _Runner:
     async def _load(self) -> None:
         """Read the keys before the program is first started."""
         options = self._options
-        # A mirror waits for nodes that are down, and for a leader.
+        end = options.reactor.seconds() + options.timeout
+        # A service is often started at the same time as its cluster.
+        self._client._session.wait_for_nodes = True
+        # Unlike the mirror, this reports why no node can be reached.
         await self._client.status()
+        left = max(end - options.reactor.seconds(), 0)
         filling = Deferred.fromCoroutine(self._fill())
-        if not await with_timeout(
-            options.reactor, options.timeout, filling, lambda: False
-        ):
+        if not await with_timeout(options.reactor, left, filling, lambda: False):
             raise Unavailable(f"timed out reading the keys after {options.timeout:g} s")
         try:
             self._environment = self._current_environment()
@@ -91,7 +94,7 @@ class _Runner:
 
     def _current_environment(self) -> dict[str, str]:
         variables = to_variables(self._mirror, self._prefix, self._options.allow)
-        environment = {**os.environ, **variables}
+        environment = {**os.environ, **FRESH_READS, **variables}
         check_total_size(self._options.command, environment)
         return environment
 

@@ -17,6 +17,7 @@ from hraftd.cli.exit_codes import (
 )
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.cli.programs.supervisor import Supervisor
+from hraftd.common.environment import FRESH_READS
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -88,7 +89,7 @@ async def _run_once(options: Namespace, screen: Screen) -> None:
     supervisor = Supervisor(
         options.reactor, options.signals, grace=options.grace, keep_leftovers=True
     )
-    outcome = await supervisor.start(options.command, os.environ)
+    outcome = await supervisor.start(options.command, {**os.environ, **FRESH_READS})
     if outcome.status != DONE and options.signals.ending is None:
         reason = outcome.error or f"exited with status {outcome.status}"
         screen.error(f"hraftd watch: {options.command[0]}: {reason}")

@@ -125,3 +125,34 @@ def test_watch_runs_the_command_once_per_burst_of_changes(
     world.end_program()
     world.end_program()
     assert len(world.programs) == 3
+
+
+@pytest.mark.parametrize("command", ["watch app/", "run --env app/ --restart"])
+def test_program_reads_the_change_that_started_it_despite_a_cut_off_node(
+    world: World, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    monkeypatch.setenv("HRAFTD_LEVEL", "local")
+    world.type("set app/x old")
+    world.shell.group.cut("node2")
+    world.begin(command)
+    world.type("set app/x new")
+    if world.programs[-1].is_stopping:
+        world.end_program()
+    for name, value in dict(world.programs[-1].environment).items():
+        if name.startswith("HRAFTD_"):
+            monkeypatch.setenv(name, value)
+    read = world.shell.run("get app/x --endpoint localhost:11002,localhost:11000")
+    assert read.out == "new\n"
+
+
+def test_run_waits_for_a_starting_cluster_until_its_timeout(world: World) -> None:
+    world.type("set app/x 1")
+    sites = world.shell.network.sites
+    site = sites.pop("localhost:11000")
+    world.begin("run --env app/ --timeout 60s")
+    impatient = world.shell.run("run --env app/ --timeout 5s -- program")
+    assert impatient.status == 125
+    assert "localhost:11000" in impatient.err
+    sites["localhost:11000"] = site
+    world.settle()
+    assert [one.environment["X"] for one in world.programs] == ["1"]
