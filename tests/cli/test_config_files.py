@@ -306,3 +306,32 @@ def test_user_chooses_one_of_several_documents(
     for number in "12":
         shell.run(f"import {name} --document {number}")
         assert stored(shell) == {"a": number}
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        [{"key": "app/a", "flags": 0, "value": "MQ=="}],
+        {
+            "header": {"cluster_id": 1, "revision": 1},
+            "kvs": [{"key": "YXBwL2E=", "value": "MQ=="}],
+        },
+        {"app/a": "1"},
+    ],
+    ids=["consul", "etcd", "hraftd"],
+)
+def test_prune_does_not_move_live_keys_under_a_doubled_prefix(
+    shell: Shell, document: object
+) -> None:
+    before = {"app/a": "0", "app/old": "0", "other": "0"}
+    load(shell, before)
+    refused = load(shell, document, "--prefix app/ --prune")
+    assert refused.status == FAILED
+    assert "add --full-keys" in refused.err
+    outside = load(shell, document, "--prefix other/ --prune --full-keys")
+    assert "'app/a' does not begin with 'other/'" in outside.err
+    assert stored(shell) == before
+    assert load(shell, document, "--prefix app/ --prune --full-keys").status == 0
+    assert stored(shell) == {"app/a": "1", "other": "0"}
+    assert load(shell, document, "--prefix copy/ --prune").status == 0
+    assert stored(shell)["copy/app/a"] == "1"

@@ -31,12 +31,21 @@ ATTEMPTS = 5
 def prepare_import(options: Namespace) -> None:
     """Read the file into ``options.settings`` before contacting any node."""
     from hraftd.cli.config_files.reading import location, read_settings
+    from hraftd.cli.config_files.tree import line_number, quoted
 
     if options.prune and not options.prefix:
         raise CommandError(USAGE, "--prune requires a non-empty --prefix")
+    added_prefix = "" if options.full_keys else options.prefix
     options.settings = read_settings(
-        options.file, options.format, options.prefix, options.document
+        options.file, options.format, added_prefix, options.document
     )
+    for key, setting in options.settings.items():
+        if not key.startswith(options.prefix):
+            raise CommandError(
+                FAILED,
+                f"{location(options.file, line_number(setting.line))}: {quoted(key)} "
+                f"does not begin with {options.prefix!r}, as --full-keys requires",
+            )
     if options.prune and not options.settings:
         raise CommandError(
             FAILED,
@@ -85,6 +94,8 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
         plan = await make_plan(
             client, values, options.prefix if options.prune else None
         )
+        if not options.full_keys:
+            _refuse_doubled_prefix(plan, options)
         if options.dry_run or not plan.changes:
             return plan, None
         result = await client.transact(plan.conditions, plan.operations)
@@ -94,6 +105,20 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
         CONDITION_FAILED,
         "nothing was imported: another client keeps changing these keys",
     )
+
+
+def _refuse_doubled_prefix(plan: Plan, options: Namespace) -> None:
+    """Raise :exc:`InvalidFile` if ``--prune`` would delete a key named in the file."""
+    from hraftd.cli.config_files.tree import InvalidFile, quoted
+
+    for change in plan.changes:
+        doubled = options.prefix + change.key
+        if change.new is None and doubled in options.settings:
+            raise InvalidFile(
+                f"--prune would delete {quoted(change.key)} and import it as "
+                f"{quoted(doubled)}; add --full-keys if the keys in the file already "
+                "begin with the prefix, or else delete that key first"
+            )
 
 
 def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:

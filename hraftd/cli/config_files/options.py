@@ -49,6 +49,12 @@ def add_import_options(parser: ArgumentParser) -> None:
         help="prefix to add to each key in the file; app means app/",
     )
     parser.add_argument(
+        "--full-keys",
+        action="store_true",
+        help="the keys in the file already begin with the prefix, as in an export "
+        "from Consul or etcd; do not add it again",
+    )
+    parser.add_argument(
         "--prune",
         action="store_true",
         help="delete keys under the prefix that are not in the file",

@@ -64,6 +64,9 @@ def to_variables(
     """
     keys: dict[str, str] = {}
     for key in sorted(values):
+        if key.endswith("/") and not values[key]:
+            # Consul stores a folder as such a key.
+            continue
         name = variable_name(key, prefix)
         if name in keys:
             raise UnusableKeys(

@@ -39,7 +39,7 @@ def test_slash_is_appended_to_a_prefix_that_does_not_end_in_a_separator(
             {"a/db/x": "", "a/DB_X": ""},
             "'a/DB_X' and 'a/db/x' both map to the environment variable DB_X",
         ),
-        ({"a/": ""}, "not a valid variable name"),
+        ({"a/": "x"}, "not a valid variable name"),
         ({"a/2fa": ""}, "not a valid variable name"),
         ({"a/x=y": ""}, "not a valid variable name"),
         ({"a/straße": ""}, "not a valid variable name"),
@@ -74,3 +74,8 @@ def test_environment_larger_than_arg_max_is_refused() -> None:
     count = os.sysconf("SC_ARG_MAX") // 100_000 + 1
     with pytest.raises(UnusableKeys, match="too large for the environment"):
         check_total_size(["true"], {f"V{n}": "x" * 100_000 for n in range(count)})
+
+
+def test_empty_folder_keys_from_consul_are_skipped() -> None:
+    values = {"app/": "", "app/db/": "", "app/db/host": "x", "app/kept/": "1"}
+    assert to_variables(values, "app/") == {"DB_HOST": "x", "KEPT_": "1"}
