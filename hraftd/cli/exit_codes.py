@@ -37,7 +37,8 @@ NOT_EXECUTABLE = 126
 #: There is no such program.
 NOT_FOUND = 127
 
-#: Ctrl-C, as shells report it: 128 plus the number of the signal.
+#: Ctrl-C, as shells report it: 128 plus the number of the signal. Where it can,
+#: the process dies by that signal instead of exiting.
 INTERRUPTED = 130
 
 

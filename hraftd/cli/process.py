@@ -14,6 +14,7 @@ from hraftd.cli.command_names import CHANGES
 from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, UNKNOWN, CommandError
 from hraftd.cli.output import OutputError, Screen
 from hraftd.cli.parsing import read_options, runs_program
+from hraftd.cli.unix import reap_orphans
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -33,7 +34,9 @@ def run_command(
 
     :param action: the function that implements the command; by default it is looked up
         by name.
-    :return: the exit status. Any error has already been printed.
+    :return: the exit status. Any error has already been printed. ``INTERRUPTED`` asks
+        the caller to die by SIGINT.
+    :raises SystemExit: to pass on a program's status 130 that Ctrl-C did not cause.
     """
     screen = Screen()
     try:
@@ -46,6 +49,7 @@ def run_command(
             case "shell":
                 from hraftd.cli.shell import run_shell
 
+                reap_orphans()
                 return run_shell(options, screen)
             case "secure" | "user":
                 from hraftd.cli import security
@@ -101,10 +105,13 @@ def _run_on_reactor(name: str, options: Namespace, screen: Screen) -> int:
         # The reactor has to keep running after a signal, until the program has ended.
         options.signals = Signals(reactor)
         options.signals.install()
+    reactor.callWhenRunning(reap_orphans)
     reactor.callWhenRunning(begin)
     cast("ReactorBase", reactor).run(installSignalHandlers=not runs_program(options))
     [result] = ended
     if not isinstance(result, Failure):
+        if result == INTERRUPTED and not options.signals.was_interrupted:
+            raise SystemExit(result)
         return result
     if result.check(CancelledError):
         return _interrupted(name)

@@ -17,6 +17,8 @@ from twisted.application.service import ServiceMaker
 from twisted.python.runtime import platformType
 from twisted.scripts import twistd
 
+from hraftd.cli.unix import is_init, reap_orphans
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
@@ -31,6 +33,11 @@ def run_node(arguments: Sequence[str]) -> None:
     pid_file = [] if platformType == "win32" else ["--pidfile="]
     sys.argv[1:] = ["--nodaemon", *pid_file, "hraftd", *arguments]
     cast("Any", twistd).ServerOptions.subCommands = property(_register_plugin)
+    if is_init():
+        from twisted.internet import reactor
+
+        # Health checks and other commands that are run in a container leave orphans.
+        reactor.callWhenRunning(reap_orphans)
     twistd.run()
 
 

@@ -214,7 +214,9 @@ def test_ctrl_c_during_a_write_reports_an_unknown_outcome(
         write = start("set", "a", "b", "--endpoint", address)
         assert asked.wait(DEADLINE)
         write.ctrl_c()
-        assert write.ended() == INTERRUPTED
+        assert write.ended() == (
+            INTERRUPTED if sys.platform == "win32" else -signal.SIGINT
+        )
         assert write.lines == ["hraftd set: interrupted; the outcome is unknown"]
 
 
@@ -254,7 +256,7 @@ def test_ctrl_c_while_python_modules_are_loading_exits_quietly(module: str) -> N
         "from hraftd.__main__ import main; main()"
     )
     done = run_line([sys.executable, "-c", interrupted, "dev"])
-    assert (done.returncode, done.stdout, done.stderr) == (INTERRUPTED, "", "")
+    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, "", "")
 
 
 @needs_signals

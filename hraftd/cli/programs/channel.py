@@ -21,6 +21,8 @@ From the guard:
     The guard is waiting for ``start``.
 ``["started", pid]``
     The program's process exists.
+``["notice", text]``
+    Something that the user should be told about the program's processes.
 ``["ended", status, expired, error]``
     The process tree has exited. The fields are those of ``supervisor.Outcome``.
 """

@@ -17,7 +17,7 @@ from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Protocol
 
-from hraftd.cli.exit_codes import NOT_EXECUTABLE, NOT_FOUND
+from hraftd.cli.exit_codes import INTERRUPTED, NOT_EXECUTABLE, NOT_FOUND
 from hraftd.cli.programs.channel import Channel, adopt, now
 
 if TYPE_CHECKING:
@@ -26,8 +26,14 @@ if TYPE_CHECKING:
 #: The longest sleep in seconds. Timers stand still while the machine is suspended.
 _LONGEST_SLEEP = 0.25
 
-#: Seconds between two checks of a tree that is being stopped.
+#: The shortest time in seconds between two checks of a tree that is being stopped.
 _POLL_SECONDS = 0.01
+
+#: Seconds after SIGKILL until processes that still exist are reported.
+_SURVIVAL_SECONDS = 2.0
+
+#: The most process ids that a notice lists.
+_MOST_PIDS = 5
 
 #: The longest grace period in seconds after hraftd has died.
 _ORPHAN_GRACE = 1.0
@@ -44,6 +50,9 @@ class Tree(Protocol):
 
     def is_empty(self) -> bool:
         """Return whether all processes are gone. Call this only after ``wait``."""
+
+    def pids(self) -> list[int]:
+        """Return the ids of the remaining processes, if the system reveals them."""
 
     def forward(self, number: int, from_terminal: bool) -> None:
         """Send a signal to the program, unless the terminal already delivered it."""
@@ -83,6 +92,9 @@ class Guard:
         self._terminate_at = self._kill_at = inf
         #: When the grace period ends; infinite until the tree is being stopped.
         self._grace_ends = inf
+        #: When the tree was asked to exit, and when it was first killed.
+        self._stopped_at = self._killed_at = inf
+        self._has_reported_survivors = False
         self._expired = False
         self._status: int | None = None
         self._error: str | None = None
@@ -118,10 +130,28 @@ class Guard:
                 self._stop(self._grace)
             if self._is_finished():
                 return
-            if self._status is not None:
+            if self._status is not None and not self._is_stopping:
+                # After Ctrl-C, the other processes are usually exiting already.
+                if self._status != INTERRUPTED:
+                    self._notify("stopping processes that the command left running")
                 self._stop(self._grace)
             if self._is_kill_due:
-                self._tree.kill()
+                self._kill()
+
+    def _kill(self) -> None:
+        self._tree.kill()
+        self._killed_at = min(self._killed_at, now())
+        is_overdue = now() >= self._killed_at + _SURVIVAL_SECONDS
+        if is_overdue and not self._has_reported_survivors:
+            self._has_reported_survivors = True
+            self._notify("waiting for processes that cannot be killed")
+
+    def _notify(self, text: str) -> None:
+        """Send the user a message about the remaining processes."""
+        if pids := self._tree.pids():
+            more = ", ..." if len(pids) > _MOST_PIDS else ""
+            text += f" (PID {', '.join(map(str, pids[:_MOST_PIDS]))}{more})"
+        self._channel.send("notice", text)
 
     def _receive(self) -> None:
         while message := self._channel.receive():
@@ -155,6 +185,7 @@ class Guard:
         """Ask the process tree to exit (only once), and schedule a forced kill."""
         if not self._is_stopping and not self._is_kill_due:
             self._tree.terminate()
+        self._stopped_at = min(self._stopped_at, now())
         self._grace_ends = min(self._grace_ends, now() + grace)
 
     @property
@@ -171,9 +202,15 @@ class Guard:
         return (self._keep_leftovers and not self._is_stopping) or self._tree.is_empty()
 
     def _sleep_seconds(self) -> float:
-        if self._is_stopping:
-            return _POLL_SECONDS
-        return max(0, min(self._terminate_at - now(), _LONGEST_SLEEP))
+        if not self._is_stopping:
+            return max(0, min(self._terminate_at - now(), _LONGEST_SLEEP))
+        # Most processes exit at once, so back off while waiting for those that do not.
+        if self._killed_at != inf:
+            seconds = (now() - self._killed_at) / 4
+        else:
+            until_kill = min(self._kill_at, self._grace_ends) - now()
+            seconds = min((now() - self._stopped_at) / 4, until_kill)
+        return max(_POLL_SECONDS, min(seconds, _LONGEST_SLEEP))
 
 
 def _new_tree() -> Tree:

@@ -37,6 +37,15 @@ def without_coerced_locale(environment: Mapping[str, str]) -> dict[str, str]:
     return restored
 
 
+def has_proc() -> bool:
+    """Return whether :func:`descendants` works on this system."""
+    try:
+        # In a container, /proc may be missing or belong to another PID namespace.
+        return sys.platform == "linux" and os.readlink("/proc/self") == str(os.getpid())
+    except OSError:
+        return False
+
+
 def become_subreaper() -> bool:
     """
     Become a subreaper, so that this process adopts its orphaned descendants.
@@ -44,14 +53,7 @@ def become_subreaper() -> bool:
     :return: whether the system supports subreapers. If it does, :func:`descendants`
         also finds orphaned processes.
     """
-    if sys.platform != "linux":
-        return False
-    try:
-        # In a container, /proc may be missing or belong to another PID namespace.
-        has_proc = os.readlink("/proc/self") == str(os.getpid())
-    except OSError:
-        return False
-    return has_proc and _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    return sys.platform == "linux" and _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def die_with_parent() -> None:

@@ -53,21 +53,26 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     except NotAcquired as error:
         raise CommandError(NOT_ACQUIRED, str(error)) from error
     try:
-        return await _run(lock, options)
+        return await _run(lock, options, screen)
     finally:
         # Losing the lock after the program has ended does no harm.
         with suppress(LockLost):
             await lock.__aexit__(None, None, None)
 
 
-async def _run(lock: Lock, options: Namespace) -> int:
+async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
     """Run the program, and return only when all of its processes have exited."""
     warning = options.ttl * _WARNING_SHARE
     # After a slow acquisition, wait for a renewal, or the program would be stopped
     # right after it starts.
     while lock.is_held and lock._seconds_left() < 2 * warning:
         await deferLater(options.reactor, _POLL_SECONDS)
-    supervisor = Supervisor(options.reactor, options.signals, grace=options.grace)
+    supervisor = Supervisor(
+        options.reactor,
+        options.signals,
+        grace=options.grace,
+        report=lambda text: screen.error(f"hraftd lock: {text}"),
+    )
 
     def extend_deadline() -> None:
         # The clock is read first, so a pause in between makes the deadline earlier.

@@ -6,26 +6,30 @@ program's process tree consists of all the guard's descendants. If there is a te
 the program stays in hraftd's process group, so that terminal input, Ctrl-C, Ctrl-Z and
 pipelines work as they do without hraftd.
 
-On other systems the process tree is a separate process group, which is the terminal's
-foreground group while the program runs.
+On other systems, and on Linux without ``/proc``, the process tree is a separate process
+group, which is the terminal's foreground group while the program runs.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import re
 import shutil
 import signal
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
+from hraftd.cli.exit_codes import NOT_FOUND
 from hraftd.cli.programs import linux
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
 
 _STDIN = 0
+
+_CRLF = "the script has Windows line endings (CRLF); convert them to LF"
 
 
 def has_terminal() -> bool:
@@ -61,6 +65,24 @@ def _replace_process(arguments: Sequence[str], environment: Mapping[str, str]) -
             raise
         # A script without #!. The shell reads that file, not the arguments.
         os.execve("/bin/sh", ["sh", "--", script, *arguments[1:]], environment)
+
+
+def _shebang(path: str) -> bytes:
+    """Return what follows a script's ``#!``, or nothing if there is no such line."""
+    with suppress(OSError), open(path, "rb") as file:
+        if file.read(2) == b"#!":
+            return file.readline(256)
+    return b""
+
+
+def _why_not_found(path: str) -> str:
+    """Explain why executing a file that exists has failed with ``ENOENT``."""
+    line = _shebang(path)
+    if line.endswith(b"\r\n"):
+        return _CRLF
+    if words := line.split():
+        return f"its interpreter {os.fsdecode(words[0])!r} was not found"
+    return "its interpreter or dynamic loader was not found"
 
 
 def _reap_children() -> bool:
@@ -115,15 +137,21 @@ class PosixTree:
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         # If SIGCHLD were ignored, the exit status would be discarded.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        self._is_subreaper = linux.become_subreaper()
-        self._shares_group = self._is_subreaper and has_terminal()
+        # Adopt orphans even without /proc: a container's PID 1 may never reap them, and
+        # their zombies would keep the process group alive.
+        self._tracks_descendants = linux.become_subreaper() and linux.has_proc()
+        self._shares_group = self._tracks_descendants and has_terminal()
         self._borrows_terminal = not self._shares_group and _is_in_foreground()
         self._original_group = os.getpgrp()
         self._pid = 0
         #: A pipe that carries the errno if the program cannot be executed.
         self._exec_error = -1
+        #: The program's file, if it exists.
+        self._path: str | None = None
+        self._died_by_sigint = self._forwarded_sigint = False
 
     def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> int:
+        self._path = shutil.which(arguments[0], path=environment.get("PATH"))
         gate, open_gate = os.pipe()
         self._exec_error, report_error = os.pipe()
         self._pid = os.fork()
@@ -179,15 +207,30 @@ class PosixTree:
         while (ended := os.wait())[0] != self._pid:
             pass
         if number := os.read(self._exec_error, 16):
+            if int(number) == errno.ENOENT and self._path:
+                raise OSError(errno.ENOEXEC, _why_not_found(self._path))
             raise OSError(int(number), os.strerror(int(number)))
         status = os.waitstatus_to_exitcode(ended[1])
+        if status == NOT_FOUND and self._path:
+            # With #!/usr/bin/env, it is env that fails to find "bash\r".
+            line = _shebang(self._path)
+            if re.fullmatch(rb"\s*\S*/env\s+\S+\r\n", line):
+                raise OSError(errno.ENOEXEC, _CRLF)
+        self._died_by_sigint = status == -signal.SIGINT
         return status if status >= 0 else 128 - status
 
     def is_empty(self) -> bool:
         has_children = _reap_children()
-        return not (has_children if self._is_subreaper else _group_exists(self._pid))
+        if self._tracks_descendants:
+            return not has_children
+        return not _group_exists(self._pid)
+
+    def pids(self) -> list[int]:
+        return linux.descendants() if self._tracks_descendants else []
 
     def forward(self, number: int, from_terminal: bool) -> None:
+        if number == signal.SIGINT:
+            self._forwarded_sigint = True
         # Programs such as timeout leave the group to which the terminal sends signals.
         if from_terminal and _group_of(self._pid) == self._original_group:
             return
@@ -208,6 +251,9 @@ class PosixTree:
             with suppress(OSError):
                 if os.tcgetpgrp(_STDIN) == self._pid:
                     os.tcsetpgrp(_STDIN, self._original_group)
+                    if self._died_by_sigint and not self._forwarded_sigint:
+                        # Ctrl-C has missed hraftd, and the script that called it.
+                        os.killpg(self._original_group, signal.SIGINT)
 
     def _members(self) -> list[int]:
         """
@@ -215,7 +261,7 @@ class PosixTree:
 
         These are either the PIDs of all its processes, or its negated process group id.
         """
-        return linux.descendants() if self._is_subreaper else [-self._pid]
+        return linux.descendants() if self._tracks_descendants else [-self._pid]
 
     def _group(self) -> list[int]:
         """Return the processes that are still in the program's process group."""

@@ -46,6 +46,7 @@ class Signals:
     :ivar listeners: called with each signal.
     :ivar ending: the first termination signal received, if any. Once it is set, no more
         programs are started.
+    :ivar was_interrupted: whether SIGINT was among the signals received.
     :ivar allows_reload: whether SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, rather
         than treated as requests to terminate.
     """
@@ -54,6 +55,7 @@ class Signals:
         self._reactor = reactor
         self.listeners: list[Callable[[Signal], object]] = []
         self.ending: Signal | None = None
+        self.was_interrupted = False
         self.allows_reload = False
 
     def install(self) -> None:
@@ -84,6 +86,8 @@ class Signals:
 
     def receive(self, received: Signal) -> None:
         """Record a signal. Safe to call from any thread."""
+        if received.number == signal.SIGINT:
+            self.was_interrupted = True
         is_reload = signal.Signals(received.number).name in _RELOADING
         if self.ending is None and not (is_reload and self.allows_reload):
             self.ending = received

@@ -17,7 +17,7 @@ from hraftd.cli.programs import linux, posix_tree
 from hraftd.cli.programs.channel import Channel, share
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from hraftd.cli.programs.signals import Signal, Signals
 
@@ -67,6 +67,7 @@ class Supervisor:
         *,
         grace: float,
         keep_leftovers: bool = False,
+        report: Callable[[str], object] = lambda _: None,
     ) -> None:
         """
         Create a supervisor; the program is not started yet.
@@ -74,11 +75,14 @@ class Supervisor:
         :param grace: seconds between SIGTERM and SIGKILL.
         :param keep_leftovers: whether the program's descendants may keep running after
             the program exits. They are stopped anyway if hraftd has forwarded a signal.
+        :param report: called with a line for the user when leftover processes are
+            stopped, or cannot be killed.
         """
         self._reactor = reactor
         self._signals = signals
         self._grace = grace
         self._keep_leftovers = keep_leftovers
+        self._report = report
         self._deadline: tuple[float, float] | None = None
         self._guard: subprocess.Popen[bytes] | None = None
         self._channel: Channel | None = None
@@ -102,7 +106,9 @@ class Supervisor:
         # If the guard dies, this process adopts its orphans. Existing children do not
         # belong to the program: a shell may have started them before it executed
         # hraftd.
-        is_subreaper = not self._keep_leftovers and linux.become_subreaper()
+        is_subreaper = (
+            not self._keep_leftovers and linux.has_proc() and linux.become_subreaper()
+        )
         unrelated = linux.descendants() if is_subreaper else None
         try:
             self._guard, self._channel = spawn_guard()
@@ -179,6 +185,8 @@ class Supervisor:
                     self._reactor.callFromThread(self._guard_is_ready)
                 case ["started", number]:
                     pid = number
+                case ["notice", text]:
+                    self._reactor.callFromThread(self._report, text)
                 case ["ended", *fields]:
                     outcome = Outcome(*fields)
         guard.wait()

@@ -145,6 +145,9 @@ class WindowsTree:
         )
         return not counts.active_processes
 
+    def pids(self) -> list[int]:
+        return []
+
     def forward(self, number: int, from_terminal: bool) -> None:
         """Do nothing: on Windows the console delivers its signals to every process."""
 

@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from queue import Empty
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
+from twisted.internet.task import Clock
 
+from hraftd.cli.programs import guard as guard_module
 from hraftd.cli.programs import supervisor
 from hraftd.cli.programs.channel import now
 from hraftd.cli.programs.supervisor import Outcome
@@ -53,11 +57,8 @@ def guard(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Guard]:
     if getattr(request, "param", None) == "process group":
-        # As on macOS. It still reaps orphans, which a container's init may not do.
-        patch = (
-            "import hraftd.cli.programs.linux as linux; linux.become_subreaper(); "
-            "linux.become_subreaper = lambda: False"
-        )
+        # As on macOS, or without /proc.
+        patch = "import hraftd.cli.programs.linux as it; it.has_proc = lambda: False"
         code = supervisor._GUARD.replace("from hraftd", f"{patch}; from hraftd")
         monkeypatch.setattr(supervisor, "_GUARD", code)
     guard = Guard()
@@ -182,6 +183,56 @@ def test_exit_status_is_127_if_the_program_is_not_found(guard: Guard) -> None:
 def test_exit_status_is_126_if_the_file_is_not_executable(guard: Guard) -> None:
     guard.start([__file__])
     assert guard.outcome() == Outcome(126, error="Permission denied")
+
+
+@linux_only
+@pytest.mark.parametrize(
+    ("shebang", "reason"),
+    [
+        ("/bin/sh\r", "Windows line endings"),
+        ("/usr/bin/env sh\r", "Windows line endings"),
+        ("/no/such/shell -e", "its interpreter '/no/such/shell' was not found"),
+    ],
+)
+def test_a_script_with_a_bad_shebang_is_not_reported_as_missing(
+    guard: Guard, tmp_path: Path, shebang: str, reason: str
+) -> None:
+    script = tmp_path / "script"
+    script.write_text(f"#!{shebang}\ntrue\n")
+    script.chmod(0o755)
+    guard.start([str(script)])
+    outcome = guard.outcome()
+    assert outcome.status == 126
+    assert reason in str(outcome.error)
+
+
+def test_process_that_cannot_be_killed_is_reported_once_and_polled_slowly(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = Clock()
+    events = [["exited", 0, None]]
+
+    def next_event(timeout: float) -> object:
+        if events:
+            return events.pop()
+        clock.advance(timeout)
+        raise Empty
+
+    monkeypatch.setattr(guard_module, "now", clock.seconds)
+    monkeypatch.setattr(guard_module, "Thread", Mock())
+    monkeypatch.setattr(guard_module, "SimpleQueue", lambda: Mock(get=next_event))
+    channel, tree, kills = Mock(), Mock(), []
+    tree.pids.return_value = [42]
+    tree.is_empty.side_effect = lambda: clock.seconds() > 100
+    tree.kill.side_effect = lambda: kills.append(clock.seconds())
+    guard_module.Guard(channel, tree, 10, False).run(["job"], {}, None)
+    assert [call.args for call in channel.send.call_args_list[1:]] == [
+        ("notice", "stopping processes that the command left running (PID 42)"),
+        ("notice", "waiting for processes that cannot be killed (PID 42)"),
+        ("ended", 0, False, None),
+    ]
+    assert kills[0] == pytest.approx(10, abs=0.011)
+    assert tree.is_empty.call_count < 500
 
 
 @posix_only
