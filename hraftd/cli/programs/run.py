@@ -104,7 +104,7 @@ class _Runner:
         while True:
             self._is_restarting = False
             supervisor = Supervisor(
-                options.reactor, options.signals, grace=options.grace
+                options.reactor, options.signals, grace=options.grace, report=self._say
             )
             ended = supervisor.start(options.command, self._environment)
             restarter = Deferred.fromCoroutine(self._restart_on_change(supervisor))

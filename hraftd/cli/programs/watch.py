@@ -87,7 +87,11 @@ async def _react(watch: Watch, options: Namespace, screen: Screen) -> None:
 async def _run_once(options: Namespace, screen: Screen) -> None:
     # Keep leftover processes, because a reload script may well start a daemon.
     supervisor = Supervisor(
-        options.reactor, options.signals, grace=options.grace, keep_leftovers=True
+        options.reactor,
+        options.signals,
+        grace=options.grace,
+        keep_leftovers=True,
+        report=lambda text: screen.error(f"hraftd watch: {text}"),
     )
     outcome = await supervisor.start(options.command, {**os.environ, **FRESH_READS})
     if outcome.status != DONE and options.signals.ending is None:

@@ -228,6 +228,7 @@ def test_run_restarts_the_command_only_if_the_variables_change_and_are_valid(
     job.finish(2)
     assert runner.ended() == 7
     assert runner.text.count("restarting the command because DB_HOST changed") == 1
+    assert runner.text.count("hraftd run: stopping processes that the command") == 1
 
 
 @slow
