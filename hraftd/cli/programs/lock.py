@@ -21,7 +21,7 @@ from hraftd.cli.exit_codes import LOCK_LOST, NOT_ACQUIRED, CommandError
 from hraftd.cli.programs.channel import now
 from hraftd.cli.programs.supervisor import Supervisor
 from hraftd.client import LockLost, NotAcquired
-from hraftd.common.environment import FENCING_TOKEN, LOCK
+from hraftd.common.environment import FENCING_TOKEN, FRESH_READS, LOCK
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -87,7 +87,7 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
     extend_deadline()
     lock._on_renewal = extend_deadline
     lock.lost().addCallback(kill_if_lost)
-    variables = {FENCING_TOKEN: str(lock.token), LOCK: lock.name}
+    variables = {FENCING_TOKEN: str(lock.token), LOCK: lock.name, **FRESH_READS}
     outcome = await supervisor.start(options.command, {**os.environ, **variables})
     if not outcome.expired:
         return outcome.exit_status(options.command[0])

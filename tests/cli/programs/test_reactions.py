@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.programs import run, watch
+from hraftd.cli.programs import lock, run, watch
 from hraftd.cli.programs.signals import Signals
 from hraftd.cli.programs.supervisor import Outcome
 from tests import cli as commands
@@ -31,6 +31,9 @@ class FakeProgram:
 
     def stop(self) -> None:
         self.is_stopping = True
+
+    def set_deadline(self, *_: float) -> None:
+        """Ignore the deadline of a lock, which these tests never lose."""
 
 
 class World:
@@ -78,7 +81,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
 
     world = World()
     monkeypatch.setattr(commands, "prepare", prepare)
-    for module in (run, watch):
+    for module in (lock, run, watch):
         monkeypatch.setattr(module, "Supervisor", world.new_program)
     yield world
     world.end()
@@ -143,6 +146,14 @@ def test_program_reads_the_change_that_started_it_despite_a_cut_off_node(
             monkeypatch.setenv(name, value)
     read = world.shell.run("get app/x --endpoint localhost:11002,localhost:11000")
     assert read.out == "new\n"
+
+
+def test_program_under_a_lock_reads_what_earlier_holders_wrote(world: World) -> None:
+    running = world.shell.begin("lock job -- program")
+    world.settle()
+    world.end_program()
+    assert world.shell.ended(running).status == 0
+    assert world.programs[0].environment["HRAFTD_LEVEL"] == "linearizable"
 
 
 def test_run_waits_for_a_starting_cluster_until_its_timeout(world: World) -> None:
