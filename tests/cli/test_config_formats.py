@@ -263,8 +263,10 @@ BROKEN = [
     ("json", ETCD + '"kvs": [1]}', 2, "is missing its key"),
     ("json", ETCD + '"members": []}', 1, "expected the output of etcdctl get"),
     ("json", '{"a":\n' + "[" * 5000, 2, "nested more than"),
-    ("toml", "a = 1\na = 2\n\nb = 3\n", 2, "already exists"),
-    ("toml", "[a]\nb = 1\n[a]\nc = 1\nd = 1\n", 3, "already exists"),
+    ("toml", "a = 1\na = 2\n\nb = 3\n", 2, "already set on line 1"),
+    ("toml", "[a]\nb = 1\n[a]\nc = 1\nd = 1\n", 3, "twice"),
+    ("toml", "a = [\n1]\n[[a]]\n", 3, "invalid TOML"),
+    ("toml", "a = []\n[[a]]\n[a.b]\n", 2, "invalid TOML"),
     ("toml", "[t]\na = {b = 1, b = 2}\n", 2, "already exists"),
     ("toml", '"a/b" = true\n\n[a]\nb = 2\n', 4, "'a/b' is already set on line 1"),
     ("toml", '\n"a/b" = 1\nx = 1\na = {b = 2}\n', 4, "already set on line 2"),
@@ -433,3 +435,19 @@ def test_long_values_need_memory_in_proportion_to_their_size(
     finally:
         tracemalloc.stop()
     assert peak < 25 * size
+
+
+def test_thousands_of_toml_tables_may_be_out_of_order() -> None:
+    """Parsing this file as a whole would take tomlkit many minutes."""
+    tables = [f"a.{part}.n{number}" for number in range(3000) for part in "xy"]
+    text = "".join(f"[{table}]\nv = 1\n" for table in tables)
+    assert len(read("a.toml", text)) == len(tables)
+
+
+def test_toml_statements_may_span_lines() -> None:
+    text = 'a = """\n[x] \\""" #\n""""\n"b=" = [ # ]\n\'\\\', "]",\n]\nc = {\nd = 1,\n}'
+    assert read("a.toml", text) == {
+        "a": '[x] """ #\n"',
+        "b=": r'["\\", "]"]',
+        "c/d": "1",
+    }

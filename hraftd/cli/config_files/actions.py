@@ -31,7 +31,7 @@ ATTEMPTS = 5
 def prepare_import(options: Namespace) -> None:
     """Read the file into ``options.settings`` before contacting any node."""
     from hraftd.cli.config_files.reading import location, read_settings
-    from hraftd.cli.config_files.tree import line_number, quoted
+    from hraftd.cli.config_files.tree import quoted
 
     if options.prune and not options.prefix:
         raise CommandError(USAGE, "--prune requires a non-empty --prefix")
@@ -43,7 +43,7 @@ def prepare_import(options: Namespace) -> None:
         if not key.startswith(options.prefix):
             raise CommandError(
                 FAILED,
-                f"{location(options.file, line_number(setting.line))}: {quoted(key)} "
+                f"{location(options.file, setting.line)}: {quoted(key)} "
                 f"does not begin with {options.prefix!r}, as --full-keys requires",
             )
     if options.prune and not options.settings:
@@ -129,7 +129,7 @@ def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
     warning, or to explain why the node rejected the import.
     """
     from hraftd.cli.config_files.reading import location
-    from hraftd.cli.config_files.tree import line_number, quoted
+    from hraftd.cli.config_files.tree import quoted
 
     limits = Limits()
     for key in keys:
@@ -139,7 +139,7 @@ def _find_oversized(options: Namespace, keys: Iterable[str]) -> str | None:
             ("the value of", setting.value, limits.max_value_bytes),
         ):
             if len(text.encode()) > limit:
-                where = location(options.file, line_number(setting.line))
+                where = location(options.file, setting.line)
                 return f"{where}: {what} {quoted(key)} exceeds {limit:,} bytes"
     return None
 

@@ -20,7 +20,7 @@ from hraftd.cli.config_files.tree import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from hraftd.cli.config_files.tree import Line, Node, Table
+    from hraftd.cli.config_files.tree import Node, Table
 
 _json_string = json.JSONEncoder(ensure_ascii=False).encode
 
@@ -30,7 +30,7 @@ class Setting:
     """The value that an imported file assigns to a key."""
 
     value: str
-    line: Line
+    line: int
 
 
 def flatten(table: Table, prefix: str) -> dict[str, Setting]:
@@ -83,7 +83,7 @@ def _settings(table: Table, path: tuple[str, ...]) -> Iterator[tuple[str, Settin
                 yield "".join([*path, name]), Setting(text, member.line)
 
 
-def _as_json(node: Node, depth: int, line: Line) -> str:
+def _as_json(node: Node, depth: int, line: int) -> str:
     if isinstance(node, Scalar):
         if node == Scalar("", is_string=False):
             # An empty YAML value means null, and has no spelling to preserve.

@@ -1,10 +1,15 @@
-"""Parses TOML with tomlkit, which unlike :mod:`tomllib` preserves values as written."""
+"""
+Parses TOML with tomlkit, which unlike :mod:`tomllib` preserves values as written.
+
+tomlkit gets one statement at a time, because it takes minutes to merge a few thousand
+tables that are defined out of order. :mod:`tomllib` then checks the rules that span
+statements, such as that a table is declared only once.
+"""
 
 from __future__ import annotations
 
 import re
 import tomllib
-from functools import partial
 from typing import TYPE_CHECKING
 
 import tomlkit
@@ -17,9 +22,12 @@ from hraftd.cli.config_files.tree import (
     Member,
     Scalar,
     duplicate,
+    mask_escapes,
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from tomlkit.container import Container
 
     from hraftd.cli.config_files.tree import Node, Table
@@ -27,41 +35,103 @@ if TYPE_CHECKING:
 #: Lower than for other formats, because tomlkit is slow.
 MAX_CHARACTERS = 1 << 20
 
+#: A string, a comment or punctuation. Closing quotes are optional so that a broken
+#: file, too, is scanned only once.
+_TOKEN = re.compile(
+    r'"{3}(?s:.*?)(?:"{3,5}|\Z)|"[^"\n]*"?|'
+    r"'{3}(?s:.*?)(?:'{3,5}|\Z)|'[^'\n]*'?|"
+    r"#.*|[][{}=\n]"
+)
+
 
 def parse(text: str) -> Table:
     """Parse a TOML file, or raise :exc:`InvalidFile`."""
     if len(text) > MAX_CHARACTERS:
         limit = f"{MAX_CHARACTERS >> 20} MiB"
         raise InvalidFile(f"a TOML file is limited to {limit}; split it, or use JSON")
+    root: Table = {}
+    section = root
+    outline = []
+    line = 1
+    for statement, name in _statements(text):
+        if statement.strip(" \t\n"):
+            table = _parse_statement(statement, line)
+            is_header = statement.lstrip().startswith("[")
+            for key, member in table.items():
+                _add(root if is_header else section, key, member)
+            if is_header:
+                section = _section(root, table)
+        lines = statement.count("\n")
+        outline.append(statement if name is None else f"{name}=0" + "\n" * lines)
+        line += lines
+    _check_outline("".join(outline))
+    return root
+
+
+def _statements(text: str) -> Iterator[tuple[str, str | None]]:
+    """Yield each statement and, if it is an assignment, the text before its ``=``."""
+    start = depth = 0
+    name = None
+    for token in _TOKEN.finditer(mask_escapes(text, '"')):
+        symbol = text[token.start()]
+        if symbol in "[{":
+            depth += 1
+        elif symbol in "]}":
+            depth -= 1
+        elif symbol == "=" and name is None:
+            name = text[start : token.start()]
+        elif symbol == "\n" and depth <= 0:
+            yield text[start : token.end()], name
+            start, name = token.end(), None
+    yield text[start:], name
+
+
+def _parse_statement(statement: str, line: int) -> Table:
     try:
-        document = tomlkit.parse(text)
-        return _table(document, document)
+        return _table(tomlkit.parse(statement), line)
     except TOMLKitError as error:
-        raise _invalid(error, text) from None
+        reason = re.sub(r"\.? at line \d+ col \d+$", "", str(error))
+        if isinstance(error, ParseError):
+            line += min(error.line - 1, statement.rstrip().count("\n"))
+        raise InvalidFile(f"invalid TOML: {reason}", line) from None
     except RecursionError:
-        raise InvalidFile(TOO_DEEP) from None
+        raise InvalidFile(TOO_DEEP, line) from None
 
 
-def _invalid(error: TOMLKitError, text: str) -> InvalidFile:
-    reason = re.sub(r"\.? at line \d+ col \d+$", "", str(error))
-    line = error.line if isinstance(error, ParseError) else None
-    if line is None or error.__cause__ is not None:
-        # tomlkit reports a duplicate several lines late; tomllib gives the exact line.
-        try:
-            tomllib.loads(text)
-        except (ValueError, RecursionError) as exact:
-            found = re.search(r"at line (\d+)", str(exact))
-            line = int(found[1]) if found else text.count("\n") + 1
-    return InvalidFile(f"invalid TOML: {reason}", line)
+def _section(root: Table, header: Table) -> Table:
+    """Return the table to which the statements after a header belong."""
+    path = []
+    node: Node = header
+    while isinstance(node, dict) and node:
+        [(name, member)] = node.items()
+        path.append(name)
+        node = member.value
+    section = root
+    for name in path:
+        member = section[name]
+        match member.value:
+            case (dict() as table) | [*_, dict() as table]:
+                section = table
+    return section
 
 
-def _table(container: Container, document: Container) -> Table:
+def _check_outline(outline: str) -> None:
+    """Check a file whose values, which may need TOML 1.1, have been replaced with 0."""
+    try:
+        tomllib.loads(outline)
+    except tomllib.TOMLDecodeError as error:
+        reason, _, place = str(error).rpartition(" (at ")
+        found = re.match(r"line (\d+)", place)
+        line = int(found[1]) if found else outline.count("\n") + 1
+        raise InvalidFile(f"invalid TOML: {reason}", line) from None
+
+
+def _table(container: Container, line: int) -> Table:
     table: Table = {}
     for key, item in container.body:
         # Comments and blank lines have no key.
         if key is not None:
-            line = partial(_line_of, item, document)
-            _add(table, key.key, Member(_node(item, document), line))
+            _add(table, key.key, Member(_node(item, line), line))
     return table
 
 
@@ -84,35 +154,15 @@ def _add(table: Table, name: str, member: Member) -> None:
             raise duplicate(name, first.line, member.line)
 
 
-def _node(item: items.Item, document: Container) -> Node:
+def _node(item: items.Item, line: int) -> Node:
     match item:
         case items.Table() | items.InlineTable():
-            return _table(item.value, document)
+            return _table(item.value, line)
         case items.AoT():
-            return [_node(table, document) for table in item.body]
+            return [_node(table, line) for table in item.body]
         case items.Array():
-            return [_node(tomlkit.item(element), document) for element in item]
+            return [_node(tomlkit.item(element), line) for element in item]
         case items.String():
             return Scalar(item.unwrap())
         case _:
             return Scalar(item.as_string().strip(), is_string=False)
-
-
-def _line_of(item: items.Item, document: Container) -> int:
-    """
-    Return an item's line number.
-
-    tomlkit does not record positions, so this temporarily inserts a NUL character
-    before the item, serializes the document and searches for that character.
-    """
-    if isinstance(item, items.AoT):
-        item = item.body[0]
-    if isinstance(item, items.Table) and item.is_super_table():
-        # The first part of a dotted name is written only together with the rest.
-        inner = (one for key, one in item.value.body if key is not None)
-        return _line_of(next(inner), document)
-    indent = item.trivia.indent
-    item.trivia.indent += "\0"
-    before, _, _ = document.as_string().partition("\0")
-    item.trivia.indent = indent
-    return before.count("\n") + 1

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from attrs import frozen
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
 #: The maximum depth of nesting, because the parsers are recursive.
 MAX_DEPTH = 50
@@ -28,20 +28,13 @@ _JSON_LITERAL = re.compile(
     r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?"
 )
 
-#: A line number starting at 1, or a function that computes it if that is expensive.
-Line: TypeAlias = "int | Callable[[], int]"
-
-
-def line_number(line: Line) -> int:
-    return line if isinstance(line, int) else line()
-
 
 class InvalidFile(Exception):
     """A file cannot be imported; ``line`` is ``None`` if no single line is at fault."""
 
-    def __init__(self, reason: str, line: Line | None = None) -> None:
+    def __init__(self, reason: str, line: int | None = None) -> None:
         super().__init__(reason)
-        self.line = None if line is None else line_number(line)
+        self.line = line
 
 
 @frozen
@@ -62,7 +55,7 @@ class Member:
     """A value in a table, with the line number on which its name appears."""
 
     value: Node
-    line: Line
+    line: int
 
 
 Table: TypeAlias = dict[str, Member]
@@ -103,8 +96,8 @@ def new_table(members: Iterable[tuple[str, Member]]) -> Table:
     return table
 
 
-def duplicate(name: str, first: Line, second: Line) -> InvalidFile:
-    earlier, later = sorted(map(line_number, (first, second)))
+def duplicate(name: str, first: int, second: int) -> InvalidFile:
+    earlier, later = sorted((first, second))
     return InvalidFile(f"{quoted(name)} is already set on line {earlier}", later)
 
 
