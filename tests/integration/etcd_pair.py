@@ -102,6 +102,10 @@ class Pair:
             self._exits.enter_context(closing(Connection(port))) for port in self._ports
         )
         self.revisions = RevisionMap()
+        #: Whether etcd has the newer JSON gateway, as in Debian's build of 3.5. It is
+        #: recognised by its errors, which have only a ``message``.
+        refusal = self.etcd.ask("POST", "/v3/kv/range", {}).content
+        self.has_new_gateway = "error" not in refusal
         # This finds the index that stands for etcd's first revision.
         self.compare("kv/range", {"key": b"a"})
 
@@ -111,8 +115,12 @@ class Pair:
     def _bodies(self, fields: Fields) -> tuple[bytes, bytes]:
         """Return a request for etcd and for hraftd, in the same spelling."""
         document = spell(fields, self._random)
+        for_etcd = json.dumps(document, default=self.revisions.for_etcd).encode()
+        if self.has_new_gateway:
+            # It refuses line breaks in base64.
+            for_etcd = for_etcd.replace(rb"\n", b"").replace(rb"\r", b"")
         return (
-            json.dumps(document, default=self.revisions.for_etcd).encode(),
+            for_etcd,
             json.dumps(document, default=self.revisions.for_hraftd).encode(),
         )
 
@@ -122,7 +130,8 @@ class Pair:
         theirs = self.etcd.ask("POST", f"/v3/{path}", for_etcd)
         ours = self.hraftd.ask("POST", f"/v3/{path}", for_hraftd)
         context = f"{path} {for_etcd!r}\netcd: {theirs.body!r}\nhraftd: {ours.body!r}"
-        assert ours.status == theirs.status, context
+        status = 400 if self.has_new_gateway and ours.status == 412 else ours.status
+        assert status == theirs.status, context
         expected, actual = theirs.content, ours.content
         if theirs.status == 200:
             self.revisions.record(_revision_in(expected), _revision_in(actual))
@@ -187,6 +196,9 @@ def _revision_in(answer: Fields) -> int:
 def _normalised(request: Fields, answer: Fields) -> Fields:
     """Return a response without ids, times or any order that etcd leaves open."""
     answer = dict(answer)
+    if "message" in answer:
+        # The newer gateway omits this copy of the message.
+        answer.setdefault("error", answer["message"])
     if "result" in answer:
         answer["result"] = _normalised(request, answer["result"])
     if "header" in answer:

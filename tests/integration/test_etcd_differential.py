@@ -39,9 +39,16 @@ REQUESTS_PER_ROUND = 100
 
 EVERYTHING = {"key": b"\0", "range_end": NO_END}
 
+#: Malformed ranges that etcd's newer gateway accepts.
+TOLERATED = (
+    *(b'{"key": "YQ"}', b'{"key": "-_8="}'),
+    *(b'{"key": "YQ==", "sort_order": "%b"}' % order for order in (b"1", b"ascend")),
+)
+
 #: Both servers refuse these ranges, with different messages.
 MALFORMED = (
-    *(b"{", b"[]", b'{"key": "YQ"}', b'{"key": "-_8="}', b'{"key": 1}'),
+    *TOLERATED,
+    *(b"{", b"[]", b'{"key": 1}'),
     *(
         b'{"key": "YQ==", %b}' % field
         for field in (
@@ -51,7 +58,7 @@ MALFORMED = (
                 b'"limit": true',
                 b'"limit": %d' % 2**63,
             ),
-            *(b'"sort_order": "1"', b'"sort_order": "ascend"', b'"keys_only": []'),
+            b'"keys_only": []',
         )
     ),
 )
@@ -62,15 +69,19 @@ _DELETE_B = {"request_delete_range": {"key": "Yg=="}}
 _DELETE_ALL = {"request_delete_range": {**_A, "range_end": "AA=="}}
 _NESTED = [{"request_txn": {"success": [each]}} for each in (_PUT_B, _DELETE_B)]
 
+#: Differences that etcd's newer gateway does not have, in the format of the next table.
+OLD_GATEWAY_ONLY = (
+    ("kv/range", {"key": [97]}, 200, 400),
+    ("kv/range", {**_A, "limit": 1.0}, 400, 200),
+    ("kv/txn", {"success": [_PUT_B | _DELETE_B]}, 200, 400),
+)
+
 #: Differences that ``docs/etcd.rst`` lists, with the statuses of etcd and hraftd.
 DOCUMENTED = (
     ("kv/range", {**_A, "revision": 1}, 200, 400),
     ("kv/range", {**_A, "colour": 1}, 200, 400),
     ("kv/range", {**_A, "sort_order": 7}, 200, 400),
-    ("kv/range", {"key": [97]}, 200, 400),
-    ("kv/range", {**_A, "limit": 1.0}, 400, 200),
     ("kv/range", {**_A, "keys_only": "true"}, 400, 200),
-    ("kv/txn", {"success": [_PUT_B | _DELETE_B]}, 200, 400),
     ("kv/txn", {"success": [_PUT_B, _DELETE_ALL]}, 200, 400),
     ("kv/txn", {"success": _NESTED}, 200, 400),
     ("kv/txn", {"compare": [_A] * 129}, 400, 200),
@@ -129,7 +140,7 @@ def test_random_requests_get_the_same_responses_as_from_etcd(
                 generator.recent = pair.compare("kv/range", EVERYTHING).get("kvs", [])
             if random.random() < 0.08:
                 watches.append(pair.watch(generator.watch()))
-            errors[pair.compare(*generator.request()).get("error")] += 1
+            errors[pair.compare(*generator.request()).get("message")] += 1
         events += sum(map(pair.compare_events, watches))
     # Agreement means little if most requests are refused, or none is.
     assert errors[None] > errors.total() / 2
@@ -146,7 +157,14 @@ def test_error_responses_match_etcd_except_for_documented_differences(
     for body in MALFORMED:
         for server in servers:
             answer = server.ask("POST", "/v3/kv/range", body)
-            assert (answer.status, answer.content["code"]) == (400, 3), body
-    for path, fields, *expected in DOCUMENTED:
+            if server is pair.etcd and pair.has_new_gateway and body in TOLERATED:
+                assert answer.status == 200, body
+            else:
+                assert (answer.status, answer.content["code"]) == (400, 3), body
+    by_gateway = [
+        (path, fields, ours if pair.has_new_gateway else theirs, ours)
+        for path, fields, theirs, ours in OLD_GATEWAY_ONLY
+    ]
+    for path, fields, *expected in (*DOCUMENTED, *by_gateway):
         statuses = [each.ask("POST", f"/v3/{path}", fields).status for each in servers]
         assert statuses == expected, (path, fields)
