@@ -5,6 +5,9 @@ from __future__ import annotations
 #: The gRPC code for out-of-range errors, which share HTTP status 400 with other errors.
 OUT_OF_RANGE = 11
 
+FUTURE_REVISION = "mvcc: required revision is a future revision"
+COMPACTED_REVISION = "mvcc: required revision has been compacted"
+
 
 class EtcdError(Exception):
     """

@@ -42,6 +42,9 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 #: The longest header that is parsed: a name, a colon and a password, in Base64.
 _MAX_HEADER = 512
 
+#: Where etcd's keys are stored. Clients import this module, but not the etcd package.
+_ETCD_KEYS = "etcd/key/"
+
 
 @frozen
 class User:
@@ -104,6 +107,20 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
         except UnicodeDecodeError:
             raise SecurityError(f"the prefix in {word!r} is not valid UTF-8") from None
     return {right: tuple(found) for right, found in prefixes.items()}
+
+
+def _with_stored_names(prefixes: tuple[str, ...]) -> tuple[str, ...]:
+    """
+    Add the stored form of each non-ASCII prefix of etcd keys.
+
+    An etcd key is stored with one character per byte, so it would never match a prefix
+    as people write it.
+    """
+    return prefixes + tuple(
+        prefix.encode("utf-8", "surrogateescape").decode("latin-1")
+        for prefix in prefixes
+        if prefix.startswith(_ETCD_KEYS) and not prefix.isascii()
+    )
 
 
 def check_name(name: str) -> None:
@@ -216,10 +233,9 @@ class Users:
                 name, digest, *rights = line.split()
                 check_name(name)
                 prefixes = parse_rights(rights)
-                write = prefixes["write"]
-                user = User(
-                    name, prefixes["read"] + write, write, call=prefixes["call"]
-                )
+                read = _with_stored_names(prefixes["read"])
+                write = _with_stored_names(prefixes["write"])
+                user = User(name, read + write, write, call=prefixes["call"])
                 if name == ANYONE and digest == "-":
                     anyone = user
                     continue

@@ -260,7 +260,7 @@ def refused(request: Reply, refusal: Refusal) -> bytes:
         request.setHeader(b"Location", location)
     if refusal.retry_after is not None:
         request.setHeader(b"Retry-After", b"%d" % refusal.retry_after)
-    if request.uri.startswith(b"/v3/"):
+    if request.uri.startswith((b"/v3/", b"/v3beta/")):
         return answer(request, refusal.status, _etcd_error_content(refusal))
     request.error_code = refusal.code
     return answer(request, refusal.status, error_content(refusal))

@@ -68,7 +68,7 @@ def test_every_route_is_in_the_openapi_document() -> None:
     site = OneNode(Clock()).site
     for_etcd = {("POST", f"/v3/{name}") for name in site.root.etcd.methods}
     described = {(method, path) for method, path, _ in operations()}
-    assert described == routes() | for_etcd | {("GET", "/version")}
+    assert described == routes() | for_etcd | {("GET", "/version"), ("GET", "/health")}
 
 
 def test_document_is_valid_openapi() -> None:
@@ -127,7 +127,7 @@ class ServedTests(SynchronousTestCase):
         undocumented parameter gets a 400, even if other routes accept it.
         """
         for path, described in DESCRIPTION["paths"].items():
-            if path.startswith(("/v3/", "/version")):
+            if path.startswith("/v3/") or path in ("/version", "/health"):
                 # These routes respond the way etcd does.
                 continue
             allowed = {method.upper() for method in described.keys() - BESIDES}

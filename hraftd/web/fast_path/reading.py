@@ -61,6 +61,7 @@ _STABLE = {
     b"Content-Encoding": _NONE,
     b"Content-Range": _NONE,
     b"Expect": _NONE,
+    b"Grpc-Metadata-Token": _NONE,
     b"Transfer-Encoding": _NONE,
 }
 

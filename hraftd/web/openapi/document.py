@@ -156,6 +156,12 @@ _PARAMETERS = {
     "redirect": _parameter(
         "query", "redirect", "On a follower, redirect to the leader with a 307.", _FLAG
     ),
+    "serializable": _parameter(
+        "query", "serializable", "Check only this node, not its leader.", _FLAG
+    ),
+    "exclude": _parameter(
+        "query", "exclude", "An etcd alarm to disregard; hraftd raises none.", _STRING
+    ),
     "level": _parameter("query", "level", "How fresh the result must be.", _LEVEL),
     "freshness": _parameter(
         "query",
@@ -286,6 +292,7 @@ _ETCD_PATHS = (
     "kv/put",
     "kv/deleterange",
     "kv/txn",
+    "kv/compaction",
     "watch",
     "lease/grant",
     "lease/keepalive",
@@ -299,6 +306,7 @@ _ETCD_PATHS = (
     "kv/lease/leases",
     "cluster/member/list",
     "maintenance/status",
+    "maintenance/alarm",
     "auth/authenticate",
 )
 
@@ -307,12 +315,24 @@ def _etcd_operation(name: str) -> Json:
     return {
         "operationId": f"etcd_{name.replace('/', '_')}",
         "summary": f"The etcd operation {name}",
+        "description": f"Also available as /v3beta/{name}.",
         "requestBody": _json_body("Etcd"),
         "responses": {
             "200": _success("Etcd"),
             "default": _response("An error.", "EtcdError"),
         },
     }
+
+
+def _etcd_health() -> Json:
+    operation = _operation(
+        operation_id="etcdHealth",
+        summary="Check whether this node is ready for requests, in etcd's format",
+        response=_success("Etcd"),
+        parameters=("serializable", "exclude"),
+    )
+    operation["responses"]["503"] = _response("The node is not ready.", "Etcd")
+    return operation
 
 
 _PATHS: Json = {
@@ -597,6 +617,7 @@ _PATHS: Json = {
             response=_success("Etcd"),
         ),
     },
+    "/health": {"get": _etcd_health()},
     **{f"/v3/{name}": {"post": _etcd_operation(name)} for name in _ETCD_PATHS},
 }
 

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import json
+import socket
+import sys
 from typing import Any
 
-from hraftd.web.watchers import ALIVE_SECONDS
+from twisted.internet.interfaces import ISystemHandle
+from zope.interface import alsoProvides
+
+from hraftd.gateway.etcd import PATIENCE
+from hraftd.web.watchers import ALIVE_SECONDS, MAX_WATCHERS, Watchers
 from tests.web.etcd import WithNode, b64, kv
+from tests.web.streams import Stream
 
 A, Z = b64("a"), b64("z")
 
@@ -40,14 +47,55 @@ class WatchTests(WithNode):
         removals = self.watch(key=A, start_revision=revision, filters=["NOPUT"])
         assert len(results(removals)) == 1
 
-    def test_progress_notifications_are_sent_even_if_not_requested(self) -> None:
-        """Otherwise proxies would close the idle connection."""
-        streams = self.watch(key=A), self.watch(key=A, progress_notify=True)
+    def test_progress_notifications_are_sent_only_if_requested(self) -> None:
+        silent, notified = self.watch(key=A), self.watch(key=A, progress_notify=True)
+        before = silent.transport.value()
         self.clock.advance(ALIVE_SECONDS)
         self.clock.advance(0)
-        for stream in streams:
-            _, progress = results(stream)
-            assert list(progress) == ["header"]
+        _, progress = results(notified)
+        assert list(progress) == ["header"]
+        self.clock.pump([ALIVE_SECONDS, 0] * 20)
+        assert silent.transport.value() == before
+        assert not silent.transport.disconnecting
+        assert not silent.is_aborted
+
+    def test_tcp_keepalive_detects_a_vanished_client(self) -> None:
+        body = json.dumps({"create_request": {"key": A}}).encode()
+        length = f"Content-Length: {len(body)}"
+        stream = Stream(self.node.site, "/v3/watch", length, method="POST")
+        with socket.socket() as tcp:
+            stream.transport.getHandle = lambda: tcp
+            alsoProvides(stream.transport, ISystemHandle)
+            stream.channel.dataReceived(body)
+            assert tcp.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            if sys.platform == "linux":
+                assert tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 15
+
+    def test_silent_watch_ends_when_the_node_is_cut_off(self) -> None:
+        stream = self.watch(key=A)
+        self.patch(Watchers, "is_cut_off", True)
+        self.clock.pump([ALIVE_SECONDS, 0])
+        assert stream.is_over
+
+    def test_watch_is_refused_only_after_a_wait(self) -> None:
+        """Patroni would otherwise read and watch in a tight loop."""
+        for name, value in (("is_cut_off", True), ("__len__", lambda _: MAX_WATCHERS)):
+            patch = self.patch(Watchers, name, value)
+            stream = self.watch(key=A)
+            self.clock.advance(PATIENCE - 1)
+            assert not stream.transport.value()
+            self.clock.advance(1)
+            assert stream.code == 503
+            patch.restore()
+
+    def test_waiting_watch_starts_when_the_node_has_a_leader_again(self) -> None:
+        patch = self.patch(Watchers, "is_cut_off", True)
+        stream, abandoned = self.watch(key=A), self.watch(key=A)
+        abandoned.lose()
+        patch.restore()
+        self.clock.advance(1)
+        assert results(stream)[0]["created"]
+        assert len(self.node.site._watchers) == 1
 
     def test_each_http_chunk_contains_exactly_one_watch_message(self) -> None:
         revision = self.ask("kv/put", **kv("a")).json["header"]["revision"]

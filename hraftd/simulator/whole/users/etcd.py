@@ -290,7 +290,11 @@ class _Watch:
     async def _stream(self, connection: Connection) -> None:
         watched = self._watched
         last = watched.changes[-1].index if watched.changes else watched.after
-        http = _post("watch", create_request={**_ALL, "start_revision": last + 1})
+        # Without progress notifications, the connection gives up on an idle watch as on
+        # a dead one, and the watch resumes. etcd's clients work in both ways.
+        notify = last % 2 == 0
+        fields = {**_ALL, "start_revision": last + 1, "progress_notify": notify}
+        http = _post("watch", create_request=fields)
         self._unparsed.clear()
         connection.on_chunk = lambda chunk: self._receive(connection, chunk)
         await connection.send(encode(http, self._user.rng))
