@@ -140,7 +140,7 @@ def _level(parser: ArgumentParser, default: str | None = None) -> None:
         "--level",
         choices=READ_LEVELS,
         default=default,
-        help=f"{about} [{default or 'set by the node'}]",
+        help=f"{about} [{default or '$HRAFTD_LEVEL, or set by the node'}]",
     )
 
 

@@ -18,7 +18,6 @@ from hraftd.cli.programs.variables import (
     to_variables,
 )
 from hraftd.client import HraftdError, Unavailable
-from hraftd.common.environment import FRESH_READS
 from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
@@ -94,7 +93,7 @@ class _Runner:
 
     def _current_environment(self) -> dict[str, str]:
         variables = to_variables(self._mirror, self._prefix, self._options.allow)
-        environment = {**os.environ, **FRESH_READS, **variables}
+        environment = {**os.environ, **variables}
         check_total_size(self._options.command, environment)
         return environment
 

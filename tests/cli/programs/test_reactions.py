@@ -130,17 +130,14 @@ def test_watch_runs_the_command_once_per_burst_of_changes(
     assert len(world.programs) == 3
 
 
-@pytest.mark.parametrize("command", ["watch app/", "run --env app/ --restart"])
 def test_program_reads_the_change_that_started_it_despite_a_cut_off_node(
-    world: World, monkeypatch: pytest.MonkeyPatch, command: str
+    world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HRAFTD_LEVEL", "local")
     world.type("set app/x old")
     world.shell.group.cut("node2")
-    world.begin(command)
+    world.begin("watch app/")
     world.type("set app/x new")
-    if world.programs[-1].is_stopping:
-        world.end_program()
     for name, value in dict(world.programs[-1].environment).items():
         if name.startswith("HRAFTD_"):
             monkeypatch.setenv(name, value)
