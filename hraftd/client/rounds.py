@@ -82,7 +82,8 @@ class Round:
         """
         address, forward = self.asked[-1]
         best = self.route()[0]
-        if (best, False) not in self.asked and (best, True) not in self.asked:
+        was_asked = (best, False) in self.asked or (best, True) in self.asked
+        if not was_asked and not self._skip_if_hanging(best):
             self.repeat()
             self._targets.insert(0, (best, False))
             return None

@@ -15,6 +15,9 @@ from twisted.internet.defer import gatherResults
 from hraftd.client import Closed, Unavailable, aio, blocking
 from hraftd.client.background import Background
 from hraftd.client.connection_limit import MAX_IN_FLIGHT, ConnectionLimit, Ticket
+from hraftd.client.request import RequestKind
+from hraftd.client.rounds import Round
+from hraftd.client.suspects import Suspect
 from tests.client import LOST, RENEWED, SILENT, A, B, World, done, found, led_by
 from tests.client.test_sockets import DEADLINE, Listener, answer, read_head
 
@@ -226,3 +229,15 @@ def test_abandoned_event_loop_does_not_hold_up_another(listener: Listener) -> No
     # The tasks leave their queue now, which must not try to wake the closed loop.
     tasks.clear()
     gc.collect()
+
+
+def test_admitted_call_does_not_queue_again_for_a_node_that_it_would_skip() -> None:
+    """A crowd of such calls would pass the connections around without using them."""
+    endpoints = World(A, B).client._session.endpoints
+    round_ = Round(endpoints, RequestKind.LOCAL, lambda: 0.0)
+    assert round_.next_target() == (A, False)
+    round_.has_response = True
+    endpoints.suspects.add(B, Suspect("timed out", True))
+    endpoints.suspects.add(A, Suspect("refused", False))
+    assert round_.route() == [B, A]
+    assert round_.reconsider() == (A, False)
