@@ -11,13 +11,13 @@ Interpreting the boxes is left to the subclasses in :mod:`hraftd.peers.inbound` 
 
 from __future__ import annotations
 
-import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.interfaces import ISystemHandle, ITCPTransport
+from twisted.internet.interfaces import ITCPTransport
 from twisted.internet.protocol import Protocol, connectionDone
 
+from hraftd.common.keepalive import enable_keepalive
 from hraftd.common.reactor_patches import write_directly
 
 if TYPE_CHECKING:
@@ -49,16 +49,6 @@ _TLS = b"\x16\x03"
 #: Request timeouts do not cover idle connections: a follower may send the leader
 #: nothing for days, by which time a firewall may have dropped the connection.
 SILENT_SECONDS = 10
-
-#: The socket options that enforce this. Not every system supports all of them.
-_TCP_OPTIONS = (
-    ("TCP_KEEPIDLE", SILENT_SECONDS),
-    # The name of TCP_KEEPIDLE on macOS.
-    ("TCP_KEEPALIVE", SILENT_SECONDS),
-    ("TCP_KEEPINTVL", 2),
-    ("TCP_KEEPCNT", 5),
-    ("TCP_USER_TIMEOUT", SILENT_SECONDS * 1000),
-)
 
 
 class BoxStream(Protocol):
@@ -125,14 +115,13 @@ class BoxStream(Protocol):
         # reactor reports the loss of such a connection as usual.
         with suppress(OSError):
             self.transport.setTcpNoDelay(True)
-        with suppress(OSError):
-            self.transport.setTcpKeepAlive(True)
-        if ISystemHandle.providedBy(self.transport):
-            tcp: Any = self.transport.getHandle()
-            for name, value in _TCP_OPTIONS:
-                if (option := getattr(socket, name, None)) is not None:
-                    with suppress(OSError):
-                        tcp.setsockopt(socket.IPPROTO_TCP, option, value)
+        enable_keepalive(
+            self.transport,
+            idle=SILENT_SECONDS,
+            interval=2,
+            count=5,
+            timeout=SILENT_SECONDS,
+        )
 
     def send(self, written: bytes) -> None:
         """Write an AMP box to the socket directly if possible; otherwise buffer it."""

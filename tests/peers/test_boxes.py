@@ -153,16 +153,19 @@ class TcpTransport(StringTransport):
     def setTcpNoDelay(self, enabled: bool) -> None:
         self.setsockopt(None, "no delay", enabled)
 
-    def setTcpKeepAlive(self, enabled: bool) -> None:
-        self.setsockopt(None, "keepalive", enabled)
-
 
 @pytest.mark.parametrize("refused", [None, "no delay", "keepalive", "count"])
 def test_each_tcp_option_that_macos_accepts_is_set(
     monkeypatch: pytest.MonkeyPatch, refused: str | None
 ) -> None:
-    macos = SimpleNamespace(IPPROTO_TCP=6, TCP_KEEPALIVE="idle", TCP_KEEPCNT="count")
-    monkeypatch.setattr("hraftd.peers.boxes.socket", macos)
+    macos = SimpleNamespace(
+        SOL_SOCKET=1,
+        SO_KEEPALIVE="keepalive",
+        IPPROTO_TCP=6,
+        TCP_KEEPALIVE="idle",
+        TCP_KEEPCNT="count",
+    )
+    monkeypatch.setattr("hraftd.common.keepalive.socket", macos)
     transport = TcpTransport(refused)
     Stream().makeConnection(transport)
     expected = {"no delay": True, "keepalive": True, "idle": 10, "count": 5}

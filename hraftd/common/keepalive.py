@@ -1,0 +1,40 @@
+"""Turns on TCP keepalive, which detects a peer that has vanished without a word."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from typing import Any
+
+from twisted.internet.interfaces import ISystemHandle
+
+
+def enable_keepalive(
+    transport: object, *, idle: int, interval: int, count: int, timeout: int = 0
+) -> None:
+    """
+    Set those keepalive options that the system and the transport support.
+
+    :param idle: seconds of silence before the first probe.
+    :param interval: seconds between probes.
+    :param count: how many unanswered probes end the connection.
+    :param timeout: seconds for which sent data may remain unacknowledged; 0 for the
+        system's default.
+    """
+    if not ISystemHandle.providedBy(transport):
+        return
+    tcp: Any = transport.getHandle()
+    for level, name, value in (
+        (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
+        (socket.IPPROTO_TCP, "TCP_KEEPIDLE", idle),
+        # The name of TCP_KEEPIDLE on macOS.
+        (socket.IPPROTO_TCP, "TCP_KEEPALIVE", idle),
+        (socket.IPPROTO_TCP, "TCP_KEEPINTVL", interval),
+        (socket.IPPROTO_TCP, "TCP_KEEPCNT", count),
+        (socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", timeout * 1000),
+    ):
+        if value and (option := getattr(socket, name, None)) is not None:
+            # A UNIX socket refuses them. So do macOS and the BSDs after a reset, which
+            # the reactor reports as usual.
+            with suppress(OSError):
+                tcp.setsockopt(level, option, value)
