@@ -32,6 +32,12 @@ pytestmark = [
 
 HIDE_PROC = "mount -t tmpfs tmpfs /proc"
 
+#: A program that runs a command in a new session on the given terminal.
+LOGIN = (
+    "import os, sys; os.login_tty(os.open(sys.argv[1], os.O_RDWR)); "
+    "os.execvp(sys.argv[2], sys.argv[2:])"
+)
+
 
 def unshare(*options: str) -> list[str]:
     """Return a prefix that runs a command in new namespaces, or skip the test."""
@@ -86,13 +92,9 @@ def test_ctrl_c_stops_the_calling_script(
     shell = ["bash", "-c", script]
     if not has_proc:
         shell = [*unshare(), "bash", "-c", f"{HIDE_PROC}\n{script}"]
-    login = (
-        "import os, sys; os.login_tty(os.open(sys.argv[1], os.O_RDWR)); "
-        "os.execvp(sys.argv[2], sys.argv[2:])"
-    )
     keyboard, device = os.openpty()
     try:
-        bash = start(sys.executable, "-c", login, os.ttyname(device), *shell)
+        bash = start(sys.executable, "-c", LOGIN, os.ttyname(device), *shell)
         until(started.exists, "the program runs")
         os.write(keyboard, b"\x03")
         bash.wait(DEADLINE)
@@ -157,6 +159,34 @@ def test_lock_stops_leftovers_without_proc(address: str, init: list[str]) -> Non
     assert (
         ran.stderr == "hraftd lock: stopping processes that the command left running\n"
     )
+
+
+def test_lock_stops_a_daemon_if_proc_belongs_to_another_namespace(
+    address: str, tmp_path: Path
+) -> None:
+    started = tmp_path / "started"
+    os.mkfifo(started)
+    script = f"setsid sh -c 'echo >{started}; exec sleep 600' & read x <{started}"
+    line = real.command("lock", "foreign", "--endpoint", address, "--", "sh", "-c")
+    ran = real.run_line([*as_init(""), "timeout", "600", *line, script])
+    assert ran.returncode == 0
+    assert "stopping processes that the command left running (PID" in ran.stderr
+
+
+def test_command_can_prompt_on_the_terminal_without_proc(
+    start: Start, address: str
+) -> None:
+    line = real.command("lock", "prompt", "--endpoint", address, "--", "sh", "-c")
+    prompt = shlex.join([*line, 'read x </dev/tty; exit "$x"'])
+    shell = [*unshare(), "sh", "-c", f"{HIDE_PROC}\n{prompt} </dev/null"]
+    keyboard, device = os.openpty()
+    try:
+        session = start(sys.executable, "-c", LOGIN, os.ttyname(device), *shell)
+        os.write(keyboard, b"7\n")
+        assert session.wait(DEADLINE) == 7
+    finally:
+        os.close(keyboard)
+        os.close(device)
 
 
 def test_secure_node_works_without_proc(start: Start, tmp_path: Path) -> None:

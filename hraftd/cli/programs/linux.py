@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import signal
 import sys
 from collections import defaultdict
@@ -39,11 +40,8 @@ def without_coerced_locale(environment: Mapping[str, str]) -> dict[str, str]:
 
 def has_proc() -> bool:
     """Return whether :func:`descendants` works on this system."""
-    try:
-        # In a container, /proc may be missing or belong to another PID namespace.
-        return sys.platform == "linux" and os.readlink("/proc/self") == str(os.getpid())
-    except OSError:
-        return False
+    # In a container, /proc may be missing, or may not show this process.
+    return sys.platform == "linux" and os.path.exists("/proc/self/status")
 
 
 def become_subreaper() -> bool:
@@ -68,15 +66,25 @@ def descendants(excluded: Collection[int] = ()) -> list[int]:
 
     :param excluded: processes to leave out, along with their descendants.
     """
+    # /proc may belong to an outer PID namespace, in which the ids are different.
+    _, own_ids = _ids_of("self")
+    depth = len(own_ids) - 1
     children = defaultdict(list)
-    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
-        # The process may end at any moment.
-        with suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb") as stat:
-            # The state and the parent follow the name, which may contain anything.
-            parent = int(stat.read().rpartition(b")")[2].split()[1])
-            if pid not in excluded:
-                children[parent].append(pid)
-    found = children.pop(os.getpid(), [])
-    for pid in found:
-        found.extend(children.pop(pid, []))
-    return found
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        # The process may end at any moment, or be outside this namespace.
+        with suppress(OSError, LookupError):
+            parent, ids = _ids_of(name)
+            if ids[depth] not in excluded:
+                children[parent].append(ids)
+    found = children.pop(own_ids[0], [])
+    for ids in found:
+        found.extend(children.pop(ids[0], []))
+    return [ids[depth] for ids in found]
+
+
+def _ids_of(name: str) -> tuple[int, list[int]]:
+    """Return a process's parent, and its id in each namespace, outermost first."""
+    with open(f"/proc/{name}/status", "rb") as status:
+        fields = dict(re.findall(rb"(?m)^(Pid|PPid|NSpid):(.*)", status.read()))
+    ids = fields.get(b"NSpid") or fields[b"Pid"]
+    return int(fields[b"PPid"]), [*map(int, ids.split())]

@@ -7,7 +7,8 @@ the program stays in hraftd's process group, so that terminal input, Ctrl-C, Ctr
 pipelines work as they do without hraftd.
 
 On other systems, and on Linux without ``/proc``, the process tree is a separate process
-group, which is the terminal's foreground group while the program runs.
+group. That group becomes the terminal's foreground group: at once if the terminal is
+the standard input, and otherwise when the program tries to use it.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ def has_terminal() -> bool:
     return True
 
 
-def _is_in_foreground() -> bool:
+def _is_in_foreground(terminal: int, group: int) -> bool:
     try:
-        return os.tcgetpgrp(_STDIN) == os.getpgrp()
+        return os.tcgetpgrp(terminal) == group
     except OSError:
         return False
 
@@ -141,8 +142,11 @@ class PosixTree:
         # their zombies would keep the process group alive.
         self._tracks_descendants = linux.become_subreaper() and linux.has_proc()
         self._shares_group = self._tracks_descendants and has_terminal()
-        self._borrows_terminal = not self._shares_group and _is_in_foreground()
         self._original_group = os.getpgrp()
+        self._terminal = _STDIN
+        self._borrows_terminal = not self._shares_group and _is_in_foreground(
+            _STDIN, self._original_group
+        )
         self._pid = 0
         #: A pipe that carries the errno if the program cannot be executed.
         self._exec_error = -1
@@ -204,13 +208,17 @@ class PosixTree:
 
     def wait(self) -> int:
         # This also reaps the orphans that the guard has adopted.
-        while (ended := os.wait())[0] != self._pid:
-            pass
+        while True:
+            pid, state = os.waitpid(-1, os.WUNTRACED)
+            if pid == self._pid:
+                if not os.WIFSTOPPED(state):
+                    break
+                self._resume(os.WSTOPSIG(state))
         if number := os.read(self._exec_error, 16):
             if int(number) == errno.ENOENT and self._path:
                 raise OSError(errno.ENOEXEC, _why_not_found(self._path))
             raise OSError(int(number), os.strerror(int(number)))
-        status = os.waitstatus_to_exitcode(ended[1])
+        status = os.waitstatus_to_exitcode(state)
         if status == NOT_FOUND and self._path:
             # With #!/usr/bin/env, it is env that fails to find "bash\r".
             line = _shebang(self._path)
@@ -218,6 +226,21 @@ class PosixTree:
                 raise OSError(errno.ENOEXEC, _CRLF)
         self._died_by_sigint = status == -signal.SIGINT
         return status if status >= 0 else 128 - status
+
+    def _resume(self, number: int) -> None:
+        """Continue a program that job control has stopped, which no shell would do."""
+        if self._shares_group or number == signal.SIGSTOP:
+            return
+        with suppress(OSError):
+            if number != signal.SIGTSTP and not self._borrows_terminal:
+                terminal = os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)
+                if not _is_in_foreground(terminal, self._original_group):
+                    os.close(terminal)
+                    return
+                os.tcsetpgrp(terminal, self._pid)
+                self._terminal, self._borrows_terminal = terminal, True
+            if _is_in_foreground(self._terminal, self._pid):
+                _send([-self._pid], signal.SIGCONT)
 
     def is_empty(self) -> bool:
         has_children = _reap_children()
@@ -249,8 +272,8 @@ class PosixTree:
     def close(self) -> None:
         if self._borrows_terminal:
             with suppress(OSError):
-                if os.tcgetpgrp(_STDIN) == self._pid:
-                    os.tcsetpgrp(_STDIN, self._original_group)
+                if os.tcgetpgrp(self._terminal) == self._pid:
+                    os.tcsetpgrp(self._terminal, self._original_group)
                     if self._died_by_sigint and not self._forwarded_sigint:
                         # Ctrl-C has missed hraftd, and the script that called it.
                         os.killpg(self._original_group, signal.SIGINT)
