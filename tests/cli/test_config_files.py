@@ -335,3 +335,10 @@ def test_prune_does_not_move_live_keys_under_a_doubled_prefix(
     assert stored(shell) == {"app/a": "1", "other": "0"}
     assert load(shell, document, "--prefix copy/ --prune").status == 0
     assert stored(shell)["copy/app/a"] == "1"
+
+
+def test_doubled_prefix_is_refused_even_if_no_key_is_in_both(shell: Shell) -> None:
+    load(shell, {"app/live": "0"})
+    refused = load(shell, {"app/new": "1"}, "--prefix app/ --prune")
+    assert "add --full-keys" in refused.err
+    assert stored(shell) == {"app/live": "0"}

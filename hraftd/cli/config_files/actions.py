@@ -108,14 +108,16 @@ async def _apply(client: Client, options: Namespace) -> tuple[Plan, int | None]:
 
 
 def _refuse_doubled_prefix(plan: Plan, options: Namespace) -> None:
-    """Raise :exc:`InvalidFile` if ``--prune`` would delete a key named in the file."""
+    """Raise :exc:`InvalidFile` if ``--prune`` seems to double the file's prefix."""
     from hraftd.cli.config_files.tree import InvalidFile, quoted
 
-    for change in plan.changes:
-        doubled = options.prefix + change.key
-        if change.new is None and doubled in options.settings:
+    prefix, doubled = options.prefix, 2 * options.prefix
+    has_full_keys = all(key.startswith(doubled) for key in options.settings)
+    for key in (change.key for change in plan.changes if change.new is None):
+        is_moved = prefix + key in options.settings
+        if is_moved or (has_full_keys and not key.startswith(doubled)):
             raise InvalidFile(
-                f"--prune would delete {quoted(change.key)} and import it as "
+                f"--prune would delete {quoted(key)} and import keys under "
                 f"{quoted(doubled)}; add --full-keys if the keys in the file already "
                 "begin with the prefix, or else delete that key first"
             )
