@@ -109,18 +109,19 @@ def parse_rights(words: Iterable[str]) -> dict[str, tuple[str, ...]]:
     return {right: tuple(found) for right, found in prefixes.items()}
 
 
-def _with_stored_names(prefixes: tuple[str, ...]) -> tuple[str, ...]:
+def _as_stored(prefix: str) -> str:
     """
-    Add the stored form of each non-ASCII prefix of etcd keys.
+    Return a prefix in the form of the keys that it is meant to match.
 
-    An etcd key is stored with one character per byte, so it would never match a prefix
-    as people write it.
+    An etcd key is stored with one character per byte, so it would never match a
+    non-ASCII prefix as people write it. A prefix that has that form already is kept.
     """
-    return prefixes + tuple(
-        prefix.encode("utf-8", "surrogateescape").decode("latin-1")
-        for prefix in prefixes
-        if prefix.startswith(_ETCD_KEYS) and not prefix.isascii()
-    )
+    if prefix.startswith(_ETCD_KEYS):
+        try:
+            prefix.encode("latin-1").decode()
+        except UnicodeError:
+            return prefix.encode("utf-8", "surrogateescape").decode("latin-1")
+    return prefix
 
 
 def check_name(name: str) -> None:
@@ -233,8 +234,8 @@ class Users:
                 name, digest, *rights = line.split()
                 check_name(name)
                 prefixes = parse_rights(rights)
-                read = _with_stored_names(prefixes["read"])
-                write = _with_stored_names(prefixes["write"])
+                read = tuple(map(_as_stored, prefixes["read"]))
+                write = tuple(map(_as_stored, prefixes["write"]))
                 user = User(name, read + write, write, call=prefixes["call"])
                 if name == ANYONE and digest == "-":
                     anyone = user

@@ -80,6 +80,12 @@ class RightsTests(SynchronousTestCase):
         assert self.ask("reader", "kv/range", key=b64("é/a"))[0] == 200
         assert self.ask("reader", "kv/put", **kv("é/a"))[0] == 403
 
+    def test_non_ascii_prefix_has_only_one_meaning(self) -> None:
+        """The UTF-8 of this Chinese character starts with the Latin-1 byte of é."""
+        self.nodes = SecureNodes(app="write:etcd/key/é")
+        assert self.ask("app", "kv/put", **kv("été"))[0] == 200
+        assert self.ask("app", "kv/put", **kv("银"))[0] == 403
+
     def test_waiting_watch_is_refused_if_its_user_loses_the_right(self) -> None:
         patch = self.patch(Watchers, "is_cut_off", True)
         connection = self.nodes.connect()[0]
