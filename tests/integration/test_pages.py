@@ -136,6 +136,7 @@ def start_member(terminal: Terminal, source: str) -> None:
 #: These begin with nothing.
 _WITHOUT_CLUSTER = {
     *("README.rst", "docs/quick-start.rst", "docs/security.rst", "docs/teaching.rst"),
+    "docs/afternoon.rst",
 }
 
 
