@@ -92,7 +92,7 @@ class Distances:
             latest = self._previous | self._current
             self._previous = {peer: latest[peer] for peer in latest if peer in members}
             self._current = {}
-        core.distant = frozenset(
+        core.set_distant(
             peer
             for peer in members
             if (self.round_trip(peer) or 0.0) >= DISTANT_SECONDS

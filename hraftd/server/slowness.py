@@ -330,8 +330,7 @@ class SlowParts:
                         part="disk of" if part == "disk" else "link to",
                         id=server_id,
                     )
-        while core.rolled_back:
-            server_id, index = core.rolled_back.popitem()
+        for server_id, index in reversed(core.take_rolled_back().items()):
             self._log.warn(
                 "{id} has lost entries that it had acknowledged, up to index "
                 "{index}; was its data directory restored from an old copy? The "

@@ -86,7 +86,7 @@ class VoterManager:
         self._policy = policy
         self._counts = counts
         if policy.dead_after:
-            core.may_add_voter = self._may_add_voter
+            core.promote_only_if(self._may_add_voter)
 
     def _may_add_voter(self) -> bool:
         voters = self._core.configuration.voters

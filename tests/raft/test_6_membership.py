@@ -170,11 +170,11 @@ def test_sole_voter_cannot_be_demoted() -> None:
 
 def test_learner_is_promoted_only_if_the_may_add_voter_callback_returns_true() -> None:
     core = leading()
-    core.may_add_voter = lambda: False
+    core.promote_only_if(lambda: False)
     core.add_server(member("d"))
     lapse(core)
     assert core.check_leader().progress["d"].caught_up
     assert not core.configuration.is_voter("d")
-    core.may_add_voter = lambda: True
+    core.promote_only_if(lambda: True)
     accept(core, *beat(core))
     assert core.configuration.is_voter("d")

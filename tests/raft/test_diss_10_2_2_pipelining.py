@@ -151,7 +151,7 @@ def test_follower_accepts_a_heartbeat_that_overtakes_in_flight_entries() -> None
 
 def test_entries_to_a_high_latency_follower_are_pipelined_immediately() -> None:
     core = leading()
-    core.distant = frozenset("c")
+    core.set_distant("c")
     core.propose(b"x")
     save(core)
     core.propose(b"y")

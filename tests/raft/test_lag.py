@@ -46,7 +46,8 @@ def test_leader_resends_entries_that_a_follower_lost() -> None:
     core = leading()
     heartbeat = only("c", beat(core))
     core.response_received(heartbeat, AppendEntriesResponse(2, False, 0, 2))
-    assert core.rolled_back == {"c": 2}
+    assert core.take_rolled_back() == {"c": 2}
+    assert core.take_rolled_back() == {}
     assert (core.match_index("c"), core.ticks_behind("c")) == (0, None)
     probe = only("c", save(core).early_calls)
     core.response_received(probe, AppendEntriesResponse(2, False, 0, 2))
