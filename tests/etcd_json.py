@@ -16,7 +16,7 @@ _BYTES = {"key", "keys", "range_end", "value"}
 
 
 def prefix(text: str) -> Message:
-    """Return the fields that name all keys with a prefix."""
+    """Return the fields that select all keys with a prefix."""
     return {"key": text, "range_end": text[:-1] + chr(ord(text[-1]) + 1)}
 
 

@@ -30,7 +30,7 @@ LOCALHOST = "127.0.0.1"
 
 class Network:
     """
-    Hosts that come into being when a test names them.
+    Hosts that are created when a test first names them.
 
     :ivar tcp: the simulator's network, whose links a test may block or slow down.
     :ivar reactor: the reactor of ``localhost``, where clients run.

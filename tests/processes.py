@@ -40,7 +40,7 @@ def until(
     """Wait for a condition, and return its true value."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"{what} does not come true"
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
         time.sleep(PAUSE)
     return value
 
@@ -67,7 +67,7 @@ def environment(more: Mapping[str, str]) -> dict[str, str]:
 
 @define(eq=False)
 class Program:
-    """A program, and its process while there is one."""
+    """A program, and its process while it runs."""
 
     #: Its working directory, which also holds its log.
     directory: Path
@@ -84,7 +84,7 @@ class Program:
 
     @property
     def log(self) -> str:
-        """What it has written so far."""
+        """Its output so far."""
         with suppress(FileNotFoundError):
             return self.log_file.read_text("utf-8", "replace")
         return ""
@@ -94,7 +94,7 @@ class Program:
 
     def launch(self) -> None:
         """Start a process, without waiting for it."""
-        assert not self.is_running, f"{self.arguments()} is running already"
+        assert not self.is_running, f"{self.arguments()} is already running"
         self.directory.mkdir(parents=True, exist_ok=True)
         options = {"cwd": self.directory, **OWN_CONSOLE, **self.popen}
         with self.log_file.open("ab") as log:

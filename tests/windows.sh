@@ -1,8 +1,8 @@
 #!/bin/bash
 # Runs tests on Python for Windows, under Wine: tests/windows.sh [PYTEST ARGUMENT ...]
 #
-# The first run installs both into build/windows: the official Python for Windows, with
-# the packages that a user has there. Wine is not Windows, but hraftd, Python, SQLite and
+# The first run sets up build/windows with the official Python for Windows and the same
+# packages that a Windows user gets. Wine is not Windows, but hraftd, Python, SQLite and
 # OpenSSL are the same files. This needs Debian's wine, wine64 and unzip.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -33,17 +33,17 @@ install() {
         --abi cp313 --abi abi3 --abi none --only-binary=:all: \
         pip colorama "$(echo "$where"/hraftd-*.whl)[test]"
 
-    # Wine 8 lacks two functions of Windows, without which Python works, too.
+    # Wine 8 lacks two Windows functions, which Python can do without.
     rm "$where/python/_wmi.pyd"
     cat >"$where/site/sitecustomize.py" <<'END'
 import _winapi
 
 vars(_winapi).pop("CopyFile2", None)
 END
-    # The checkout stands before what is installed.
+    # The checkout takes precedence over the installed packages.
     printf '%s\n' python313.zip . "Z:${PWD//\//\\}" ../site 'import site' \
         >"$where/python/python313._pth"
-    # pip makes such commands on Windows.
+    # Create the command launchers, as pip would on Windows.
     python -c "
 import sys
 from pathlib import Path
@@ -56,7 +56,7 @@ maker.make('twistd = twisted.scripts.twistd:run')"
 }
 
 [ -e "$where/installed" ] || { install && touch "$where/installed"; }
-# Wine lacks a DLL that jsonschema needs, with which these tests read the description.
+# These tests read the OpenAPI document with jsonschema, which needs a DLL that Wine lacks.
 python -m pytest -p no:cacheprovider --ignore=tests/web/test_openapi.py \
     --ignore=tests/web/test_error_codes.py \
     --ignore=tests/integration/test_openapi_conformance.py "$@"

@@ -107,7 +107,7 @@ class Disk:
                 change = _Change(call, self._names[call.path], directory)
             case "rename":
                 parent = str(PurePosixPath(call.data.decode()).parent)
-                assert parent == directory, "nothing is moved elsewhere"
+                assert parent == directory, "renames must stay within a directory"
                 change = _Change(call, self._names[call.path], directory)
         if change.directory is not None:
             _rename(self._names, change)

@@ -69,7 +69,7 @@ def read_recording(file: Path) -> Iterator[Call]:
         place += _HEADER.size
         path = data[place : place + path_length].decode()
         place += path_length
-        assert chr(letter) in _OPERATIONS, f"{path} was written through memory"
+        assert chr(letter) in _OPERATIONS, f"{path} was written through a memory map"
         yield Call(
             _OPERATIONS[chr(letter)], path, offset, data[place : place + data_length]
         )

@@ -229,7 +229,7 @@ def mounted(script: str, *arguments: object) -> str:
     return ran.stdout
 
 
-#: Makes the second path read-only, and loads what is in the first one.
+#: Mounts the second path read-only, and loads the storage in the first.
 MOUNT_AND_LOAD = f"""
 mount --bind "$2" "$2"
 mount -o remount,bind,ro "$2"

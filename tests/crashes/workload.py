@@ -199,7 +199,7 @@ LIVES = (
 
 
 def states(lives: Sequence[ProcessRun] = LIVES) -> tuple[PersistentState, ...]:
-    """Return what is stored at first, and after each step of all these lives."""
+    """Return the stored state at the start, and after each step of these runs."""
     steps = sum(len(life.steps) for life in lives)
     return tuple(_state_after(count, lives) for count in range(steps + 1))
 
@@ -320,7 +320,7 @@ def live(
         meeting.wait_for(storage.close(), lambda: None)
 
 
-#: All the lives in one process.
+#: All runs combined into one process.
 WHOLE = ProcessRun(
     tuple(step for life in LIVES for step in life.steps),
     is_closed=True,

@@ -26,7 +26,7 @@ VALUES = st.recursive(
 
 
 def same(one: object, other: object) -> bool:
-    """Compare with types: 1, 1.0 and True are three values here."""
+    """Compare values and their types, so that 1, 1.0 and True all differ."""
     return repr(one) == repr(other)
 
 

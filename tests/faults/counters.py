@@ -1,7 +1,7 @@
 """
 Clients that make conditional writes without a pause, so that nodes batch them.
 
-Each client counts in a key of its own, and nobody else writes that key. So its
+Each client increments a counter in its own key, and nobody else writes that key. So its
 condition must always hold, whatever is batched with it, retried, or sent to another
 node.
 """

@@ -71,7 +71,7 @@ def _is_ready(keeper: subprocess.Popen[bytes]) -> bool:
 
 @cache
 def _way() -> tuple[str, ...] | None:
-    """Return how a namespace can be made here."""
+    """Return a way to create a namespace on this machine."""
     if sys.platform != "linux" or not all(map(shutil.which, ("unshare", "nsenter"))):
         return None
     for way in _WAYS:

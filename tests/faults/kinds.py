@@ -272,7 +272,7 @@ def _condition(
     cluster.wires.set(ways, Clear())
 
 
-#: All of them, by name.
+#: All fault kinds, by name.
 KINDS: dict[str, Kind] = {
     kind.__name__: kind
     for kind in (

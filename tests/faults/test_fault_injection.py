@@ -38,7 +38,7 @@ class Echo:
     def __init__(self) -> None:
         self._socket = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._socket.getsockname()[1]
-        #: What has arrived, on all connections.
+        #: The data received on all connections.
         self.heard = b""
         threading.Thread(target=self._accept, daemon=True).start()
 

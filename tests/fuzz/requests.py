@@ -69,7 +69,7 @@ class Requests(Attempts):
         ]
         self._routes = routes()
         self._timers = len(self._clock.getDelayedCalls())
-        #: How many answers had which status.
+        #: The number of responses with each status.
         self.statuses: dict[int, int] = {}
 
     def _connect(self, number: int, rng: Random) -> None:
@@ -98,7 +98,7 @@ class Requests(Attempts):
             if transport.disconnecting or transport.disconnected:
                 break
             channel.dataReceived(piece)
-        # Time enough for whatever a node does, and for its deadlines.
+        # Long enough for any operation of a node to finish or time out.
         self._clock.pump([0.0, 0.025, 0.025, 0.025])
         if rng.random() < 0.3:
             self._clock.pump([10.0, 0.025])

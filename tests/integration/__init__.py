@@ -1,1 +1,1 @@
-"""Real nodes, as processes of their own, on loopback."""
+"""Tests of real nodes, each in its own process, on loopback."""

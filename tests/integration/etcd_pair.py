@@ -53,7 +53,7 @@ class RevisionMap:
             assert revision == self.current + 1
             assert index > self._latest_index, "a write has no revision of its own"
             self._indexes.append(index)
-        assert index >= self._latest_index, "the revision has gone back"
+        assert index >= self._latest_index, "the revision decreased"
         self._latest_index = index
 
     def for_etcd(self, revision: Revision) -> int:

@@ -1,4 +1,4 @@
-"""A terminal into which the commands of a page are typed, one after the other."""
+"""A terminal that runs the commands of a documentation page in order."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.processes import DEADLINE, Program, environment, until
 if TYPE_CHECKING:
     from tests.project.pages import Command
 
-#: Programs in the place of some that may be missing, or would need another machine.
+#: Stand-ins for programs that may be missing or would need another machine.
 _TOOLS = {
     "scp": """#!/bin/sh
 mkdir "${3%:}" && cp -rp "$2" "${3%:}"
@@ -35,34 +35,34 @@ _STARTS_NODE = re.compile(r"(?:venv/bin/)?(?:twistd .*)?hraftd .*--id (\w+)")
 _STARTS_CLUSTER = re.compile(r"(?:venv/bin/)?hraftd dev\b")
 _NEVER_ENDS = re.compile(r"curl -N|hraftd watch")
 
-#: Passwords, identifiers of clusters, and the beginnings of digests.
+#: Passwords, cluster ids and digest prefixes.
 _RANDOM = re.compile(
     r"hraftd_[\w-]{32}|\b[0-9a-f]{8}(?:(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})?\b"
 )
 _WORD = re.compile(rf"{_RANDOM.pattern}|\w+|[^\w\s]")
-#: Times, sizes, indexes that come from the time of day, and the entries that a node has
-#: yet to apply, which stand before the time of its last contact.
+#: Times, sizes, indexes derived from the wall clock, and a node's number of unapplied
+#: entries, which precedes the time of its last contact.
 _MEASURED = re.compile(
     r"\d+(?= ms ago| bytes| +(?:-|\d+ ms ago)  )"
     r'|(?<="last_contact_ms": )\d+|(?<="bytes": )\d+|\b\d{13,14}\b'
 )
 
-#: What curl says at the end of each request.
+#: What curl prints after each request.
 _ANSWERED = re.compile(r"^HTTP (\d+)\n", re.M)
 
 #: In a cluster of three the first write has this index.
 _FIRST_WRITE = 7
-#: Seconds that the commands of a page take at most.
+#: The time limit for all commands of a page, in seconds.
 _MOST_SECONDS = 300
 
 
 class Terminal:
-    """A folder with ``venv``, and what was started there."""
+    """A folder with a ``venv``, and the processes started in it."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.nodes: dict[str, Node] = {}
-        #: What the test itself has started, and :meth:`end` has to close.
+        #: Resources that the test itself has started, for :meth:`end` to close.
         self.resources = ExitStack()
         self._programs: list[Program] = []
         self._base = free_base()
@@ -73,21 +73,21 @@ class Terminal:
         for name, program in _TOOLS.items():
             (folder / "bin" / name).write_text(program)
             (folder / "bin" / name).chmod(0o755)
-        # So curl says on the standard error which status it got.
+        # Make curl print the HTTP status on standard error.
         (folder / ".curlrc").write_text(
             'silent\nshow-error\nwrite-out = "%{stderr}HTTP %{http_code}\\n"\n'
         )
         self._environment = environment({"HOME": str(folder)})
         self._environment["PATH"] = f"{folder}/bin:{here}:{self._environment['PATH']}"
         self._exported = {"HRAFTD_ENDPOINTS": self.here("localhost:11000")}
-        #: How much larger than shown an index may be: while a key has a lifetime, the
+        #: How far an index may exceed the one shown. While any key has a TTL, the
         #: leader writes an entry each second.
         self._more_entries = 0
-        #: What the page has in the place of random words.
+        #: The page's placeholders for randomly generated words.
         self._random: dict[str, str] = {}
 
     def here(self, text: str) -> str:
-        """Return a text of the page with free ports of this machine."""
+        """Return text from the page, with its ports replaced by free ones."""
         text = re.sub(r"\b10\.0\.0\.1(\d):(1\d00)0\b", r"localhost:\2\1", text)
         return re.sub(
             r"\b1[12]0\d\d\b",
@@ -96,7 +96,7 @@ class Terminal:
         )
 
     def type(self, command: Command) -> None:
-        """Do what a line says, and compare what it prints with the page."""
+        """Run a command, and compare its output with the page."""
         line = self.here(command.line)
         for shown, real in self._random.items():
             line = line.replace(shown, real)
@@ -121,7 +121,7 @@ class Terminal:
             assert status == command.status, line
 
     def _run(self, line: str) -> tuple[int, str]:
-        """Return the status of a command, or of its request, and what it prints."""
+        """Return a command's exit status or HTTP status, and its output."""
         done = subprocess.run(
             ["sh", "-c", line],
             cwd=self.folder,
@@ -136,7 +136,7 @@ class Terminal:
         return status, done.stdout + _ANSWERED.sub("", done.stderr)
 
     def _watch(self, line: str, shown: str) -> None:
-        """Wait until a command that never ends has printed what is shown."""
+        """Wait until a command that never exits has printed the expected output."""
         watching = Program(
             self.folder / "watching",
             line=["sh", "-c", f"exec {line}"],
@@ -148,9 +148,9 @@ class Terminal:
         watching.kill()
 
     def _is_as_shown(self, printed: str, shown: str) -> bool:
-        """Compare words, but for what differs from time to time."""
+        """Compare word by word, ignoring values that vary between runs."""
         if shown.startswith("HTTP/"):
-            # Of the headers the page has the most important ones.
+            # The page shows only the most important headers.
             head, _, body = printed.partition("\n\n")
             names = {line.partition(":")[0] for line in shown.splitlines()}
             kept = [
@@ -196,7 +196,7 @@ class Terminal:
         until(lambda: "Ctrl-C stops it" in cluster.log, "the cluster is there")
 
     def _until_caught_up(self) -> None:
-        """Wait until all members have applied the same, as a reader does who types."""
+        """Wait until all members have caught up, as they would while a reader types."""
 
         def is_caught_up() -> bool:
             found = [node.status() for node in self.nodes.values() if node.is_running]
@@ -214,20 +214,20 @@ class Terminal:
         until(is_caught_up, "all have applied the same")
 
     def was_disturbed(self) -> bool:
-        """Whether a leader was so slow that the others have elected another one."""
+        """Whether a leader was so slow that the other nodes elected a new one."""
         return any(
             "has not heard from a leader" in program.log for program in self._programs
         )
 
     def end(self) -> None:
-        """End all that still runs, and show what it has logged."""
+        """Stop all remaining processes, and show their logs."""
         self.resources.close()
         ended = {program.pid for program in self._programs}
         for program in self._programs:
             program.kill()
         for file in self.folder.glob("twistd.pid"):
             if (pid := int(file.read_text())) not in ended:
-                # A node that twistd has put into the background.
+                # A node that twistd has daemonized.
                 os.kill(pid, signal.SIGKILL)
         for log in {program.log for program in self._programs}:
             print(log)

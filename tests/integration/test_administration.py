@@ -58,7 +58,7 @@ def test_user_subcommand_changes_access_rights_on_a_running_node(
     assert status_of(node, ca, second, "shops/berlin") == 200
     run("user", directory, "--set-rights", "till", "read")
     until_answered(second, "shops/berlin", 403)
-    assert "could not be loaded" not in node.log, "it has seen half of a file"
+    assert "could not be loaded" not in node.log, "it read a partially written file"
     # Simulate a copy that was truncated by a full disk.
     users = (secure_directory / "users").read_text()
     (secure_directory / "users").write_text("")

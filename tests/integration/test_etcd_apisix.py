@@ -1,4 +1,4 @@
-"""A copy of keys that is kept as APISIX keeps its routes survives every failure."""
+"""Keys that are mirrored the way APISIX mirrors its routes survive every failure."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ class Routes:
                     self._apply(result)
 
     def _apply(self, result: Message) -> None:
-        assert "events" in result, f"a message that was not asked for: {result}"
+        assert "events" in result, f"unexpected message: {result}"
         assert result["header"]["revision"] > self.revision, result
         self.revision = result["header"]["revision"]
         for event in result["events"]:

@@ -41,7 +41,7 @@ def disks(processes: Processes) -> Iterator[dict[str, SmallDisk]]:
             node = processes.prepare(name, join=[one.http for one in processes.nodes])
             disk = stack.enter_context(closing(SmallDisk(node.data_dir, "64m")))
             disks[name] = disk
-            # Otherwise a node makes its reserve after a minute.
+            # Otherwise a node creates its reserve only after a minute.
             (disk.path / RESERVE).touch()
             node.prefix = disk.prefix
             node.start()

@@ -138,7 +138,7 @@ def test_responses_match_the_openapi_document(
     # A couple of random requests may all break a rule that no schema can express.
     is_thorough = examples >= EXAMPLES
     if is_thorough and mode is MODES[0] and not operation.path.startswith(NOT_MADE_UP):
-        assert codes - {400}, "nothing that one may ask for is understood"
+        assert codes - {400}, "every valid request got a 400"
 
 
 def test_openapi_document_is_served_unchanged(pair: Sequence[Node]) -> None:

@@ -89,7 +89,7 @@ def test_port_in_use_is_reported_and_the_node_can_still_join_later(
     node.http_port = free
     node.join = [f"localhost:{free_port()}"]
     node.start()
-    assert node.status()["cluster"] is None, "it has not begun one of its own"
+    assert node.status()["cluster"] is None, "it must not create its own cluster"
 
 
 def test_data_directory_that_cannot_be_created_is_reported(

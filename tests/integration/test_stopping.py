@@ -216,7 +216,7 @@ def test_stale_pid_file_does_not_prevent_a_restart(processes: Processes) -> None
     _, *arguments = second.arguments()
     second.line = [command("twistd"), "-n", "hraftd", *arguments]
     second.launch()
-    assert second.ended() == 1, "the pid file of a node that runs is not stale"
+    assert second.ended() == 1, "a running node's pid file is not stale"
     assert "Another twistd server is running" in node.log
     node.kill()
 

@@ -110,7 +110,7 @@ class Writes:
             }
 
     def _put_once(self, key: str) -> int:
-        """Set a key, with itself as the token; return the index of the write."""
+        """Set a key, using it as the idempotency key too; return the write's index."""
 
         def put() -> int | None:
             for node in self._nodes:

@@ -128,7 +128,7 @@ class Walkthrough(SynchronousTestCase):
             node.terminate()
         assert {node.ended() for node in (node0, node1)} == {TERMINATED}
         assert (node0.data_dir / "hraftd.sqlite3").is_file()
-        # What is kept in memory leaves nothing behind.
+        # In-memory storage leaves no files behind.
         assert [file.name for file in node1.directory.iterdir()] == ["log"]
         assert "data in memory" in node1.log
 

@@ -1,4 +1,4 @@
-"""Watching real nodes, as curl and a program do it."""
+"""Watching keys on real nodes, with curl and from a program."""
 
 from __future__ import annotations
 

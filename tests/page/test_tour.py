@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 #: How many times the whole tour is played. Ten rounds take a quarter of an hour.
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 
-#: What the page says of each node: role, term and the last committed entry.
+#: What the page shows for each node: role, term and last committed entry.
 SEEN = """() => {
     const [head, ...rows] = document.querySelectorAll("#logs tr");
     return Object.fromEntries([...document.querySelectorAll(".node")].map((one) => {
@@ -40,7 +40,7 @@ SEEN = """() => {
 
 
 class Nodes:
-    """What the nodes themselves say over HTTP."""
+    """The state that the nodes themselves report over HTTP."""
 
     def __init__(self, text: str) -> None:
         self.http = dict(re.findall(r"^    (node\d)  http://(\S+) ", text, re.M))
@@ -115,7 +115,7 @@ def start() -> Iterator[Callable[..., tuple[str, Nodes]]]:
 
 
 def is_true(number: int, question: str, answer: str, nodes: Nodes) -> bool:
-    """Return whether an answer is what the nodes themselves say."""
+    """Return whether an answer matches what the nodes report."""
     [victim, *_] = [*re.findall(r"node\d", question), None]
     match number:
         case 1:

@@ -196,7 +196,7 @@ class WaitingTests(ForwardingTestCase):
         self.reset(self.connection)
         for outcome in outcomes:
             self.failureResultOf(outcome, NotConnected)
-        assert len(self.timers) == 1, "only the next attempt to connect"
+        assert len(self.timers) == 1, "only the reconnect timer is left"
         self.network.sites[N2] = self.factory
         self.network.advance(2)
         assert self.peer_links.is_linked("n2")

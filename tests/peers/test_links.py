@@ -318,7 +318,7 @@ class ReconnectTests(LinksTestCase):
         for number, pause in enumerate(pauses):
             longest = min(1.0, 0.05 * 2**number)
             assert longest / 2 <= pause <= longest + 0.0051
-        assert len(set(pauses[6:])) > 5, "no two servers should call in step"
+        assert len(set(pauses[6:])) > 5, "servers must not retry in lockstep"
         assert self.logged() == [
             "no connection to n2: no server is responding at 127.0.0.1:12002 "
             "(Connection refused)"
@@ -474,7 +474,7 @@ class ConfigureTests(LinksTestCase):
         self.network.advance(3)
         assert len(self.network.open_connections) == 1
         assert len(self.network.connections) == 2
-        assert self.logged() == [], "it was our own will"
+        assert self.logged() == [], "the close was deliberate"
 
     def test_link_is_reopened_when_the_address_or_cluster_changes(self) -> None:
         links = self.linked()

@@ -31,7 +31,7 @@ async def until(condition: Callable[[], object]) -> None:
     clock: Any = reactor
     deadline = clock.seconds() + DEADLINE
     while not condition():
-        assert clock.seconds() < deadline, "it does not come true"
+        assert clock.seconds() < deadline, "timed out waiting for the condition"
         await deferLater(clock, 0.005)
 
 

@@ -1,8 +1,8 @@
 """
-What the documentation says, held against the code.
+Checks the documentation against the code.
 
-Names of files, options, routes, log lines and sentences are looked up; the commands are
-typed in :mod:`tests.integration.test_pages`.
+File names, options, routes, log lines and messages are looked up here; the commands are
+run in :mod:`tests.integration.test_pages`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.project.pages import PAGES, ROOT, literals, text_of
 
 @pytest.mark.parametrize("page", PAGES)
 def test_files_referenced_in_the_docs_exist(page: str) -> None:
-    """Files that are named, and those that links lead to, are there."""
+    """Every file that is mentioned or linked to exists."""
     text = text_of(page)
     folder = (ROOT / page).parent
     for link in re.findall(r"<([\w./-]+\.rst)>`__", text):
@@ -35,20 +35,20 @@ def test_files_referenced_in_the_docs_exist(page: str) -> None:
 
 
 def test_readme_links_to_every_documentation_page() -> None:
-    """The README, and so the front page, leads to all of docs/."""
+    """The README, and therefore the front page, links to every page in docs/."""
     linked = set(re.findall(r"<([\w/-]+\.rst)>`__", text_of("README.rst")))
     including = {"docs/several-machines.rst", "docs/changes.rst", "docs/index.rst"}
     included = {"docs/benchmarks/figures.rst"}
     assert set(PAGES) - linked == {"README.rst"} | including | included
 
 
-# What the program says.
+# The program's messages.
 
 
 def table_after(text: str, marker: str) -> list[list[str]]:
-    """Return the rows of the ``list-table`` behind such a comment."""
+    """Return the rows of the ``list-table`` that follows the given comment."""
     _, text = text.split(f"\n.. {marker}\n")
-    # It ends where a line begins at the margin.
+    # The table ends at the first unindented line.
     table = re.split(r"\n(?=\S)", text.split(".. list-table::")[1])[0]
     _, _, *rows = re.split(r"\n   \* - ", table)
     return [re.split(r"\n     - ", row) for row in rows]
@@ -57,9 +57,9 @@ def table_after(text: str, marker: str) -> list[list[str]]:
 @cache
 def said() -> str:
     """
-    Return every string of hraftd, with a line between two.
+    Return all strings in hraftd's source, separated by newlines.
 
-    What an f-string or the log fills in becomes ``{}``.
+    The fields of f-strings and log formats become ``{}``.
     """
     strings: list[str] = []
     inside: set[ast.AST] = set()
@@ -85,9 +85,9 @@ def _part(value: ast.expr) -> str:
 @pytest.mark.parametrize("page", ["docs/reference.rst", "docs/errors.rst"])
 def test_documented_log_and_error_messages_exist_in_the_source(page: str) -> None:
     """
-    Each log line and error that is explained is one that hraftd can say.
+    Every documented log line and error message exists in the source.
 
-    A line may be put together of several strings, at its braces.
+    A message may be assembled from several strings, joined at its braces.
     """
     rows = table_after(text_of(page), "sentences")
     explained = [sentence for line, _ in rows for sentence in literals(line)]
@@ -106,7 +106,7 @@ def test_documented_error_codes_and_their_statuses_match_the_source() -> None:
 
 
 def test_documented_options_exist_and_help_shows_the_real_defaults() -> None:
-    """Options that are explained exist, and --help says the true defaults."""
+    """Documented options exist, and --help shows the actual defaults."""
     texts = {name: text for name, _, _, text in Options.optParameters}
     # These may be repeated, so they are methods.
     names = {name for name, *_ in Options.optFlags} | {"allow-origin", "trust-proxy"}
@@ -121,7 +121,7 @@ def test_documented_options_exist_and_help_shows_the_real_defaults() -> None:
 
 
 def test_documented_routes_match_the_http_api() -> None:
-    """Each route for programs is in the list, and each has its section."""
+    """Every API route is listed, and has its own section."""
     pages = "http-api", "cluster-api", "remote-calls"
     text = "".join(text_of(f"docs/{page}.rst") for page in pages)
     apps = [api.app for api in APIS if api is not PageAPI]

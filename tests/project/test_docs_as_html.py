@@ -1,8 +1,8 @@
 """
-The documentation as HTML: it is built without a warning, and no link leads nowhere.
+The HTML documentation builds without warnings, and has no broken links.
 
-Needs Sphinx and its theme, as ``pip install ".[docs]"`` brings them; without, these
-tests are skipped.
+These tests are skipped without Sphinx and its theme, which ``pip install ".[docs]"``
+installs.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.skipif(
 
 
 def build(docs: Path, html: Path) -> subprocess.CompletedProcess[str]:
-    """Build the documents in a folder, as strictly as Sphinx can."""
+    """Build the documents in a folder, with Sphinx's strictest settings."""
     strictly = ("-q", "-W", "--keep-going", "-n", "-E", "-d", str(html) + "-parsed")
     return subprocess.run(
         [sys.executable, "-m", "sphinx", *strictly, str(docs), str(html)],
@@ -48,7 +48,7 @@ def html(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class Page(HTMLParser):
-    """Where the links of a page lead, and what links to it may name."""
+    """The links and anchors of a page."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -56,7 +56,7 @@ class Page(HTMLParser):
         self.targets = {"", "top"}
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        """Take note of links and targets."""
+        """Record links and anchors."""
         for name, value in attrs:
             if tag == "a" and name == "href" and value:
                 self.links.append(value)
@@ -74,7 +74,7 @@ def pages(html: Path) -> dict[Path, Page]:
 
 
 def test_html_docs_have_no_broken_internal_links(pages: dict[Path, Page]) -> None:
-    """Each link inside of the documentation leads to a page, and to a place in it."""
+    """Every internal link points to an existing page and anchor."""
     dead, count = [], 0
     for path, page in pages.items():
         for link in page.links:
@@ -97,21 +97,24 @@ def test_html_docs_have_no_broken_internal_links(pages: dict[Path, Page]) -> Non
 def test_code_tour_and_paper_to_code_pages_link_to_source_lines(
     pages: dict[Path, Page], html: Path
 ) -> None:
-    """Names and quotations in the tour, and in the map of the paper, are links."""
+    """Names and quotations in the code tour and the paper-to-code map are links."""
     for name in ("tour", "paper-to-code"):
         links = pages[html / f"{name}.html"].links
         assert sum("code/hraftd/" in link and "#line-" in link for link in links) > 40
 
 
 def test_front_page_includes_the_readme(html: Path) -> None:
-    """All of the README is there, but for its list of the other pages."""
+    """The whole README is included, except for its list of the other pages."""
     page = (html / "index.html").read_text("utf-8")
     assert "Three nodes, and one that is killed" in page
     assert "docs/quick-start.rst" not in page
 
 
 def test_outdated_code_reference_fails_the_docs_build(tmp_path: Path) -> None:
-    """Words that the code no longer has are a warning, and so is a link to nowhere."""
+    """
+    A quotation that is no longer in the code causes a warning, as does a broken
+    link.
+    """
     (tmp_path / "index.rst").write_text(
         "Page\n====\n\n"
         "``no_such_words`` in ``hraftd.raft.log.Log.truncate``\n\n"

@@ -1,8 +1,8 @@
 """
-What the documents name and quote of the code is there, each quotation exactly once.
+Code that the docs name or quote exists, and each quotation occurs exactly once.
 
-Sphinx makes links to the lines of it: :mod:`tests.project.test_docs_as_html`. Here
-nothing but the text is needed.
+Sphinx turns these references into links to source lines; see
+:mod:`tests.project.test_docs_as_html`. The tests here need only the text.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ NAMED = re.compile(rf"``({NAME.pattern})``")
 
 @pytest.mark.parametrize("page", PAGES)
 def test_code_names_and_snippets_in_the_docs_exist_in_the_source(page: str) -> None:
-    """Each name leads to its lines, and each quotation is there once."""
+    """Each name resolves to source lines, and each quotation occurs once."""
     text = text_of(page)
     for words, name in QUOTATION.findall(text):
         quoted(words, name)
@@ -29,7 +29,7 @@ def test_code_names_and_snippets_in_the_docs_exist_in_the_source(page: str) -> N
 
 
 def test_code_references_resolve_to_the_correct_line_numbers() -> None:
-    """A place is where its name, or what is quoted, begins and ends."""
+    """A reference spans the first to the last line of the definition or quotation."""
     name = "hraftd.raft.log.Log.truncate"
     method = place_of(name)
     lines = (ROOT / method.file).read_text("utf-8").splitlines()
@@ -45,7 +45,7 @@ def test_code_references_resolve_to_the_correct_line_numbers() -> None:
 
 
 def test_packages_modules_constants_and_fields_resolve_to_their_source() -> None:
-    """Modules, packages, constants, fields, and what a module has from another one."""
+    """Modules, packages, constants, fields and imported names all resolve."""
     assert place_of("hraftd.raft").file == "hraftd/raft/__init__.py"
     assert place_of("hraftd.raft.log").first == 1
     assert place_of("hraftd.raft.outbox.MAX_COMMITTED").first > 1
@@ -67,6 +67,6 @@ def test_packages_modules_constants_and_fields_resolve_to_their_source() -> None
 def test_missing_or_ambiguous_code_reference_raises_an_error(
     words: str, name: str, why: str
 ) -> None:
-    """The tests above can fail: for lost words, words that are twice, wrong names."""
+    """The tests above can fail: on missing or ambiguous quotations, and wrong names."""
     with pytest.raises(NotThere, match=why):
         quoted(words, name)

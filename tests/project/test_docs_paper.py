@@ -1,7 +1,7 @@
 """
-The map from the paper to the code has every rule, and what the code cites is in it.
+The paper-to-code map covers every rule, and every section that the code cites.
 
-That the places it names are there is seen to in :mod:`tests.project.test_docs_in_code`.
+:mod:`tests.project.test_docs_in_code` checks that its code references exist.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import pytest
 
 from tests.project.pages import ROOT, literals, text_of
 
-#: How the rows of each table begin that has to be there: for figures 2 and 13 one for
-#: each sentence of the box.
+#: How the required rows of each table begin. Figures 2 and 13 need one row for each
+#: sentence in the box.
 RULES = {
     "State (figure 2)": (
         "Persistent on all servers",
@@ -90,7 +90,7 @@ RULES = {
     ),
 }
 
-#: What is not called in the code as it is in figure 13.
+#: Fields whose names in the code differ from those in figure 13.
 CALLED = {"last_included_index": "last_index", "last_included_term": "last_term"}
 
 
@@ -107,7 +107,7 @@ def rows() -> dict[str, list[list[str]]]:
 
 
 def tables() -> dict[str, dict[str, str]]:
-    """Return, by heading, the first two columns."""
+    """Return the first two columns of each table, by heading."""
     return {
         heading: {rule: code for rule, code, _ in found}
         for heading, found in rows().items()
@@ -115,7 +115,7 @@ def tables() -> dict[str, dict[str, str]]:
 
 
 def test_every_rule_in_the_raft_paper_has_a_row_in_the_docs() -> None:
-    """No table is missing, and in none a rule; a box has no others."""
+    """No table or rule is missing, and the table for a box has no extra rules."""
     assert set(tables()) == set(RULES)
     for heading, beginnings in RULES.items():
         rows = list(tables()[heading])
@@ -126,7 +126,7 @@ def test_every_rule_in_the_raft_paper_has_a_row_in_the_docs() -> None:
 
 
 def test_every_documented_raft_rule_references_the_code() -> None:
-    """No row is without a name of the code."""
+    """Every row names something in the code."""
     for rows in tables().values():
         for rule, code in rows.items():
             assert "``hraftd." in code, rule
@@ -157,7 +157,7 @@ def test_tla_names_cited_in_the_docs_exist_in_the_specification() -> None:
 def test_every_rpc_field_in_the_paper_is_mapped_to_the_code(
     heading: str, side: str
 ) -> None:
-    """Each argument and each result of a box is named, and exists."""
+    """Every argument and result in a box is mapped to a field that exists."""
     [(rule, code)] = [
         (rule, code)
         for rule, code in tables()[heading].items()
@@ -178,7 +178,7 @@ CITED = re.compile(
 
 
 def citations(text: str) -> set[str]:
-    """Return the sections that a text cites, as the map writes them."""
+    """Return the sections that a text cites, in the map's notation."""
     found = set()
     for work, numbers in CITED.findall(" ".join(text.replace("#", " ").split())):
         for number in re.findall(NUMBER, numbers):
@@ -188,9 +188,9 @@ def citations(text: str) -> set[str]:
 
 def test_every_paper_section_cited_in_the_code_is_listed_in_the_docs() -> None:
     """
-    Whatever section a docstring or a comment of hraftd names has a row.
+    Every section cited in hraftd's docstrings and comments has a row.
 
-    A chapter has one if one of its sections has.
+    A chapter counts as covered if any of its sections has a row.
     """
     written = "\n".join(rule for rows in tables().values() for rule in rows)
     listed = {
@@ -211,7 +211,7 @@ def test_every_paper_section_cited_in_the_code_is_listed_in_the_docs() -> None:
 
 
 def test_citation_parser_finds_section_numbers_but_not_issue_numbers() -> None:
-    """One section, several, a broken line; and no number of somebody's issue."""
+    """It finds single sections, lists and wrapped citations, but not issue numbers."""
     assert citations("as in (Raft 5.2, 5.4). # x") == {"§5.2", "§5.4"}
     assert citations("(dissertation\n    # 4.2.3)") == {"D 4.2.3"}
     assert citations("diss. 3.10, and dissertation chapter 4") == {"D 3.10", "D 4"}

@@ -159,7 +159,7 @@ def test_twisted_plugin_folder_is_not_a_package() -> None:
     ]
 
 
-# What an operator copies.
+# Files that operators copy.
 
 
 def _unit() -> str:

@@ -42,7 +42,7 @@ def numbered(start, count):
 
 
 class Controls:
-    """What a test can ask for. Each answer is an outcome and a value."""
+    """The methods that a test can call. Each returns an outcome and a value."""
 
     def __init__(self, member):
         self._member = member
@@ -68,7 +68,7 @@ class Controls:
         return self._member.call(Archive.add_records, list(numbered(start, count)))
 
     def sample_records(self, step):
-        """Return how many records there are, and one in every so many."""
+        """Return the number of records, and an evenly spaced sample of them."""
         return self._member.read(lambda it: (len(it.records), it.records[::step]))
 
     def disable_gc(self):
@@ -76,7 +76,10 @@ class Controls:
         return True
 
     def request_checkpoint(self):
-        """Ask for one now, not in a minute; return the position that it will cover."""
+        """
+        Request a checkpoint now, not in a minute; return the position it
+        will cover.
+        """
         self._member._service._sender.wants_checkpoint = True
         return self._member._node.requests.store.journal.end
 

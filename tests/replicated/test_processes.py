@@ -1,4 +1,4 @@
-"""Members in processes of their own: crashes, strangers, and a large object."""
+"""Members in separate processes: crashes, foreign nodes, and a large object."""
 
 import json
 import sys
@@ -61,7 +61,7 @@ class RemoteMember(Node):
 
 
 def start_members(processes, names, **settings):
-    """Begin a cluster of these members, or add them to the existing one."""
+    """Start a cluster of these members, or add them to the existing one."""
     members = []
     for name in names:
         join = [node.http for node in processes.nodes]
@@ -147,7 +147,7 @@ class Traffic:
                 self._highest = max(self._highest, length)
 
     def wait_for_more(self, members, outcome="answered", times=10):
-        """Wait for so many further calls and reads with an outcome on each member."""
+        """Wait for this many more calls and reads with an outcome on each member."""
         keys = [(m.id, kind, outcome) for m in members for kind in ("call", "read")]
         goals = {key: self.counts[key] + times for key in keys}
 

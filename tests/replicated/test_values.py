@@ -1,4 +1,4 @@
-"""What is stored comes back unchanged or is reported, and never stops a member."""
+"""A stored value is either restored unchanged or reported, and never stops a member."""
 
 from collections import namedtuple
 from dataclasses import dataclass, field, make_dataclass

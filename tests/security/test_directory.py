@@ -261,7 +261,7 @@ def test_invalid_edit_to_the_users_file_is_ignored_and_logged_once(
     assert "loaded new certificates" in line
     assert node.outdated == ""
     (directory / "users").write_text("app\n")
-    assert len(poll(node)) == 1, "it was right in between"
+    assert len(poll(node)) == 1, "the file was valid in between"
 
 
 def test_short_admin_password_is_ignored_but_other_changes_take_effect(

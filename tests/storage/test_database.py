@@ -368,7 +368,7 @@ def write(piece: Piece) -> Callable[[Database], object]:
     return lambda database: database.write_piece(piece)
 
 
-#: What is done between the start and the crash, step by step.
+#: The steps between the start and the crash.
 STEPS: tuple[Callable[[Database], object], ...] = (
     write(OWN[0]),
     receive(LEADERS[0]),

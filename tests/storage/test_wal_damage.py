@@ -76,7 +76,7 @@ SAVES: tuple[tuple[HardState | None, tuple[Entry, ...]], ...] = (
 def after(
     stored: PersistentState, hard_state: HardState | None, entries: Sequence[Entry]
 ) -> PersistentState:
-    """Return what is stored once this has been saved."""
+    """Return the stored state after this save."""
     kept = stored.entries[: entries[0].index - 1] if entries else stored.entries
     return evolve(
         stored,
