@@ -40,7 +40,7 @@ def until(
     """Wait for a condition, and return its true value."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        assert time.monotonic() < deadline, f"timed out waiting for: {what}"
         time.sleep(PAUSE)
     return value
 

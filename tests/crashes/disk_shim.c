@@ -1,14 +1,14 @@
 /*
- * What a process does to one directory: written down, or made to fail.
+ * Records a process's changes to one directory, or makes them fail.
  *
- * Preloaded, this stands between a program and the C library. Of each call that
- * changes a file or a name below the directory CRASHES_ROOT, or syncs it, it appends
- * a record to the file CRASHES_RECORD, once the call has succeeded. disk_fails() lets
- * such calls fail from then on, of which there are records as well. Whatever is elsewhere goes through untouched.
+ * When preloaded, this sits between a program and the C library. For each successful
+ * call that changes or syncs a file or a name below the directory CRASHES_ROOT, it
+ * appends a record to the file CRASHES_RECORD. disk_fails() makes such calls fail from
+ * then on, and those failures are recorded too. Calls on other paths pass through.
  *
- * A record is a header, a path and data. Paths are relative to the root, and that of
- * a descriptor is asked of the kernel, so that a file which was renamed has its new
- * name. See recording.py for the other side.
+ * A record consists of a header, a path and data. Paths are relative to the root. A
+ * descriptor's path comes from the kernel, so a renamed file has its new name. See
+ * recording.py for the reader.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -82,9 +82,9 @@ static void note(char operation, const char *path, uint64_t offset, const void *
 }
 
 /*
- * Let calls fail: those of an operation, 's'ync, 'w'rite, 't'runcate, 'r'ename,
- * 'u'nlink, 'c'reate or 'm'kdir, on a path that ends so; not the first few, and then
- * so many of them, or all if that is negative.
+ * Make an operation ('s'ync, 'w'rite, 't'runcate, 'r'ename, 'u'nlink, 'c'reate or
+ * 'm'kdir) fail on paths with the given suffix. The first few calls succeed; then the
+ * given number of calls fail, or all of them if that number is negative.
  */
 void disk_fails(char operation, const char *end, int after, int times, int error)
 {
@@ -146,7 +146,7 @@ static const char *below_of(int descriptor, char *buffer)
     return below(buffer);
 }
 
-/* Let the program say something between two records. */
+/* Let the program add a note between two records. */
 void disk_note(const char *text)
 {
     note('n', text, 0, "", 0);
@@ -205,7 +205,7 @@ static ssize_t written(int descriptor, const void *data, size_t length, off_t of
     struct stat status;
     ssize_t count;
 
-    /* A full disk takes what it has blocks for before it says so. */
+    /* A full disk writes as much as fits before it reports the error. */
     if (failing_error == ENOSPC && failing_after == 0 && failing_times != 0 &&
         !is_half_written && length > 512 && matches('w', inside) &&
         fstat(descriptor, &status) == 0 && offset >= status.st_size) {
@@ -323,7 +323,7 @@ int mkdir(const char *path, mode_t mode)
     return 0;
 }
 
-/* Nothing here could see what is written through memory: say so. */
+/* Writes through a memory map cannot be recorded, so report the mapping. */
 static void *mapped(void *real, void *address, size_t length, int protection, int flags,
                     int descriptor, off_t offset)
 {
