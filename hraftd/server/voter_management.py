@@ -178,7 +178,8 @@ class VoterManager:
         return [
             member
             for member in self._learners
-            if leader.progress[member.id].caught_up and self._is_responsive(member)
+            if leader.progress[member.id].catch_up.is_caught_up
+            and self._is_responsive(member)
         ]
 
     @property

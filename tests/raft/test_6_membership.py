@@ -153,7 +153,7 @@ def test_leader_can_demote_a_voter_to_a_learner() -> None:
     core.take_vote("d")
     assert core.configuration.get("d") == member("d", Suffrage.LEARNER)
     progress = core.check_leader().progress["d"]
-    assert (progress.match_index, progress.caught_up) == (0, False)
+    assert (progress.match_index, progress.catch_up.is_caught_up) == (0, False)
     with pytest.raises(ChangeInProgress):
         core.take_vote("c")
     respond_until_idle(core)
@@ -173,7 +173,7 @@ def test_learner_is_promoted_only_if_the_may_add_voter_callback_returns_true() -
     core.promote_only_if(lambda: False)
     core.add_server(member("d"))
     lapse(core)
-    assert core.check_leader().progress["d"].caught_up
+    assert core.check_leader().progress["d"].catch_up.is_caught_up
     assert not core.configuration.is_voter("d")
     core.promote_only_if(lambda: True)
     accept(core, *beat(core))

@@ -10,6 +10,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from hraftd.raft.catch_up import CatchUp
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.consensus import ConsensusModule
 from hraftd.raft.errors import ProtocolViolation
@@ -568,7 +569,7 @@ def test_response_for_an_older_snapshot_does_not_move_the_current_ones_offset() 
     """Otherwise chunks of two snapshots could be mixed (smg 837)."""
     older, newer = SENT, at(5, 1, (b"other", b"content"))
     [request, *_] = requests(older)
-    progress = Progress(next_index=2, last_contact=0, round_target=1, round_start=0)
+    progress = Progress(next_index=2, last_contact=0, catch_up=CatchUp(1, 0))
     progress.received_piece(request, InstallSnapshotResponse(3, 5))
     assert progress.sending is None
     progress.sending = Sending(newer)

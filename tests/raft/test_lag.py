@@ -29,7 +29,7 @@ def test_follower_that_acknowledges_only_heartbeats_is_flagged_as_stuck() -> Non
     core.propose(b"x")
     to_b, to_c = save(core).early_calls
     accept(core, to_b)
-    while core.now - leader.progress["c"].round_start < core.timing.stall_timeout:
+    while core.now - leader.progress["c"].catch_up.started < core.timing.stall_timeout:
         assert not leader.is_behind("c")
         accept(core, *beat(core))
     assert core.ticks_behind("c") == core.timing.stall_timeout

@@ -32,7 +32,7 @@ MUTATORS = {
     *("add_server", "advance_commit_index", "begin", "propose", "remove_server"),
     *("replicate", "send_timeout_now", "take_vote", "tick", "transfer_to"),
     *("confirm", "take_confirmed", "want"),
-    *("accepted", "answered", "failed", "rejected"),
+    *("accepted", "answered", "begin_pass", "failed", "rejected"),
 }
 
 
