@@ -202,21 +202,10 @@ def keys():
 
 def offer(names):
     """Return what this version offers, while its node runs."""
-    docs = Path("docs")
-    described = {
-        name: offered.describe(offered.look_up(name))
-        for name in sorted(offered.documented_names(docs).union(names))
-    }
-    # Only the simulator names that this page shows are public.
-    page = (docs / "simulator.rst").read_text("utf-8")
-    shown = {"()", "except", *re.findall(r"\w+\.(\w+)", page)}
-    for name, members in described.items():
-        if name.startswith("hraftd.simulator."):
-            described[name] = {key: members[key] for key in members if key in shown}
     overview = command("--help")
     commands = {"", *re.findall(r"^  hraftd ([a-z]+)", overview, re.MULTILINE)}
     return {
-        "names": described,
+        "names": offered.promised(Path("docs"), names),
         "options": {name: offered.options(name) for name in sorted(commands)},
         "metrics": served(),
         "api": json.loads(ask("GET", "/openapi.json")),

@@ -4,6 +4,8 @@ Collects the public interface of a version, using only public means.
 ``make.py`` runs this in a checkout of a released version, and keeps the result in
 ``VERSION/offered.json``. :mod:`tests.released.test_offered` compares that with today's
 code.
+
+A release promises only what its manual shows: see :func:`promised`.
 """
 
 from __future__ import annotations
@@ -20,10 +22,13 @@ from attrs import NOTHING
 from zope.interface.interface import InterfaceClass, Method
 
 if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
     from pathlib import Path
     from types import ModuleType
 
 _DIRECTIVE = re.compile(r"^\.\. (?:auto\w+|interface):: (hraftd[\w.]*)", re.MULTILINE)
+_CLASS = re.compile(r"^\.\. autoclass:: ([\w.]+).*\n((?: +.*\n|\n)*)", re.MULTILINE)
+_MEMBERS = re.compile(r":members: ([\w,\s]+)|\.\. auto\w+:: (\w+)")
 _IMPORT = re.compile(r"^ +from (hraftd[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 _INLINE = re.compile(r"``(hraftd\.[\w.]+\.[A-Z]\w+)``")
 _OPTION = re.compile(r" +(?:-\w, )?(--[a-z][a-z-]*)(=| \S+|)(?=\s)")
@@ -34,12 +39,78 @@ _VALUE = re.compile(
 #: The pages for application programmers. Other pages also name internals.
 _FOR_PROGRAMS = ("client*.rst", "embedding.rst", "recipes.rst", "simulator.rst")
 
+#: Classes for which the manual refers to the members of another class.
+_SAME_MEMBERS = {
+    "hraftd.client.aio.Client": "hraftd.client.Client",
+    "hraftd.client.blocking.Client": "hraftd.client.Client",
+}
+
+
+def _pages(docs: Path) -> dict[str, str]:
+    """Return the text of each page for application programmers, by its file name."""
+    pages = (page for pattern in _FOR_PROGRAMS for page in docs.glob(pattern))
+    return {page.name: page.read_text("utf-8") for page in pages}
+
+
+def listed_members(docs: Path) -> dict[str, list[str] | None]:
+    """
+    Return the members that each ``autoclass`` directive lists.
+
+    They are in its ``:members:`` option, or in directives nested in it. The value is
+    ``None`` for a bare directive, which shows every public member.
+    """
+    listed: dict[str, list[str] | None] = {}
+    for name, body in _CLASS.findall("\n".join(_pages(docs).values())):
+        members = re.findall(r"\w+", " ".join(map("".join, _MEMBERS.findall(body))))
+        listed[name] = members if members or ":no-members:" in body else None
+    same = {
+        name: listed[like] for name, like in _SAME_MEMBERS.items() if name in listed
+    }
+    return listed | same
+
+
+def promised(docs: Path, more: Iterable[str] = ()) -> dict[str, dict[str, Any]]:
+    """
+    Describe each documented name, with only the members that the manual shows.
+
+    Those are the members that a class's directive lists. For a class without a
+    directive, they are the members that are used on the pages that name the class.
+
+    :param more: full names that the manual mentions only in prose.
+    """
+    pages, listed = _pages(docs), listed_members(docs)
+    modules = _DIRECTIVE.findall("\n".join(pages.values()))
+    described = {}
+    for name in sorted(documented_names(docs).union(more)):
+        thing, (module, _, last) = look_up(name), name.rpartition(".")
+        members = describe(thing, listed.get(name) or ())
+        shown: Collection[str] | None
+        if name in listed:
+            shown = listed[name]
+        elif module in modules or not _is_plain_class(thing):
+            shown = None
+        else:
+            naming = (
+                text for text in pages.values() if re.search(rf"\b{last}\b", text)
+            )
+            shown = re.findall(r"\w\.(\w+)", "\n".join(naming))
+        described[name] = {
+            member: arguments
+            for member, arguments in members.items()
+            if shown is None or member == "()" or member in shown
+        }
+    return described
+
+
+def _is_plain_class(thing: Any) -> bool:
+    """Whether this is a class, other than an exception or an enumeration."""
+    return inspect.isclass(thing) and not issubclass(thing, Exception | Enum)
+
 
 def documented_names(docs: Path) -> set[str]:
     """Return the full names that the documents tell programs to import."""
     names: set[str] = set()
-    for page in (page for pattern in _FOR_PROGRAMS for page in docs.glob(pattern)):
-        text = page.read_text("utf-8")
+    for page, text in _pages(docs).items():
         for name in _DIRECTIVE.findall(text):
             try:
                 module = importlib.import_module(name)
@@ -51,7 +122,7 @@ def documented_names(docs: Path) -> set[str]:
             names.update(
                 f"{module_name}.{each.strip()}" for each in imported.split(",")
             )
-        if page.name != "simulator.rst":
+        if page != "simulator.rst":
             names.update(_INLINE.findall(text))
     return names
 
@@ -100,12 +171,15 @@ def _is_optional(parameter: inspect.Parameter) -> bool:
     return is_variadic or parameter.default is not parameter.empty
 
 
-def describe(thing: Any) -> dict[str, Any]:
+def describe(thing: Any, expected: Collection[str] = ()) -> dict[str, Any]:
     """
     Return the arguments of a function (under ``()``) or of a class's members.
 
     A member that is not callable has none. The names of an exception's bases are under
     ``except``.
+
+    :param expected: names to look for among the attributes that instances set, which
+        are otherwise left out.
     """
     if isinstance(thing, InterfaceClass):
         return {
@@ -121,6 +195,10 @@ def describe(thing: Any) -> dict[str, Any]:
         members["()"] = _arguments(thing)
     names = [field.name for field in getattr(thing, "__attrs_attrs__", ())]
     names += [name for each in ours for name in vars(each)]
+    if unseen := set(expected) - {"()", "except", *names}:
+        source = "".join(map(inspect.getsource, ours))
+        assigned = re.findall(r"self\.(\w+)(?::| =) ", source)
+        names += [name for name in assigned if name in unseen]
     if issubclass(thing, Exception):
         members["except"] = [each.__name__ for each in thing.__mro__[:-2]]
         # Exceptions set their attributes in __init__, and document them in the

@@ -8,17 +8,18 @@ API.
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 import sys
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import pytest
 
 from hraftd.web.openapi.document import DESCRIPTION
-from tests.released.offered import describe, look_up, options
+from tests.released.offered import describe, listed_members, look_up, options, promised
 from tests.web.test_metrics import served
 
 RELEASED = Path(__file__).parent
@@ -106,7 +107,7 @@ def test_released_names_are_importable_and_accept_the_same_arguments(
     assert len(names) > 90
     wrong = []
     for name, members in names.items():
-        now = describe(look_up(name))
+        now = describe(look_up(name), members)
         for member, arguments in members.items():
             if member == "()" and name in MADE_BY_CLIENTS:
                 continue
@@ -127,6 +128,61 @@ def test_released_names_are_importable_and_accept_the_same_arguments(
             elif arguments != now[member]:
                 wrong.append(f"{name}, {member}: is called, or no longer")
     assert wrong == []
+
+
+def test_release_records_only_the_members_that_the_manual_shows(tmp_path: Path) -> None:
+    (tmp_path / "embedding.rst").write_text(
+        """
+.. autoclass:: hraftd.raft.consensus.ConsensusModule
+   :no-members:
+
+   .. rubric:: Time
+
+   .. automethod:: tick
+   .. autoattribute:: server_id
+
+.. autoclass:: hraftd.raft.configuration.Configuration
+   :members: servers,
+      get
+.. autoclass:: hraftd.raft.ready.Timing
+   :no-members:
+.. autoclass:: hraftd.raft.messages.Entry
+
+Create a ``hraftd.node.Node``, and call ``node.startService()``.
+""",
+        "utf-8",
+    )
+    recorded = {
+        name.rpartition(".")[2]: set(members)
+        for name, members in promised(tmp_path).items()
+    }
+    assert recorded == {
+        "ConsensusModule": {"()", "tick", "server_id"},
+        "Configuration": {"()", "servers", "get"},
+        "Timing": {"()"},
+        "Entry": {"()", "index", "term", "payload"},
+        "Node": {"()", "startService"},
+    }
+
+
+def test_next_release_records_every_listed_member_and_no_wiring() -> None:
+    recorded = promised(DOCS)
+    for name, members in listed_members(DOCS).items():
+        if members is not None:
+            assert set(recorded[name]) - {"()"} == set(members), name
+    assert "batch_gap" not in recorded["hraftd.server.RaftServer"]
+    assert "version_of" not in recorded["hraftd.peers.links.PeerLinks"]
+    assert "get" in recorded["hraftd.client.blocking.Client"]
+
+
+def test_low_level_classes_with_methods_list_their_members() -> None:
+    """Our own modules call these classes, so a public method may be mere wiring."""
+    for name, members in listed_members(DOCS).items():
+        thing = look_up(name)
+        is_for_users = name.startswith(("hraftd.client.", "hraftd.replicated."))
+        if members is None and not is_for_users and Protocol not in thing.__bases__:
+            methods = inspect.getmembers(thing, inspect.isfunction)
+            assert [each for each, _ in methods if each[0] != "_"] == [], name
 
 
 @pytest.mark.slow
