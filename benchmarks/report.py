@@ -1,7 +1,8 @@
 """
 The report of a run: its machine and versions, its tables and plot, and its problems.
 
-``docs/benchmarks/index.rst`` includes the file that is written here.
+``docs/benchmarks/index.rst`` includes the file that is written here. That file is for
+users, so targets and comparisons with another checkout appear only in the terminal.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from benchmarks.loads import MEASUREMENTS
 from benchmarks.plots import INSTALL, TITLE, draw_requests, has_plot
+from benchmarks.systems.hraftd import OTHER_CHECKOUT
 from benchmarks.tables import details, tables
 
 if TYPE_CHECKING:
@@ -60,7 +62,8 @@ def as_text(results: Results) -> str:
 
 
 def as_rst(results: Results, with_plot: bool = True) -> str:
-    """Return the report for the documentation."""
+    """Return the report for the documentation, without any other checkout."""
+    results = results.without(OTHER_CHECKOUT)
     parts = [_HEAD]
     if with_plot and has_plot(results):
         parts.append(f".. image:: {_PLOT}\n   :alt: {TITLE}")

@@ -75,6 +75,13 @@ class Results:
         rounds = self._rounds(measurement, contender).values()
         return sum(figures.get(figure, 0) for figures in rounds)
 
+    def without(self, contender: str) -> Results:
+        """Return these results without a contender's figures and version."""
+        turns = [it for it in self.record["turns"] if it["contender"] != contender]
+        versions = dict(self.record["versions"])
+        versions.pop(contender, None)
+        return Results(self.record | {"turns": turns, "versions": versions})
+
     def _turns(self, measurement: str) -> list[dict[str, Any]]:
         turns = self.record["turns"]
         return [turn for turn in turns if turn["measurement"] == measurement]

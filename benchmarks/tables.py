@@ -27,6 +27,9 @@ __all__ = ["Table", "details", "library_table", "number", "tables"]
 
 _ALL_LOADS = [load for group in LOADS.values() for load in group]
 
+#: The heading of a last column that says whether the project's own goal was met.
+_TARGET = "Target"
+
 
 @frozen
 class Table:
@@ -47,11 +50,14 @@ class Table:
         return "\n".join([self.title, "=" * len(self.title), *lines])
 
     def as_rst(self) -> str:
-        """Format the table as reStructuredText, with one line per row."""
+        """Format the table for the documentation, which leaves out the targets."""
+        rows = self.rows
+        if rows[0][-1] == _TARGET:
+            rows = [row[:-1] for row in rows]
         text = StringIO()
         # A dash would begin a list.
         csv.writer(text, lineterminator="\n").writerows(
-            ["\\-" if cell in ("", "-") else cell for cell in row] for row in self.rows
+            ["\\-" if cell in ("", "-") else cell for cell in row] for row in rows
         )
         head = f".. csv-table:: {self.title}\n   :header-rows: 1\n\n"
         return head + indent(text.getvalue(), "   ").rstrip()
@@ -150,7 +156,7 @@ def _faster(ratio: Summary | None) -> str:
 
 
 def _beside_post(results: Results) -> Table:
-    rows = [["Request", "Requests/s", "Share of POST /key", "Target"]]
+    rows = [["Request", "Requests/s", "Share of POST /key", _TARGET]]
     for load, ratio in _compared(results, LOADS["requests"], BASELINE):
         rate = _medians(results, load.name, "hraftd", "rate")
         rows.append([load.title, *rate, _range(ratio), _at_least(load.target, ratio)])
@@ -166,7 +172,7 @@ def _variants(results: Results) -> Table:
 
 
 def _beside_other_checkout(results: Results) -> Table:
-    rows = [["Request", "This version/s", "That version/s", "Ratio", "Target"]]
+    rows = [["Request", "This version/s", "That version/s", "Ratio", _TARGET]]
     for load, ratio in _compared(results, _ALL_LOADS, OTHER_CHECKOUT):
         rows.append(
             [
@@ -191,7 +197,7 @@ def _beside_pysyncobj(results: Results) -> Table:
 
 
 def _clients(results: Results) -> Table:
-    rows = [["Call", "Client", "Calls/s", "CPU, µs", f"CPU / {REFERENCE}", "Target"]]
+    rows = [["Call", "Client", "Calls/s", "CPU, µs", f"CPU / {REFERENCE}", _TARGET]]
     for calls in CLIENTS:
         for client in results.contenders(calls.name):
             cells = _medians(results, calls.name, client, "rate", "cpu_us")
@@ -217,7 +223,7 @@ def _scenarios(results: Results, title: str, scenarios: Sequence[Scenario]) -> T
 
 def library_table(results: Results) -> Table:
     """Return a row for each contender of the library scenario."""
-    rows = [["Callers", "System", "Calls/s", "Median, ms", "Ratio", "Target"]]
+    rows = [["Callers", "System", "Calls/s", "Median, ms", "Ratio", _TARGET]]
     for calls in LIBRARY:
         for name in results.contenders(calls.name):
             cells = _medians(results, calls.name, name, "rate", "p50_ms")

@@ -140,6 +140,16 @@ def test_report_lists_errors_elections_and_skipped_systems() -> None:
         assert "No request failed" not in text
 
 
+@pytest.mark.parametrize(
+    "words", ["Target", ", met", "missed", "0.3.0", "That version"]
+)
+def test_targets_and_other_checkouts_appear_only_in_the_terminal(words: str) -> None:
+    run = everything()
+    run.record["turns"].append(turn("txn", "hraftd", rate=1.0))
+    assert words in as_text(run)
+    assert words not in as_rst(run)
+
+
 def test_every_published_measurement_has_a_row() -> None:
     found = tables(everything())
     for table in found:
@@ -160,7 +170,7 @@ def test_the_report_is_valid_rst_even_without_matplotlib(
         settings_overrides={"output_encoding": "unicode", "halt_level": 2},
     )
     # The machine and the versions become a table too.
-    assert page.count("<table") == len(tables(everything())) + 1
+    assert page.count("<table") == len(tables(everything().without(OTHER_CHECKOUT))) + 1
     # A lone dash in a cell would start a list.
     assert "<td><ul" not in re.sub(r">\s+<", "><", page)
     assert "Linux_6 *" in page
