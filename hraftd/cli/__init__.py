@@ -1,7 +1,8 @@
 """
 The command line: ``hraftd get``, ``hraftd status``, running a node, and the rest.
 
-A command runs in three steps, and this is a good order in which to read the modules:
+:mod:`~hraftd.cli.commands` has one record for each command. A command runs in three
+steps, and this is a good order in which to read the modules:
 
 1. :mod:`~hraftd.cli.parsing` parses its options or prints its help, using
    :mod:`~hraftd.cli.option_values` and :mod:`~hraftd.cli.environment`.
@@ -35,11 +36,6 @@ A short command spends most of its time on imports, so modules that only some co
 need are imported inside their functions.
 
 To add an option, add it to the command's function in ``parsing``, and read it from
-``options`` in the function that runs the command. To add a command:
-
-1. Add it to ``COMMANDS`` in :mod:`~hraftd.cli.command_names`, and to ``CHANGES`` if it
-   changes anything.
-2. Write a function for its options in ``parsing``, and list it in ``_OPTIONS``.
-3. Write the function that runs it, and list it in ``ACTIONS`` in ``dispatch``.
-4. Describe it in ``docs/command-line.rst``. A test runs the examples there.
+``options`` in the function that runs the command. ``docs/contributing.rst`` explains
+how to add a command.
 """

@@ -1,8 +1,4 @@
-"""
-The names of all commands, each with a short description for the help text.
-
-This module also suggests the closest match when a command is not recognized.
-"""
+"""Finds the command in a command line, and suggests one for a mistyped name."""
 
 from __future__ import annotations
 
@@ -11,50 +7,10 @@ import sys
 from typing import TYPE_CHECKING
 
 from hraftd import __version__
+from hraftd.cli.commands import COMMANDS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-
-COMMANDS = {
-    "get": "show the value of a key",
-    "set": "set a key to a value, optionally with a condition",
-    "delete": "delete a key, or all keys with a prefix",
-    "ttl": "show or change the time to live (TTL) of a key",
-    "list": "list keys and their values",
-    "watch": "stream changes, or run a command when keys change",
-    "lock": "run a command while holding a lock",
-    "run": "run a command with keys as environment variables",
-    "import": "set keys from a JSON, TOML, YAML, .env or .properties file",
-    "export": "export the keys under a prefix as JSON",
-    "status": "show the state of every member",
-    "nodes": "list the members, as seen by one node",
-    "remove": "remove a member; stop its process first",
-    "transfer": "transfer leadership to another member",
-    "backup": "back up all keys to a file",
-    "restore": "replace all keys with the contents of a backup",
-    "shell": "run commands interactively or from standard input",
-    "dev": "run a local cluster for development and experiments",
-    "secure": "create the security directory for a cluster",
-    "user": "add or change a user of a secure cluster",
-    "recover": "reset a stopped node's membership after losing a majority",
-    "completion": "generate a shell completion script",
-    "manual": "generate the manual page",
-}
-
-#: Commands that change something.
-CHANGES = frozenset(
-    (
-        "set",
-        "delete",
-        "ttl",
-        "import",
-        "remove",
-        "transfer",
-        "restore",
-        "secure",
-        "user",
-    )
-)
 
 #: Options that may also precede the command, and whether each takes a value.
 _GLOBAL_OPTIONS = {

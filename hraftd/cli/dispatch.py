@@ -11,8 +11,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, cast
 
-from hraftd.cli import backup, keys, members
-from hraftd.cli.config_files import actions as config_files
+from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import (
     CONDITION_FAILED,
     FAILED,
@@ -36,7 +35,7 @@ from hraftd.client.responses import NOT_HRAFTD
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
@@ -49,41 +48,11 @@ if TYPE_CHECKING:
 #: Seconds before a user at a terminal is told that no node has responded yet.
 SILENCE = 3.0
 
-#: Commands that may run indefinitely, and that report their own progress.
-_LONG = frozenset({"watch", "lock", "run", "backup", "restore"})
-
-#: The function that runs each command on the reactor, unless it runs a program.
-ACTIONS: Mapping[str, Action] = {
-    "get": keys.get,
-    "set": keys.set_key,
-    "delete": keys.delete,
-    "ttl": keys.ttl,
-    "list": keys.list_keys,
-    "watch": keys.watch,
-    "import": config_files.import_keys,
-    "export": config_files.export_keys,
-    "status": members.status,
-    "nodes": members.nodes,
-    "remove": members.remove,
-    "transfer": members.transfer,
-    "backup": backup.backup,
-    "restore": backup.restore,
-}
-
 
 def prepare(name: str, options: Namespace, screen: Screen) -> None:
     """Do a command's blocking work before the reactor starts."""
-    match name:
-        case "set":
-            options.value = keys.read_value(options.value)
-        case "import":
-            config_files.prepare_import(options)
-        case "backup":
-            backup.check_backup(options, screen)
-        case "restore":
-            backup.check_restore(options, screen)
-        case _:
-            pass
+    if function := COMMANDS[name].prepare:
+        load(function)(options, screen)
 
 
 def new_client(
@@ -131,7 +100,7 @@ async def ask(
     waiting = None
     # For commands that use timers or start programs.
     options.reactor = reactor
-    is_long = name in _LONG or getattr(options, "wait", None)
+    is_long = COMMANDS[name].is_long or getattr(options, "wait", None)
     if not is_long and screen.err.isatty():
         endpoints = ", ".join(options.endpoint)
         text = (
@@ -156,11 +125,10 @@ async def ask(
 
 
 def _action(name: str, options: Namespace) -> Action:
-    if runs_program(options):
-        from hraftd.cli.programs import actions
-
-        return actions.ACTIONS[name]
-    return ACTIONS[name]
+    command = COMMANDS[name]
+    function = command.program_action if runs_program(options) else command.action
+    assert function is not None
+    return cast("Action", load(function))
 
 
 def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:

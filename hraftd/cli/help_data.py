@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
-from hraftd.cli.command_names import COMMANDS
+from hraftd.cli.commands import COMMANDS
 from hraftd.cli.parsing import PROGRAM, new_parser
 
 if TYPE_CHECKING:
@@ -71,7 +71,8 @@ class Command:
 
 def commands() -> Iterator[Command]:
     """Yield the help data for each command, in the order of ``COMMANDS``."""
-    for name, about in COMMANDS.items():
+    for name, command in COMMANDS.items():
+        about = command.summary
         parser: Any = new_parser(name)
         # There is no public way to ask a parser for its options.
         found = [

@@ -33,6 +33,11 @@ _POLL_SECONDS = 0.2
 _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 
 
+def prepare_set(options: Namespace, screen: Screen) -> None:
+    """Read the value from standard input, if the command line asks for that."""
+    options.value = read_value(options.value)
+
+
 def read_value(text: str, stdin: BinaryIO | None = None) -> str:
     """
     Return ``text``, or read the value from standard input if ``text`` is ``-``.

@@ -12,7 +12,8 @@ import sys
 
 from twisted.python import usage
 
-from hraftd.cli.command_names import COMMANDS, version_line
+from hraftd.cli.command_names import version_line
+from hraftd.cli.commands import COMMANDS
 from hraftd.common.parsing import READ_LEVELS
 
 
@@ -103,7 +104,7 @@ def _split_commas(text: str) -> list[str]:
 
 
 def _commands() -> str:
-    lines = [f"  hraftd {name:<11} {what}" for name, what in COMMANDS.items()]
+    lines = [f"  hraftd {name:<11} {each.summary}" for name, each in COMMANDS.items()]
     return "\n".join(
         (
             "Other commands (see hraftd COMMAND --help):",

@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import re
 from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
-from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from hraftd.cli.command_names import COMMANDS, fix_typographic_dash, version_line
+from hraftd.cli.command_names import fix_typographic_dash, version_line
+from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.config_files.options import add_export_options, add_import_options
 from hraftd.cli.environment import add_access, given_endpoints
 from hraftd.cli.exit_codes import USAGE, CommandError
@@ -31,7 +31,7 @@ from hraftd.common.parsing import READ_LEVELS
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
 #: The options shared by all commands that contact a cluster.
 COMMON = ("--endpoint", "--timeout", "--secure", "--json")
@@ -76,15 +76,6 @@ exit status:
 
 #: The placeholder in the help for the program that a command runs.
 PROGRAM = "-- COMMAND ..."
-
-_NO_CLUSTER = ("secure", "user", "recover", "completion", "manual")
-
-_OTHER_EPILOGS = {
-    "dev": _DEV_EPILOG,
-    "lock": _LOCK_EPILOG,
-    "run": _RUN_EPILOG,
-    **dict.fromkeys(_NO_CLUSTER, _NO_CLUSTER_EPILOG),
-}
 
 
 class _Parser(ArgumentParser):
@@ -144,7 +135,7 @@ def _level(parser: ArgumentParser, default: str | None = None) -> None:
     )
 
 
-def _get(parser: ArgumentParser) -> None:
+def get_options(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
     _flag(parser, "--raw", about="do not print a trailing newline")
     about = "wait up to this long for the key to exist, even while the cluster is down"
@@ -153,7 +144,7 @@ def _get(parser: ArgumentParser) -> None:
     _client_options(parser, '{"key", "value", "index", "ttl"}')
 
 
-def _set(parser: ArgumentParser) -> None:
+def set_options(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
     about = (
         "the value, or - to read it from standard input. Put -- before a value that "
@@ -171,7 +162,7 @@ def _set(parser: ArgumentParser) -> None:
     _client_options(parser, '{"index"}')
 
 
-def _delete(parser: ArgumentParser) -> None:
+def delete_options(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
     scope = parser.add_mutually_exclusive_group()
     _if_index(scope)
@@ -179,7 +170,7 @@ def _delete(parser: ArgumentParser) -> None:
     _client_options(parser, '{"index", "deleted"}')
 
 
-def _ttl(parser: ArgumentParser) -> None:
+def ttl_options(parser: ArgumentParser) -> None:
     _argument(parser, "KEY")
     about = (
         "the new TTL, such as 30s or 1h, or none to make the key permanent. The "
@@ -190,7 +181,7 @@ def _ttl(parser: ArgumentParser) -> None:
     _client_options(parser, '{"key", "ttl"}')
 
 
-def _list(parser: ArgumentParser) -> None:
+def list_options(parser: ArgumentParser) -> None:
     _argument(parser, "PREFIX", nargs="?", default="")
     _option(parser, "--after", "KEY", text, "list only keys after this one")
     _option(parser, "--limit", "N", count, "list at most this many keys [all]")
@@ -203,7 +194,7 @@ def _list(parser: ArgumentParser) -> None:
     _client_options(parser, '{"key", "value", "index", "ttl"} on each line')
 
 
-def _watch(parser: ArgumentParser) -> None:
+def watch_options(parser: ArgumentParser) -> None:
     # None distinguishes a missing prefix from an empty one; read_options replaces it.
     _argument(parser, "PREFIX", nargs="?")
     about = "start with the first change after this index [now]"
@@ -235,7 +226,8 @@ def _debounce(parser: ArgumentParser) -> None:
     _option(parser, "--debounce", "TIME", seconds_or_zero, about, default=0.5)
 
 
-def _lock(parser: ArgumentParser) -> None:
+def lock_options(parser: ArgumentParser) -> None:
+    parser.epilog = _LOCK_EPILOG
     _argument(parser, "NAME", "the key of the lock")
     about = "how long the lock lasts after its holder dies or is disconnected [15s]"
     _option(parser, "--ttl", "TIME", seconds, about, default=15.0)
@@ -247,7 +239,8 @@ def _lock(parser: ArgumentParser) -> None:
     _client_options(parser, None)
 
 
-def _run(parser: ArgumentParser) -> None:
+def run_options(parser: ArgumentParser) -> None:
+    parser.epilog = _RUN_EPILOG
     about = (
         "the prefix of the keys to load; with app/, the key app/db/host becomes DB_HOST"
     )
@@ -260,17 +253,25 @@ def _run(parser: ArgumentParser) -> None:
     _client_options(parser, None)
 
 
-def _import(parser: ArgumentParser) -> None:
+def import_options(parser: ArgumentParser) -> None:
     add_import_options(parser)
     _client_options(parser, '{"index", "added", "changed", "deleted"}')
 
 
-def _export(parser: ArgumentParser) -> None:
+def export_options(parser: ArgumentParser) -> None:
     add_export_options(parser)
     _client_options(parser, "on one line")
 
 
-def _remove(parser: ArgumentParser) -> None:
+def status_options(parser: ArgumentParser) -> None:
+    _client_options(parser, "the full status of each member")
+
+
+def nodes_options(parser: ArgumentParser) -> None:
+    _client_options(parser, "a list of the members")
+
+
+def remove_options(parser: ArgumentParser) -> None:
     _argument(parser, "ID")
     about = (
         "remove the member even if the remaining reachable voters are not a majority"
@@ -279,25 +280,25 @@ def _remove(parser: ArgumentParser) -> None:
     _client_options(parser, '{"id", "index"}')
 
 
-def _transfer(parser: ArgumentParser) -> None:
+def transfer_options(parser: ArgumentParser) -> None:
     _argument(parser, "ID", "the new leader [the most up-to-date member]", nargs="?")
     _client_options(parser, '{"leader"}')
 
 
-def _backup(parser: ArgumentParser) -> None:
+def backup_options(parser: ArgumentParser) -> None:
     _argument(parser, "FILE", "the file, or - for standard output", str)
     _level(parser, "linearizable")
     _flag(parser, "--force", about="overwrite an existing file")
     _client_options(parser, '{"file", "bytes"}')
 
 
-def _restore(parser: ArgumentParser) -> None:
+def restore_options(parser: ArgumentParser) -> None:
     _argument(parser, "FILE", "the file, or - for standard input", str)
     _flag(parser, "--yes", about="do not ask for confirmation")
     _client_options(parser, '{"index", "keys"}')
 
 
-def _shell(parser: ArgumentParser) -> None:
+def shell_options(parser: ArgumentParser) -> None:
     about = (
         "continue after a command fails; by default, a failure ends a script that is "
         "read from a file or a pipe"
@@ -306,19 +307,22 @@ def _shell(parser: ArgumentParser) -> None:
     _client_options(parser, "for all commands in the shell")
 
 
-def _dev(parser: ArgumentParser) -> None:
+def dev_options(parser: ArgumentParser) -> None:
     # Imported here so that other commands start faster.
     from hraftd.cli.dev_options import add_options
 
+    parser.epilog = _DEV_EPILOG
     add_options(parser)
 
 
-def _secure(parser: ArgumentParser) -> None:
+def secure_options(parser: ArgumentParser) -> None:
+    parser.epilog = _NO_CLUSTER_EPILOG
     _argument(parser, "DIR", "a new directory", path)
     _flag(parser, "--json", about='write JSON: {"directory", "files"}')
 
 
-def _user(parser: ArgumentParser) -> None:
+def user_options(parser: ArgumentParser) -> None:
+    parser.epilog = _NO_CLUSTER_EPILOG
     _argument(parser, "DIR", "the directory that hraftd secure created", path)
     about = "the user's name, or 'anyone' for anonymous requests"
     _argument(parser, "NAME", about, nargs="?")
@@ -350,7 +354,8 @@ def _user(parser: ArgumentParser) -> None:
     _flag(parser, "--json", about=about)
 
 
-def _recover(parser: ArgumentParser) -> None:
+def recover_options(parser: ArgumentParser) -> None:
+    parser.epilog = _NO_CLUSTER_EPILOG
     _argument(parser, "DATA_DIR", "the data directory of the node", path)
     about = (
         "a JSON list of the new members, ideally only this node: "
@@ -364,35 +369,13 @@ def _recover(parser: ArgumentParser) -> None:
     parser.add_argument("--version", action="version", version=version_line())
 
 
-def _completion(parser: ArgumentParser) -> None:
+def completion_options(parser: ArgumentParser) -> None:
+    parser.epilog = _NO_CLUSTER_EPILOG
     parser.add_argument("shell", choices=SHELLS, metavar="SHELL", help="the shell")
 
 
-_OPTIONS: dict[str, Callable[[ArgumentParser], None]] = {
-    "get": _get,
-    "set": _set,
-    "delete": _delete,
-    "ttl": _ttl,
-    "list": _list,
-    "watch": _watch,
-    "lock": _lock,
-    "run": _run,
-    "import": _import,
-    "export": _export,
-    "status": partial(_client_options, json="the full status of each member"),
-    "nodes": partial(_client_options, json="a list of the members"),
-    "remove": _remove,
-    "transfer": _transfer,
-    "backup": _backup,
-    "restore": _restore,
-    "shell": _shell,
-    "dev": _dev,
-    "secure": _secure,
-    "user": _user,
-    "recover": _recover,
-    "completion": _completion,
-    "manual": lambda parser: None,
-}
+def manual_options(parser: ArgumentParser) -> None:
+    parser.epilog = _NO_CLUSTER_EPILOG
 
 
 def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
@@ -416,14 +399,15 @@ def _check_dashes(parser: ArgumentParser, arguments: Sequence[str]) -> None:
 
 def new_parser(name: str) -> ArgumentParser:
     """Return the parser for a command, including its help."""
+    command = COMMANDS[name]
     parser = _Parser(
         prog=f"hraftd {name}",
-        description=f"{COMMANDS[name][0].upper()}{COMMANDS[name][1:]}.",
-        epilog=_OTHER_EPILOGS.get(name, _EPILOG),
+        description=f"{command.summary[0].upper()}{command.summary[1:]}.",
+        epilog=_EPILOG,
         formatter_class=RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    _OPTIONS[name](parser)
+    load(command.options)(parser)
     return parser
 
 
@@ -482,7 +466,7 @@ def read_options(name: str, arguments: Sequence[str]) -> Namespace:
     """
     parser = new_parser(name)
     _check_dashes(parser, arguments)
-    if name in ("lock", "run", "watch"):
+    if COMMANDS[name].program_action is not None:
         options = _parse_with_program(name, parser, arguments)
     else:
         options = _parse(parser, arguments)

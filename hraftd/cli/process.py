@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from hraftd.cli.closed_pipe import discard_buffered_output
-from hraftd.cli.command_names import CHANGES
+from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, UNKNOWN, CommandError
 from hraftd.cli.output import OutputError, Screen
 from hraftd.cli.parsing import read_options, runs_program
@@ -32,8 +32,8 @@ def run_command(
     """
     Run a command.
 
-    :param action: the function that implements the command; by default it is looked up
-        by name.
+    :param action: the function that implements the command; by default, the command's
+        record names it.
     :return: the exit status. Any error has already been printed. ``INTERRUPTED`` asks
         the caller to die by SIGINT.
     :raises SystemExit: to pass on a program's status 130 that Ctrl-C did not cause.
@@ -45,18 +45,9 @@ def run_command(
             screen.error(f"hraftd {name}: warning: {warning}")
         if action is not None:
             return action(options, screen)
-        match name:
-            case "shell":
-                from hraftd.cli.shell import run_shell
-
-                reap_orphans()
-                return run_shell(options, screen)
-            case "secure" | "user":
-                from hraftd.cli import security
-
-                return security.ACTIONS[name](options, screen)
-            case _:
-                return _run_on_reactor(name, options, screen)
+        if main := COMMANDS[name].main:
+            return cast("Action", load(main))(options, screen)
+        return _run_on_reactor(name, options, screen)
     except CommandError as stop:
         if stop.line:
             screen.error(f"hraftd {name}: {stop.line}")
@@ -64,7 +55,7 @@ def run_command(
     except OutputError as error:
         discard_buffered_output()
         reason = f"cannot write the output: {error.strerror}"
-        if name in CHANGES:
+        if COMMANDS[name].is_write:
             screen.error(f"hraftd {name}: the command succeeded, but {reason}")
             return UNKNOWN
         screen.error(f"hraftd {name}: {reason}")
@@ -127,6 +118,6 @@ def _interrupted(name: str) -> int:
     """
     if name == "watch":
         return DONE
-    if name in CHANGES:
+    if COMMANDS[name].is_write:
         raise CommandError(INTERRUPTED, "interrupted; the outcome is unknown")
     return INTERRUPTED

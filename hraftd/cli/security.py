@@ -23,7 +23,6 @@ from hraftd.security.errors import SecurityError
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from hraftd.cli.output import Screen
@@ -37,7 +36,7 @@ _FILES = {
 }
 
 
-def _secure(options: Namespace, screen: Screen) -> int:
+def run_secure(options: Namespace, screen: Screen) -> int:
     directory = options.dir
     try:
         files = make_directory(directory)
@@ -57,7 +56,7 @@ def _secure(options: Namespace, screen: Screen) -> int:
     return DONE
 
 
-def _user(options: Namespace, screen: Screen) -> int:
+def run_user(options: Namespace, screen: Screen) -> int:
     """
     Run ``hraftd user``: list, add, change or remove users.
 
@@ -129,9 +128,3 @@ def _list(directory: Path, options: Namespace, screen: Screen) -> None:
     for user in users:
         rights = screen.readable(" ".join(user.rights))
         screen.line(f"{user.name:<{width}}  {user.sha256:<8}  {rights}".rstrip())
-
-
-ACTIONS: Mapping[str, Callable[[Namespace, Screen], int]] = {
-    "secure": _secure,
-    "user": _user,
-}

@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING
 
 from attrs import define
 
-from hraftd.cli.command_names import CHANGES, COMMANDS, suggest_command
-from hraftd.cli.dispatch import ACTIONS, ask, new_client, prepare
+from hraftd.cli.command_names import suggest_command
+from hraftd.cli.commands import COMMANDS
+from hraftd.cli.dispatch import ask, new_client, prepare
 from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, USAGE, CommandError
 from hraftd.cli.parsing import new_parser, read_options, runs_program
 from hraftd.cli.tokenizer import Lines
+from hraftd.cli.unix import reap_orphans
 from hraftd.client.background import background
 
 if TYPE_CHECKING:
@@ -27,6 +29,9 @@ if TYPE_CHECKING:
 
     from hraftd.cli.output import Screen
     from hraftd.client import Client
+
+#: The commands that the shell offers.
+_AVAILABLE = [name for name, command in COMMANDS.items() if command.action]
 
 _PROMPT = "hraftd> "
 
@@ -60,14 +65,14 @@ class _Shell:
                 # Lines are often copied from elsewhere.
                 return self.run(others)
             case ["help"]:
-                names = (f"  {name:<9} {COMMANDS[name]}" for name in ACTIONS)
+                names = (f"  {name:<9} {COMMANDS[name].summary}" for name in _AVAILABLE)
                 for line in (*names, *_HELP.splitlines()):
                     self.screen.line(line)
                 return DONE
-            case ["help", name] if name in ACTIONS:
+            case ["help", name] if name in _AVAILABLE:
                 new_parser(name).print_help()
                 return DONE
-            case [name, *arguments] if name in ACTIONS:
+            case [name, *arguments] if name in _AVAILABLE:
                 try:
                     return self._run_command(name, arguments)
                 except CommandError as stop:
@@ -105,7 +110,7 @@ class _Shell:
                 self.screen.line("")
             if name == "watch":
                 return DONE
-            unknown = "; the outcome is unknown" if name in CHANGES else ""
+            unknown = "; the outcome is unknown" if COMMANDS[name].is_write else ""
             raise CommandError(INTERRUPTED, f"interrupted{unknown}") from None
 
     def _client_for(self, options: Namespace) -> Client:
@@ -153,6 +158,7 @@ def run_shell(options: Namespace, screen: Screen) -> int:
     When reading a script, raise ``CommandError`` as soon as a command fails, unless
     ``--keep-going`` was given.
     """
+    reap_orphans()
     given = ["--endpoint", ",".join(options.endpoint), "--timeout", options.timeout]
     if options.secure is not None:
         given += ["--secure", options.secure]
@@ -216,10 +222,10 @@ def _complete() -> None:
 
     def complete(text: str, state: int) -> str | None:
         name, *others = [*readline.get_line_buffer().split(), ""]
-        if name in ACTIONS and text.startswith("-"):
+        if name in _AVAILABLE and text.startswith("-"):
             words = new_parser(name).format_usage().replace("[", " ").split()
         else:
-            words = [] if others[:-1] else [*ACTIONS, "help", "exit"]
+            words = [] if others[:-1] else [*_AVAILABLE, "help", "exit"]
         found = [f"{word.strip('[]')} " for word in words if word.startswith(text)]
         return found[state] if state < len(found) else None
 

@@ -6,7 +6,7 @@ import re
 
 from hraftd.cli import exit_codes
 from hraftd.cli.closed_pipe import BROKEN_PIPE
-from hraftd.cli.command_names import COMMANDS
+from hraftd.cli.commands import COMMANDS
 
 from .real import ROOT
 

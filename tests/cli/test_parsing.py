@@ -5,15 +5,16 @@ from __future__ import annotations
 import re
 import sys
 from contextlib import nullcontext
+from inspect import iscoroutinefunction, signature
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.scripts import twistd
 
 from hraftd import __main__
-from hraftd.cli import process, security
-from hraftd.cli.command_names import CHANGES, COMMANDS, split_at_command
-from hraftd.cli.dispatch import ACTIONS
+from hraftd.cli import process
+from hraftd.cli.command_names import split_at_command
+from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import USAGE, CommandError
 from hraftd.cli.parsing import read_options
 
@@ -22,9 +23,6 @@ from .real import command, run_line
 if TYPE_CHECKING:
     from argparse import Namespace
     from pathlib import Path
-
-#: The commands that depend on the node's code.
-OF_NODES = {"dev", "completion", "manual", "recover"}
 
 
 def options_of(line: str) -> Namespace:
@@ -45,10 +43,22 @@ def refusal_of(line: str) -> str:
     return text
 
 
-def test_command_list_matches_the_implemented_commands() -> None:
-    others = {"shell", "lock", "run", *security.ACTIONS, *OF_NODES}
-    assert set(ACTIONS) | others == set(COMMANDS)
-    assert set(COMMANDS) > CHANGES
+@pytest.mark.parametrize("name", COMMANDS)
+def test_command_record_names_functions_with_the_right_signatures(name: str) -> None:
+    """The records hold only names, which mypy cannot check."""
+    spec = COMMANDS[name]
+    for function, parameters, is_async in (
+        (spec.options, ["parser"], False),
+        (spec.prepare, ["options", "screen"], False),
+        (spec.main, ["options", "screen"], False),
+        (spec.action, ["client", "options", "screen"], True),
+        (spec.program_action, ["client", "options", "screen"], True),
+    ):
+        if function is not None:
+            assert [*signature(load(function)).parameters] == parameters
+            assert iscoroutinefunction(load(function)) == is_async
+    has_main = spec.main is not None or name == "dev"
+    assert has_main != bool(spec.action or spec.program_action)
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -63,7 +73,7 @@ def test_command_help_lists_exit_statuses_and_fits_80_columns(
     assert text.startswith(f"usage: hraftd {name} ")
     assert "exit status:" in text
     assert max(map(len, text.splitlines())) <= 80
-    assert COMMANDS[name][1:] in " ".join(text.split())
+    assert COMMANDS[name].summary[1:] in " ".join(text.split())
 
 
 @pytest.mark.parametrize(
@@ -164,7 +174,7 @@ def run(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> str:
     ran = []
 
     def command(name: str, rest: list[str], action: object) -> int:
-        assert (action is not None) == (name in OF_NODES)
+        assert (action is not None) == (name == "dev")
         ran.append(f"{name}: {' '.join(rest)}")
         return 7
 

@@ -16,7 +16,7 @@ import pytest
 
 from hraftd.cli.exit_codes import DONE, FAILED
 from hraftd.cli.process import run_command
-from hraftd.cli.recover import WARNING, recover
+from hraftd.cli.recover import WARNING
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.raft.configuration import Configuration, Server, Suffrage
@@ -64,7 +64,7 @@ class _Operator:
         """Run the command, answer its prompt, and return its exit status."""
         arguments = [*options, str(self.data_dir), str(self.members_file)]
         self._monkeypatch.setattr(sys, "stdin", io.StringIO(types))
-        return run_command("recover", arguments, recover)
+        return run_command("recover", arguments)
 
     @property
     def members(self) -> Configuration | None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.cli.command_names import COMMANDS
+from hraftd.cli.commands import COMMANDS
 from hraftd.cli.completion import script
 from hraftd.cli.manual import page
 from hraftd.cli.parsing import SHELLS

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.cli import dispatch, security
+from hraftd.cli import dispatch
+from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.cli.output import Screen
 from hraftd.cli.parsing import read_options
@@ -31,7 +32,8 @@ if TYPE_CHECKING:
 def run(*words: str, output: type[io.StringIO] = io.StringIO) -> Ran:
     screen = Screen(output(), output())
     try:
-        status = security.ACTIONS[words[0]](read_options(words[0], words[1:]), screen)
+        main = load(COMMANDS[words[0]].main)
+        status = main(read_options(words[0], words[1:]), screen)
     except CommandError as stop:
         return Ran(stop.status, screen.out.getvalue(), stop.line)
     return Ran(status, screen.out.getvalue(), screen.err.getvalue())

@@ -11,7 +11,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from random import Random
 from unittest.mock import patch
 
-from hraftd.cli.command_names import COMMANDS
+from hraftd.cli.commands import COMMANDS
 from hraftd.cli.exit_codes import CommandError
 from hraftd.cli.output import printable
 from hraftd.cli.parsing import read_options

@@ -12,6 +12,6 @@ An import passes through these modules, in this order:
 4. :mod:`.report` prints the result.
 
 An export reads its keys with :mod:`.consistent_read`. Both commands start in
-:mod:`.actions`. That module and :mod:`.options` are loaded for every hraftd command, so
-to keep startup fast they import the other modules only when needed.
+:mod:`.actions`. To keep startup fast, that module and :mod:`.options`, which every
+hraftd command loads, import the other modules only when needed.
 """

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 ATTEMPTS = 5
 
 
-def prepare_import(options: Namespace) -> None:
+def prepare_import(options: Namespace, screen: Screen) -> None:
     """Read the file into ``options.settings`` before contacting any node."""
     from hraftd.cli.config_files.reading import location, read_settings
     from hraftd.cli.config_files.tree import quoted

@@ -10,9 +10,9 @@ Each run of a program involves three levels of processes::
 The guard is a separate process so that the process tree is stopped in time even if
 hraftd is paused or killed. If the guard is killed instead, hraftd stops the tree.
 
-The commands are in ``lock``, ``run`` and ``watch``, and ``actions`` chooses among them.
-They use ``supervisor`` to run a program, ``signals`` to receive signals, ``debounce``
-to merge bursts of changes, and ``variables`` to turn keys into an environment.
+The commands are in ``lock``, ``run`` and ``watch``. They use ``supervisor`` to run a
+program, ``signals`` to receive signals, ``debounce`` to merge bursts of changes, and
+``variables`` to turn keys into an environment.
 
 The guard consists of ``guard``, ``channel``, ``posix_tree``, ``linux`` and
 ``windows_tree``. These modules import only the standard library, because the guard

@@ -67,7 +67,12 @@ def test_the_hraftd_shell_refuses_to_run_programs(line: str) -> None:
 
 
 def test_other_commands_do_not_import_the_supervisor() -> None:
-    code = "import sys, hraftd.cli.process, hraftd.cli.dispatch\nprint(*sys.modules)"
+    code = (
+        "import sys, hraftd.cli.process, hraftd.cli.dispatch\n"
+        "from hraftd.cli.commands import COMMANDS, load\n"
+        "[load(each.action) for each in COMMANDS.values() if each.action]\n"
+        "print(*sys.modules)"
+    )
     modules = run_line([sys.executable, "-c", code]).stdout.split()
     assert "hraftd.cli.keys" in modules
     assert "hraftd.cli.programs" not in modules

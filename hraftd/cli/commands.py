@@ -1,0 +1,193 @@
+"""
+One record for each command, in the order in which the help lists them.
+
+Every run of ``hraftd`` imports this module. A record therefore names its functions
+instead of importing them, and :func:`load` imports a function when it is needed.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+
+class CommandSpec(NamedTuple):
+    """Describes a command. The names of functions are relative to ``hraftd.cli``."""
+
+    #: The command's line in the help.
+    summary: str
+    #: ``(parser) -> None``: adds the command's arguments and options.
+    options: str
+    #: Whether the command changes something. If such a command is interrupted or cannot
+    #: print its result, it must not report that nothing was changed.
+    is_write: bool
+    #: ``(options, screen) -> None``: does blocking work, such as prompting the user or
+    #: reading a file, before the reactor starts.
+    prepare: str | None = None
+    #: ``async (client, options, screen) -> int``: runs the command on the reactor.
+    #: ``hraftd shell`` offers the commands that have an action.
+    action: str | None = None
+    #: Replaces ``action`` if the command line ends with ``--`` and a program to run.
+    program_action: str | None = None
+    #: ``(options, screen) -> int``: runs a command that is given no client or reactor.
+    main: str | None = None
+    #: Whether the command may run indefinitely, and reports its own progress.
+    is_long: bool = False
+
+
+COMMANDS = {
+    "get": CommandSpec(
+        "show the value of a key",
+        options="parsing.get_options",
+        action="keys.get",
+        is_write=False,
+    ),
+    "set": CommandSpec(
+        "set a key to a value, optionally with a condition",
+        options="parsing.set_options",
+        prepare="keys.prepare_set",
+        action="keys.set_key",
+        is_write=True,
+    ),
+    "delete": CommandSpec(
+        "delete a key, or all keys with a prefix",
+        options="parsing.delete_options",
+        action="keys.delete",
+        is_write=True,
+    ),
+    "ttl": CommandSpec(
+        "show or change the time to live (TTL) of a key",
+        options="parsing.ttl_options",
+        action="keys.ttl",
+        is_write=True,
+    ),
+    "list": CommandSpec(
+        "list keys and their values",
+        options="parsing.list_options",
+        action="keys.list_keys",
+        is_write=False,
+    ),
+    "watch": CommandSpec(
+        "stream changes, or run a command when keys change",
+        options="parsing.watch_options",
+        action="keys.watch",
+        program_action="programs.watch.run_on_changes",
+        is_write=False,
+        is_long=True,
+    ),
+    "lock": CommandSpec(
+        "run a command while holding a lock",
+        options="parsing.lock_options",
+        program_action="programs.lock.run_locked",
+        is_write=False,
+        is_long=True,
+    ),
+    "run": CommandSpec(
+        "run a command with keys as environment variables",
+        options="parsing.run_options",
+        program_action="programs.run.run_with_keys",
+        is_write=False,
+        is_long=True,
+    ),
+    "import": CommandSpec(
+        "set keys from a JSON, TOML, YAML, .env or .properties file",
+        options="parsing.import_options",
+        prepare="config_files.actions.prepare_import",
+        action="config_files.actions.import_keys",
+        is_write=True,
+    ),
+    "export": CommandSpec(
+        "export the keys under a prefix as JSON",
+        options="parsing.export_options",
+        action="config_files.actions.export_keys",
+        is_write=False,
+    ),
+    "status": CommandSpec(
+        "show the state of every member",
+        options="parsing.status_options",
+        action="members.status",
+        is_write=False,
+    ),
+    "nodes": CommandSpec(
+        "list the members, as seen by one node",
+        options="parsing.nodes_options",
+        action="members.nodes",
+        is_write=False,
+    ),
+    "remove": CommandSpec(
+        "remove a member; stop its process first",
+        options="parsing.remove_options",
+        action="members.remove",
+        is_write=True,
+    ),
+    "transfer": CommandSpec(
+        "transfer leadership to another member",
+        options="parsing.transfer_options",
+        action="members.transfer",
+        is_write=True,
+    ),
+    "backup": CommandSpec(
+        "back up all keys to a file",
+        options="parsing.backup_options",
+        prepare="backup.check_backup",
+        action="backup.backup",
+        is_write=False,
+        is_long=True,
+    ),
+    "restore": CommandSpec(
+        "replace all keys with the contents of a backup",
+        options="parsing.restore_options",
+        prepare="backup.check_restore",
+        action="backup.restore",
+        is_write=True,
+        is_long=True,
+    ),
+    "shell": CommandSpec(
+        "run commands interactively or from standard input",
+        options="parsing.shell_options",
+        main="shell.run_shell",
+        is_write=False,
+    ),
+    # hraftd.lab is a higher layer, so hraftd.__main__ supplies this command's `main`.
+    "dev": CommandSpec(
+        "run a local cluster for development and experiments",
+        options="parsing.dev_options",
+        is_write=False,
+    ),
+    "secure": CommandSpec(
+        "create the security directory for a cluster",
+        options="parsing.secure_options",
+        main="security.run_secure",
+        is_write=True,
+    ),
+    "user": CommandSpec(
+        "add or change a user of a secure cluster",
+        options="parsing.user_options",
+        main="security.run_user",
+        is_write=True,
+    ),
+    "recover": CommandSpec(
+        "reset a stopped node's membership after losing a majority",
+        options="parsing.recover_options",
+        main="recover.recover",
+        is_write=False,
+    ),
+    "completion": CommandSpec(
+        "generate a shell completion script",
+        options="parsing.completion_options",
+        main="reference.write_reference",
+        is_write=False,
+    ),
+    "manual": CommandSpec(
+        "generate the manual page",
+        options="parsing.manual_options",
+        main="reference.write_reference",
+        is_write=False,
+    ),
+}
+
+
+def load(name: str) -> Any:
+    """Import and return a function that a :class:`CommandSpec` names."""
+    module, _, function = f"hraftd.cli.{name}".rpartition(".")
+    # Unlike importlib.import_module, this shows up in `python -X importtime`.
+    return getattr(__import__(module, fromlist=[function]), function)
