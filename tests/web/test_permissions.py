@@ -11,6 +11,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from klein import Klein
 from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
@@ -139,9 +140,32 @@ def test_every_route_has_an_explicit_access_rule(nodes: SecureNodes) -> None:
             answer = nodes.connect()[0].send(request(line + query, "prometheus"))
             if not answer.startswith(b"HTTP/1.1 403 "):
                 free.add(line)
+            assert b"no permission rule" not in answer, line
     of_the_page = {"GET /", "GET /page/x", "GET /events"}
     known = {line for line in (*FOR_ALL, *FOR_USERS) if line != "GET /nothing"}
     assert free == known - {"OPTIONS /key"} | of_the_page
+
+
+def test_route_without_an_access_rule_is_refused(
+    nodes: SecureNodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class ForgottenAPI:
+        app = Klein()
+
+        @app.route("/forgotten", methods=["GET"])
+        @app.route("/status", methods=["POST"])
+        def forgotten(self, request: object) -> bytes:
+            return b""
+
+    assert nodes.ask("GET /forgotten", "prometheus").code == 404
+    assert nodes.ask("POST /status", "prometheus").code == 405
+    monkeypatch.setattr("hraftd.web.root.APIS", (*APIS, ForgottenAPI))
+    for line in ("GET /forgotten", "POST /status"):
+        assert nodes.ask(line).code == 401
+        for user in ("prometheus", "admin"):
+            answer = nodes.ask(line, user)
+            assert answer.code == 403
+            assert "no permission rule" in answer.json["error"]
 
 
 def test_denial_message_explains_the_login_failure_or_names_the_user_and_key(
