@@ -10,6 +10,7 @@ import json
 import sys
 from typing import Any
 
+from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
 from hraftd.etcd.commands import EtcdCommand
 from hraftd.etcd.requests import Ping
@@ -19,7 +20,6 @@ from hraftd.kv.codec import (
     decode_command,
     encode_command,
     encode_in_steps,
-    run_to_completion,
     version_of,
 )
 from hraftd.kv.commands import (

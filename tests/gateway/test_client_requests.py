@@ -7,12 +7,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.steps import run_to_completion
 from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
 from hraftd.gateway.client_requests import GAP_SECONDS, MANY_PARTS, Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
-from hraftd.kv.codec import decode_command, encode_command, run_to_completion
+from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import (
     BackupPiece,
     Delete,

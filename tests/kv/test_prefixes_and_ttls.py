@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import pytest
 
+from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import (
     allowed_when_full,
     decode_command,
     encode_command,
-    run_to_completion,
     version_of,
 )
 from hraftd.kv.commands import (

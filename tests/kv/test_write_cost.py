@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.common.steps import run_to_completion
 from hraftd.etcd.commands import EtcdCommand
 from hraftd.etcd.requests import Operation, Put, Txn
 from hraftd.kv import records
-from hraftd.kv.codec import encode_command, run_to_completion
+from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
     Delete,
     DeletePrefix,

@@ -12,11 +12,12 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.errors import Overloaded
 from hraftd.gateway.limits import Limits
 from hraftd.web.parsing import bodies, documents, long_bodies
 from hraftd.web.parsing.bodies import pairs, pairs_in_steps
-from hraftd.web.parsing.long_bodies import PAUSE_SECONDS, LongBodies
+from hraftd.web.parsing.long_bodies import LongBodies
 from hraftd.web.responses import Refusal
 from tests.web import Browser, OneNode
 

@@ -16,13 +16,13 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.common import steps
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.errors import NotLeader
 from hraftd.security.users import Users
 from hraftd.web.login_throttle import FIRST, PAUSE_SECONDS
-from hraftd.web.parsing import long_bodies
 from hraftd.web.root import APIS
 from hraftd.web.site import HttpSite
 from tests.servers import Group
@@ -274,7 +274,7 @@ def test_write_is_refused_if_access_rights_are_revoked_while_its_body_is_parsed(
         assert connection.transport.value() == b""
         nodes.directory.change(**({} if rights is None else {"app": rights}))
         while not connection.transport.value():
-            node.clock.advance(long_bodies.PAUSE_SECONDS)
+            node.clock.advance(steps.PAUSE_SECONDS)
         assert connection.transport.value().startswith(b"HTTP/1.1 %d " % code)
         assert len(node.store) == 0
 

@@ -83,7 +83,6 @@ from hraftd.kv.codec.decoder import (
     allowed_when_full,
     decode_command,
     decode_long,
-    run_to_completion,
 )
 from hraftd.kv.codec.encoder import encode_command, encode_in_steps
 from hraftd.kv.codec.headers import (
@@ -109,7 +108,6 @@ __all__ = [
     "may_have_parts",
     "needs_stamp",
     "read_envelope",
-    "run_to_completion",
     "stamped",
     "version_of",
 ]

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Any, TypeVar, get_args, get_type_hints
+from typing import TYPE_CHECKING, Any, get_args, get_type_hints
 
+from hraftd.common.steps import run_to_completion
 from hraftd.encoding.entries import CodecError
 from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec.fields import (
@@ -48,21 +49,9 @@ if TYPE_CHECKING:
     from hraftd.kv.codec.sets import IncrementalSet
     from hraftd.kv.commands import Command
 
-_T = TypeVar("_T")
-
 #: The classes that each envelope may contain.
 _IN_IDEMPOTENT = frozenset(get_args(get_type_hints(Idempotent)["command"]))
 _IN_TIMESTAMPED = frozenset(get_args(get_type_hints(Timestamped)["command"]))
-
-
-def run_to_completion(steps: Generator[None, None, _T]) -> _T:
-    """Run a generator to completion, and return its result."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            result: _T = end.value
-            return result
 
 
 def decode_command(data: bytes) -> Command:

@@ -16,31 +16,18 @@ from typing import TYPE_CHECKING, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 
+from hraftd.common.steps import pause, run_in_steps
 from hraftd.errors import Overloaded
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Generator
 
-    from twisted.internet.interfaces import IDelayedCall
+    from hraftd.common.steps import CallLater
 
 _Read = TypeVar("_Read")
 
 #: The maximum total size of large bodies that are waiting or being parsed.
 MAX_WAITING_BYTES = 128 << 20
-
-#: Seconds between two steps. The reactor runs whatever else is due and then continues
-#: immediately. It is not 0, so that a test clock can stop between steps.
-PAUSE_SECONDS = 1e-6
-
-
-def at_once(steps: Generator[None, None, _Read]) -> _Read:
-    """Parse a body in one step, however long that takes."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            read: _Read = end.value
-            return read
 
 
 class LongBodies:
@@ -54,7 +41,7 @@ class LongBodies:
         self,
         body: bytes,
         steps: Generator[None, None, _Read],
-        call_later: Callable[[float, Callable[[], object]], IDelayedCall],
+        call_later: CallLater,
     ) -> Deferred[_Read]:
         """
         Parse a body in steps.
@@ -73,26 +60,13 @@ class LongBodies:
             raise Overloaded()
         self._bytes += len(body)
 
-        async def run_steps() -> _Read:
-            while True:
-                await _pause(call_later)
-                try:
-                    next(steps)
-                except StopIteration as end:
-                    read: _Read = end.value
-                    return read
+        async def parse() -> _Read:
+            await pause(call_later)
+            return await run_in_steps(steps, call_later)
 
         def ended(result: object) -> object:
             self._bytes -= len(body)
             return result
 
-        reading = self._lock.run(lambda: Deferred.fromCoroutine(run_steps()))
+        reading = self._lock.run(lambda: Deferred.fromCoroutine(parse()))
         return reading.addBoth(ended)
-
-
-def _pause(
-    call_later: Callable[[float, Callable[[], object]], IDelayedCall],
-) -> Deferred[None]:
-    paused: Deferred[None] = Deferred(lambda _: call.cancel())
-    call = call_later(PAUSE_SECONDS, lambda: paused.callback(None))
-    return paused

@@ -7,6 +7,7 @@ import json
 from twisted.internet.defer import fail
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.steps import PAUSE_SECONDS
 from hraftd.etcd import view
 from hraftd.etcd.view import STEP
 from hraftd.gateway.version_gate import VersionGate
@@ -14,7 +15,6 @@ from hraftd.kv.codec import allowed_when_full, encode_command
 from hraftd.kv.commands import Delete, Set
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import unavailable, unknown
-from hraftd.web.parsing.long_bodies import PAUSE_SECONDS
 from tests.web.etcd import WithNode, b64, kv
 from tests.web.test_any_node import Cluster
 
