@@ -7,7 +7,7 @@ its body may also be a JSON object with an ``error`` field.
 
 Every release sends ``Server: hraftd``, but nginx and some other proxies replace that
 header. Then the error's ``code`` identifies a node. Releases 0.1.0 to 0.4.0 send no
-code, so they are recognized by what else they send with each status.
+code, so :mod:`hraftd.client.fallbacks` recognizes them by what else they send.
 
 If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still raises
 ``Refused``, and a write that got a 5xx has an unknown outcome.
@@ -15,8 +15,9 @@ If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Any
+
+from hraftd.client.fallbacks import NO_SUCH_KEY, is_from_old_node
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,25 +37,6 @@ CODES = frozenset(
     )
 )
 
-#: What releases 0.1.0 to 0.4.0 say about a missing key.
-_NO_SUCH_KEY = "there is no such key"
-
-#: Phrases from their 503 responses that a proxy has no reason to use.
-_UNAVAILABLE = re.compile(
-    r"leader|membership|snapshot|the disk|disk sync|this (node|member)|take over"
-    r"|server is stopping|wait (already|to be)|too much arrives|too many watch"
-    r"|too many requests to answer|applied yet|another member"
-)
-
-#: The fields that every release sends with these statuses.
-_FIELDS = {
-    307: {"leader"},
-    410: {"first"},
-    412: {"value", "index"},
-    421: {"leader"},
-    504: {"outcome"},
-}
-
 
 def is_from_node(
     status: int, headers: Mapping[str, str], content: Mapping[str, Any], body: bytes
@@ -73,23 +55,13 @@ def is_from_node(
         return True
     if isinstance(code, str) and code in CODES:
         return True
-    if status in _FIELDS:
-        return _FIELDS[status].issubset(content)
-    if status == 503:
-        return len(content) == 1 and _UNAVAILABLE.search(error) is not None
     if status == 404 and is_missing_key(content):
         return True
-    # Nodes have formatted all errors like this since 0.2.0.
-    return (
-        status <= 500
-        and headers.get("cache-control") == "no-cache"
-        and body.startswith(b'{"error": "')
-        and body.endswith(b"}\n")
-    )
+    return is_from_old_node(status, headers, content, body)
 
 
 def is_missing_key(content: Mapping[str, Any]) -> bool:
     """Return whether a 404 is about a key, rather than a path or a proxy's route."""
     if "code" in content:
         return bool(content["code"] == "key_not_found")
-    return content.get("error") == _NO_SUCH_KEY
+    return content.get("error") == NO_SUCH_KEY

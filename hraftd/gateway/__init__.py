@@ -12,5 +12,5 @@ The other modules can be read independently: :mod:`~hraftd.gateway.expiry` is th
 cluster's clock, :mod:`~hraftd.gateway.backups` backs up and restores the whole state,
 :mod:`~hraftd.gateway.etcd` serves etcd clients, :mod:`~hraftd.gateway.readiness`
 provides health checks for load balancers, and :mod:`~hraftd.gateway.limits` defines the
-size limits for requests.
+size limits for requests. :mod:`~hraftd.gateway.fallbacks` supports older releases.
 """

@@ -9,8 +9,8 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.etcd import LeaseSweeper
 from hraftd.gateway.expiry import Expiry
+from hraftd.gateway.fallbacks.lease_sweeper import LeaseSweeper
 from tests.web import Answer, Browser, OneNode
 from tests.web.streams import Stream
 
