@@ -64,7 +64,7 @@ def main(arguments: Sequence[str]) -> int:
         if not options.names or any(name in mutant.name for name in options.names)
     ]
     if options.tests:
-        # Most of those take a whole cluster to find.
+        # Most of those can only be found with a whole cluster.
         mutants = [mutant for mutant in mutants if not mutant.is_whole]
     if options.some is not None:
         chosen = random.Random(options.first_seed)

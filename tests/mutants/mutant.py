@@ -7,9 +7,9 @@ from attrs import frozen
 
 @frozen
 class Mutant:
-    #: What is wrong, in half a sentence.
+    #: A short phrase that describes the bug.
     name: str
-    #: The module, and which part of its text is replaced by what.
+    #: The module, the text to replace, and its replacement.
     module: str
     right: str
     wrong: str

@@ -58,7 +58,7 @@ def check_up_to_date(mutant: Mutant) -> None:
     assert spec.origin is not None
     count = Path(spec.origin).read_text("utf-8").count(mutant.right)
     assert count == 1, (
-        f"what is to be replaced is {count} times in {mutant.module}; bring the mutant "
+        f"the old text occurs {count} times in {mutant.module}; bring the mutant "
         "up to date"
     )
 

@@ -1,1 +1,1 @@
-"""Tests of the algorithm, with a file for each section of the paper."""
+"""Tests of the algorithm, with one file for each section of the paper."""

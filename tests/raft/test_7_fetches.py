@@ -35,7 +35,10 @@ def snapshot(core: ConsensusModule, last_index: int) -> Snapshot:
 
 
 def behind(*, compacted: bool) -> tuple[ConsensusModule, Fetch]:
-    """Return a leader whose ``c`` lacks entries 2 to 5, and what it reads for ``c``."""
+    """
+    Return a leader whose follower ``c`` lacks entries 2 to 5, and its fetch for
+    ``c``.
+    """
     timing = Timing(memory_entries=0, max_append_bytes=100)
     core = leading(silent="c", timing=timing)
     for _ in range(3):

@@ -143,7 +143,7 @@ def test_complete_snapshot_replaces_the_log_as_in_figure_13_steps_5_to_8() -> No
     assert core.stable_index == 5
     append(core, (5, 2), make(6, 3), commit=6)
     save(core)
-    assert core.ready().committed == (), "the state is not what they follow"
+    assert core.ready().committed == (), "the snapshot is not restored yet"
     core.restored(snapshot)
     assert core.ready().committed == (make(6, 3),)
 
@@ -155,7 +155,7 @@ def test_entries_after_the_snapshot_are_kept_as_in_figure_13_step_6() -> None:
     send(core, *requests(at(4, 2)))
     assert terms(core) == [3]
     ready = save(core)
-    assert ready.entries == core.log.between(5, 5), "the whole log is written anew"
+    assert ready.entries == core.log.between(5, 5), "the whole log is rewritten"
     assert core.stable_index == 5
     append(core, (4, 2), make(5, 3))
     assert not save(core).must_save
@@ -469,7 +469,7 @@ SENT = at(4, 1, configuration=Configuration(tuple(map(member, "ab"))))
 
 
 def sender() -> tuple[ConsensusModule, FetchPiece]:
-    """Return a leader whose snapshot at 4 b needs, and its first fetch for b."""
+    """Return a leader whose follower b needs the snapshot at 4, and its first fetch."""
     core = server(log=(1, 1, 1, 1, 1), voters="ab")
     [probe] = lead(core)
     core.commit_to(5)

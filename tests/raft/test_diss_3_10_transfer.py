@@ -227,7 +227,7 @@ def test_removed_server_cannot_be_the_target() -> None:
     core = leading()
     core.remove_server("c")
     respond_until_idle(core, silent="c")
-    assert any(call.to == "c" for call in beat(core)), "it is being told"
+    assert any(call.to == "c" for call in beat(core)), "it is being notified"
     with pytest.raises(CannotTransfer):
         core.transfer_leadership("c")
 

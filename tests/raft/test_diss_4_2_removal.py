@@ -184,7 +184,7 @@ def test_removed_leader_does_not_pick_an_unresponsive_server_as_successor() -> N
                 accept(core, call)
     core.tick()
     save(core)
-    assert core.role == Follower(None), "a majority of b and c is both"
+    assert core.role == Follower(None), "a majority needs both b and c"
     core = leading("abc")
     core.remove_server("a")
     calls = save(core).early_calls
@@ -334,7 +334,7 @@ def test_server_campaigns_while_its_removal_is_uncommitted() -> None:
     assert {call.to for call in calls} == set("bcd")
     assert core.role == PreCandidate({"a"})
     core.response_received(calls[0], RequestVoteResponse(1, True))
-    assert isinstance(core.role, PreCandidate), "with its own that would be two"
+    assert isinstance(core.role, PreCandidate), "its own vote must not count"
     core.response_received(calls[1], RequestVoteResponse(1, True))
     votes = save(core).calls
     assert core.role == Candidate({"a"})

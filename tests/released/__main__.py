@@ -1,4 +1,4 @@
-"""Shows that what released versions offer still works: ``python -m tests.released``."""
+"""Checks that released interfaces still work: ``python -m tests.released``."""
 
 import sys
 from pathlib import Path

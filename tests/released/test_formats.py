@@ -191,7 +191,7 @@ def test_recovered_cluster_has_indexes_of_16_digits(data: Path) -> None:
     assert [server.id for server in stored.snapshot.configuration.servers] == ["node0"]
 
 
-# What today's code makes of them.
+# How the current code reads them.
 
 
 @pytest.mark.parametrize("name", [*DIRECTORIES, *BACKUPS, "journal", "journal.backup"])

@@ -97,7 +97,7 @@ if TYPE_CHECKING:
 
 
 def is_request(message: Message) -> bool:
-    """Whether this is AppendEntries on its way to a follower."""
+    """Whether this is an AppendEntries request in transit to a follower."""
     return message.response is None and isinstance(message.request, AppendEntries)
 
 

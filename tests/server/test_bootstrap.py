@@ -80,7 +80,7 @@ class PromiseTests(SynchronousTestCase):
         a = self.group.servers["a"]
         self.group.until(lambda: a.is_established_leader)
         assert a.founder is None
-        assert not self.consider("a"), "it has begun already"
+        assert not self.consider("a"), "it has already bootstrapped"
         for server_id in "bc":
             server = self.group.servers[server_id]
             server.expect_cluster(str(a.cluster_id))

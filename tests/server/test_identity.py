@@ -77,7 +77,7 @@ def test_pending_member_joins_one_recovery_that_is_at_least_as_up_to_date(
         ("id.3.7.1000.aa", "former member", "waits for its data from source"),
         ("id.3.6.1000.aa", "source", "me has later entries than source had"),
         ("id.2.9.1000.aa", "source", "me has later entries than source had"),
-        # The source was not recovered this time, and has its id from an earlier time.
+        # The source was not recovered this time, and still has its earlier id.
         ("id.1.2.7.aa", "source", "waits for its data from source"),
     ],
 )

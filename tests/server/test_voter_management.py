@@ -73,7 +73,9 @@ class VoteTests(VoterTestCase):
         for dead, newcomer in zip("cdef", "defg", strict=True):
             joined = self.add(newcomer)
             self.seconds(DEAD / 2)
-            assert self.voters() == f"ab{dead}", "a short silence costs no vote"
+            assert self.voters() == f"ab{dead}", (
+                "a short silence does not demote a voter"
+            )
             self.assertNoResult(joined)
             self.seconds(DEAD)
             assert self.voters() == f"ab{newcomer}"

@@ -1,4 +1,4 @@
-"""Records schedules, and has TLC find out whether the specification allows them."""
+"""Records schedules, and checks them against the specification with TLC."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def _run(traces: Sequence[Trace], explained: int = 0) -> str:
 
 def ended(traces: Sequence[Trace]) -> list[int | None]:
     """
-    Return for each trace which event the specification refuses, counted from 0.
+    Return the zero-based position of the event that is refused in each trace.
 
     :return: ``None`` for a trace that the specification allows.
     :raises Failed: if TLC fails.

@@ -54,7 +54,7 @@ def test_exported_module_defines_values_before_using_them() -> None:
     assert len(known) > 20
 
 
-#: Bugs that the specification refuses soon.
+#: Bugs that the specification detects quickly.
 PLANTED = (
     "the term and the vote are not saved",
     "the vote is cleared whenever a server steps down",
