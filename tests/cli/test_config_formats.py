@@ -409,7 +409,7 @@ def test_properties_are_read_as_java_reads_them() -> None:
 
 
 #: Files on which a careless parser needs quadratic time, which would take hours, or
-#: memory for each character. A piece is repeated between a start and an end.
+#: memory for each character. A fragment is repeated between a start and an end.
 REPETITIVE = [
     ("env", "a=x", " ", "y"),
     ("env", "a='", "x", "'"),

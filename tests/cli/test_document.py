@@ -1,4 +1,4 @@
-"""What ``docs/command-line.rst`` says, held against the commands."""
+"""Checks ``docs/command-line.rst`` against the commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TEXT = (ROOT / "docs" / "command-line.rst").read_text("utf-8")
 
 
 def test_every_command_is_documented() -> None:
-    """None is missing, and none is made up."""
+    """No command is missing, and every documented command exists."""
     written = set(re.findall(r"``(?:hraftd )?([a-z]+)(?: [^`]*)?``", TEXT))
     typed = set(re.findall(r"hraftd ([a-z]+)", TEXT))
     assert set(COMMANDS) <= written | typed
@@ -22,7 +22,7 @@ def test_every_command_is_documented() -> None:
 
 
 def test_documented_exit_statuses_match_the_program() -> None:
-    """Each one is explained, and no other."""
+    """The page explains every exit status, and no others."""
     listed = [int(number) for number in re.findall(r"^(\d+)  +\w", TEXT, re.M)]
     numbers = [value for value in vars(exit_codes).values() if type(value) is int]
     assert listed == sorted([*numbers, BROKEN_PIPE])

@@ -45,7 +45,10 @@ FAULTS = [
 
 
 class Model(World):
-    """A cluster whose current leader applies writes, at most once per token."""
+    """
+    A cluster whose current leader applies writes, at most once per
+    idempotency key.
+    """
 
     def __init__(self, faults: list[Any], leaders: list[int], transport: str) -> None:
         self.transport = transport
@@ -54,8 +57,8 @@ class Model(World):
         self.leaders = leaders
         self.leader = A
         self.index = 0
-        #: For each token: how often its write was applied, and the index of the first
-        #: time.
+        #: For each idempotency key: how often its write was applied, and the index of
+        #: the first time.
         self.carried_out: dict[str, list[int]] = {}
         for node in self.nodes.values():
             node.otherwise = self.receive

@@ -73,7 +73,7 @@ CONDITION_FAILED = FakeResponse(412, {"error": "not met", "value": "w", "index":
         # A node without a leader is no reason to wait: another node may know the
         # leader.
         (write, {A: [busy(5)], B: [done(2)]}, 2, [A, B]),
-        # The outcome is unknown, so the write is retried with the same token.
+        # The outcome is unknown, so the write is retried with the same idempotency key.
         (write, {A: [LOST], B: [done(4)]}, 4, [A, B]),
         (write, {A: [UNSURE], B: [done(4)]}, 4, [A, B]),
         (
@@ -83,14 +83,15 @@ CONDITION_FAILED = FakeResponse(412, {"error": "not met", "value": "w", "index":
             [A, B],
         ),
         # No later response turns an unknown outcome into a failure, except a failed
-        # precondition: all nodes give the same result for a token.
+        # precondition: all nodes give the same result for an idempotency key.
         (write, {A: [LOST, SILENT]}, OutcomeUnknown, None),
         (write, {A: [LOST, busy(1)]}, OutcomeUnknown, None),
         (write, {A: [LOST, TOO_LARGE]}, OutcomeUnknown, [A, A]),
         (write, {A: [LOST, CONDITION_FAILED]}, PreconditionFailed, [A, A]),
         # A refusal is final.
         (write, {A: [TOO_LARGE], B: [done(1)]}, Refused, [A]),
-        # A membership change has no token, so it is retried only if it was not sent.
+        # A membership change has no idempotency key, so it is retried only if it was
+        # not sent.
         (remove, {A: [led_by(C)], B: [done(12)]}, 12, [A, B]),
         (remove, {A: [LOST], B: [done(12)]}, OutcomeUnknown, [A]),
         # A response that is not from hraftd is not trusted. A 200 could mean anything.
@@ -211,7 +212,7 @@ def test_unavailable_is_raised_at_the_timeout_and_lists_each_nodes_error() -> No
 
 @pytest.mark.parametrize("writes", [True, False])
 def test_client_skips_an_unresponsive_node_after_one_second(writes: bool) -> None:
-    """A write is retried with the same token."""
+    """A write is retried with the same idempotency key."""
     world = World(A, B, C)
     world[B].otherwise = done(4) if writes else found("k", "v", 4)
     client = world.client
@@ -235,8 +236,8 @@ def test_attempt_timeout_grows_with_request_size_and_after_each_timeout() -> Non
 
 def test_write_with_an_unknown_outcome_is_not_retried_forever() -> None:
     """
-    The cluster eventually forgets tokens, so the outcome stays unknown however long the
-    timeout is.
+    The cluster eventually forgets idempotency keys, so the outcome stays unknown
+    however long the timeout is.
     """
     world = World(A, timeout=300.0)
     world[A].otherwise = LOST

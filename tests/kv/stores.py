@@ -69,7 +69,7 @@ WRITES = st.one_of(
         _OPERATIONS,
     ),
 )
-#: There are so few tokens and writes that retries and reused tokens are common.
+#: So few idempotency keys and writes that retries and reused keys are common.
 ONCE = st.builds(
     Idempotent,
     st.sampled_from("abcdefghij"),

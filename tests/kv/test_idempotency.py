@@ -60,7 +60,7 @@ def test_oldest_idempotency_key_is_evicted_first() -> None:
     again = table.find("t1")
     assert again is not None
     assert again.index == MAX_TOKENS + 2
-    # Removing the old token from the map later must not remove the new one.
+    # Removing the old idempotency key from the map later must not remove the new one.
     for index in range(MAX_TOKENS + 3, MAX_TOKENS + 4 * CHUNK_TOKENS):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
     assert table.find("t1") == again

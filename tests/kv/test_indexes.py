@@ -11,7 +11,7 @@ from hraftd.kv.indexes import MAY_BE_LOST, continue_index, seconds_ahead
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC).timestamp()
 
-#: An index that a recovery by 0.4.0 gave a day ago.
+#: An index that 0.4.0 assigned in a recovery a day ago.
 SIXTEEN_DIGITS = int((NOW - 86_400) * 10**6)
 
 

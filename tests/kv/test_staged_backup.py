@@ -18,7 +18,10 @@ def state_of(store: KeyValueStore) -> bytes:
 
 
 def backup(piece_bytes: int = 30) -> list[bytes]:
-    """Return the chunks of a backup with three keys, one token and one TTL."""
+    """
+    Return the chunks of a backup with three keys, one idempotency key and
+    one TTL.
+    """
     store = KeyValueStore(piece_bytes)
     store.apply(70, encode_command(Idempotent("token", Set((("a", "1"), ("b", "2"))))))
     store.apply(71, encode_command(Timestamped(HOUR, Set((("brief", "3"),), ttl=500))))

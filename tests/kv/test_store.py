@@ -250,7 +250,7 @@ class Model:
 
     #: The value of each key, and its deadline.
     keys: dict[str, tuple[Versioned, int | None]] = field(factory=dict)
-    #: In the order of the log: token, command, and its result.
+    #: In log order: the idempotency key, the command, and its result.
     tokens: list[tuple[str, Command, RecordedResult]] = field(factory=list)
     clock: int = 0
 

@@ -236,7 +236,7 @@ class BootstrapTests(SynchronousTestCase):
         assert leader.status().configuration.voter_ids == set("abc")
         self.start("d")
         self.seconds(10)
-        assert leader.status().configuration.voter_ids == set("abcd"), "it came later"
+        assert leader.status().configuration.voter_ids == set("abcd"), "d joined later"
 
     def test_bootstrap_waits_until_a_dead_founding_node_is_replaced(self) -> None:
         """

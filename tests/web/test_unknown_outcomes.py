@@ -1,4 +1,4 @@
-"""What settles a write after a 504, and that the manual recommends nothing else."""
+"""How to resolve a write after a 504; the manual must recommend nothing else."""
 
 from __future__ import annotations
 
