@@ -55,7 +55,7 @@ maker.make('hraftd = hraftd.__main__:main')
 maker.make('twistd = twisted.scripts.twistd:run')"
 }
 
-[ -e "$where/installed" ] || { install && touch "$where/installed"; }
+[ -e "$where/installed" ] || { install; touch "$where/installed"; }
 # These tests read the OpenAPI document with jsonschema, which needs a DLL that Wine lacks.
 python -m pytest -p no:cacheprovider --ignore=tests/web/test_openapi.py \
     --ignore=tests/web/test_error_codes.py \
