@@ -17,7 +17,7 @@ from benchmarks.relay_server import Link
 from benchmarks.requests import TOKEN, Kind
 from benchmarks.slow_disks import HungLeader, SlowFailover, SlowLeader
 from benchmarks.systems.hraftd import Features
-from hraftd.kv.idempotency import MAX_TOKENS
+from hraftd.kv.idempotency import MAX_IDEMPOTENCY_KEYS
 
 if TYPE_CHECKING:
     from benchmarks.scenario import Scenario
@@ -148,7 +148,7 @@ LOADS: dict[str, tuple[Load, ...]] = {
             _PUT,
             "full-idempotency-table",
             "With a full idempotency table",
-            warm_up_requests=MAX_TOKENS,
+            warm_up_requests=MAX_IDEMPOTENCY_KEYS,
         ),
         _variant(_PUT, "five-nodes", "With five nodes", setting=Setting(nodes=5)),
         _variant(

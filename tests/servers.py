@@ -21,7 +21,7 @@ from twisted.internet.defer import Deferred, fail
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Set
 from hraftd.kv.records import MANY_KEYS
-from hraftd.kv.snapshot import PIECE_BYTES
+from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.peers.outbound import NotConnected
 from hraftd.raft.configuration import Server
 from hraftd.raft.ready import Timing
@@ -265,7 +265,7 @@ class _Machine(Machine):
         if make is not None:
             return make()
         return MonitoredStore(
-            self.server_id, self.cluster.monitor, self.cluster.piece_bytes, MANY_KEYS
+            self.server_id, self.cluster.monitor, self.cluster.chunk_bytes, MANY_KEYS
         )
 
     def failed(self, failure: Failure) -> None:
@@ -310,7 +310,7 @@ class Group:
         timing: Timing | None = None,
         votes: VotePolicy | None = None,
         leases: LeasePolicy | None = None,
-        piece_bytes: int = PIECE_BYTES,
+        chunk_bytes: int = CHUNK_BYTES,
         make_store: Callable[[], Any] | None = None,
     ) -> None:
         """
@@ -331,7 +331,7 @@ class Group:
             "a test",
             timing or Timing(),
             policy or SnapshotPolicy(),
-            piece_bytes,
+            chunk_bytes,
             votes or VotePolicy(),
         )
         self.cluster.leases = leases or self.cluster.leases

@@ -13,10 +13,10 @@ import sys
 from attrs import define, field
 
 #: The parts of a word: plain characters, an escaped character, or a quoted string.
-_PIECE = re.compile(
+_SEGMENT = re.compile(
     r"""[^ \t\r\n'"\\]++|\\.?|'[^']*+'|"(?:[^"\\]++|\\.)*+\"""", re.DOTALL
 )
-_WORD = re.compile(f"(?:{_PIECE.pattern})++", re.DOTALL)
+_WORD = re.compile(f"(?:{_SEGMENT.pattern})++", re.DOTALL)
 
 #: For each open quote (or none), matches up to the next significant quote character.
 _MARK = {
@@ -51,19 +51,19 @@ class Lines:
         text = "".join(self._lines).rstrip("\r\n")
         self._lines.clear()
         return [
-            "".join(map(_unquoted, _PIECE.findall(word)))
+            "".join(map(_unquoted, _SEGMENT.findall(word)))
             for word in _WORD.findall(text)
         ]
 
 
-def _unquoted(piece: str) -> str:
-    match piece[0]:
+def _unquoted(segment: str) -> str:
+    match segment[0]:
         case "'":
-            return piece[1:-1]
+            return segment[1:-1]
         case '"':
-            return re.sub(r'\\(["\\])', r"\1", piece[1:-1])
+            return re.sub(r'\\(["\\])', r"\1", segment[1:-1])
         # On Windows a backslash usually separates directories.
-        case "\\" if sys.platform != "win32" or piece[1:] in ("'", '"', " "):
-            return piece[1:] or piece
+        case "\\" if sys.platform != "win32" or segment[1:] in ("'", '"', " "):
+            return segment[1:] or segment
         case _:
-            return piece
+            return segment

@@ -40,7 +40,7 @@ Write: TypeAlias = Callable[[bytes], object]
 Read: TypeAlias = Callable[[int], Awaitable[bytes] | bytes]
 
 #: Bytes to read from the program at a time.
-_PIECE = 64 * 1024
+_CHUNK_BYTES = 64 * 1024
 
 
 @frozen
@@ -83,9 +83,9 @@ async def back_up(
         response.deliverBody(body)
         size = 0
         try:
-            while piece := await connections.next_piece(body, seconds):
-                await maybeDeferred(write, piece)
-                size += len(piece)
+            while chunk := await connections.next_chunk(body, seconds):
+                await maybeDeferred(write, chunk)
+                size += len(chunk)
         finally:
             body.close()
     except (NotSent, ResponseLost, InvalidResponse) as error:
@@ -221,17 +221,17 @@ class BackupUpload:
     async def _send(self, consumer: IConsumer) -> None:
         while True:
             try:
-                piece: bytes = await maybeDeferred(self._read, _PIECE)  # type: ignore
+                chunk: bytes = await maybeDeferred(self._read, _CHUNK_BYTES)  # type: ignore
             except CancelledError:
                 raise
             except Exception:
                 self.failure = Failure()
                 raise
-            if not piece:
+            if not chunk:
                 self.is_complete = True
                 self._progress()
                 return
-            consumer.write(piece)
+            consumer.write(chunk)
             self._progress()
             if self._is_paused:
                 self._resumed = Deferred()

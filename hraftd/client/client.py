@@ -18,7 +18,7 @@ from hraftd.client.endpoints import Endpoints
 from hraftd.client.exclusive import ExclusiveCoroutines
 from hraftd.client.keys import KeyIterators
 from hraftd.client.locks import Lock
-from hraftd.client.methods import RequestMethod, described, result_type
+from hraftd.client.methods import RequestMethod, copy_signature, result_type
 from hraftd.client.presence import Presence
 from hraftd.client.retry import Session
 
@@ -45,7 +45,7 @@ def _deferred(method: AnyMethod) -> Callable[..., Any]:
     def send(self: Client, /, *args: Any, **kwargs: Any) -> Deferred[Any]:
         return self._session.send(function(self, *args, **kwargs))
 
-    return described(send, function, f"Deferred[{result_type(function)}]")
+    return copy_signature(send, function, f"Deferred[{result_type(function)}]")
 
 
 class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):

@@ -166,13 +166,13 @@ class Connection:
         Each wait for the socket takes one iteration of the caller's event loop. On a
         busy loop, reading only once per iteration would make a large response time out.
         """
-        pieces = []
+        chunks = []
         size = 0
-        while size < MAX_BYTES_PER_WAIT and (piece := self._read()):
-            pieces.append(piece)
-            size += len(piece)
+        while size < MAX_BYTES_PER_WAIT and (chunk := self._read()):
+            chunks.append(chunk)
+            size += len(chunk)
         # If end-of-file follows some data, the next call sees it again.
-        return b"".join(pieces) if pieces else piece
+        return b"".join(chunks) if chunks else chunk
 
     def _read(self) -> bytes | None:
         """Return the available bytes, ``None`` if there are none, ``b""`` at EOF."""

@@ -52,7 +52,7 @@ class EventStreamParser:
         #: The changes of the current entry.
         self._group: list[Event] = []
 
-    def receive(self, piece: bytes) -> Iterator[tuple[tuple[Event, ...], int]]:
+    def receive(self, chunk: bytes) -> Iterator[tuple[tuple[Event, ...], int]]:
         """
         Feed a chunk of the stream, and yield the changes that are now complete.
 
@@ -61,7 +61,7 @@ class EventStreamParser:
         :raises InvalidResponse: if the stream is malformed, or an event is too long.
         :raises Compacted: if the node has already discarded the requested changes.
         """
-        self._rest += piece
+        self._rest += chunk
         begin = 0
         while (end := self._rest.find(b"\n", max(begin, self._searched))) >= 0:
             line = bytes(self._rest[begin:end]).removesuffix(b"\r")

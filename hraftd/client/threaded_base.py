@@ -26,14 +26,14 @@ from hraftd.client.connections import import_agents
 from hraftd.client.endpoints import Endpoints
 from hraftd.client.errors import Closed
 from hraftd.client.keys import KeyMethods
-from hraftd.client.methods import described
+from hraftd.client.methods import copy_signature
 from hraftd.client.mirrors import Mirrored
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
     from pathlib import Path
 
-    from hraftd.client.background import Background, Tell
+    from hraftd.client.background import Background, Notify
     from hraftd.client.caller_waiter import CallerWaiter
     from hraftd.client.locks import Lock
     from hraftd.client.methods import Method, RequestMethod
@@ -140,18 +140,18 @@ class ClientWithoutReactor(KeyMethods, ClusterMethods):
         method: Method[..., _T],
         args: Iterable[Any],
         kwargs: Mapping[str, Any],
-        tell: Tell,
+        notify_caller: Notify,
     ) -> Deferred[_T]:
         """
         Call a method of the Twisted client. Runs in the reactor's thread.
 
-        :param tell: sends a message to the caller's thread. It is used to run any
-            callbacks among the arguments in that thread.
+        :param notify_caller: sends a message to the caller's thread. It is used to run
+            any callbacks among the arguments in that thread.
         """
 
         def proxied(argument: Any) -> Any:
             if callable(argument):
-                return self._background.ask(argument, tell)
+                return self._background.ask(argument, notify_caller)
             return argument
 
         named = {name: proxied(argument) for name, argument in kwargs.items()}
@@ -181,7 +181,7 @@ def reads(work: Callable[[], Awaitable[_T]]) -> Callable[[], Deferred[_T]]:
     return lambda: Deferred.fromCoroutine(waited()).addErrback(_closed)
 
 
-def makes(
+def wrap_factory(
     method: Callable[Concatenate[Any, _P], _Made],
     kind: Callable[[Background, _Made], _T],
     like: Callable[..., Any] | None = None,
@@ -200,7 +200,7 @@ def makes(
         return kind(self._background, method(self._twisted(), *args, **kwargs))
 
     returns = getattr(kind, "__annotations__", {}).get("return", kind.__name__)
-    return described(call, like or method, returns)
+    return copy_signature(call, like or method, returns)
 
 
 def wraps_mirror(
@@ -212,7 +212,7 @@ def wraps_mirror(
     def call(self: ClientWithoutReactor, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         return kind(lambda: method(self._twisted(), *args, **kwargs))
 
-    return described(call, method, kind.__name__)
+    return copy_signature(call, method, kind.__name__)
 
 
 class BaseWatch:

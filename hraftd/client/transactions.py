@@ -160,7 +160,7 @@ def _operation(operation: Operation) -> dict[str, object]:
     return encoded
 
 
-def ran(
+def parse_result(
     reply: Reply, then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> TransactionResult:
     """Parse the response to a transaction."""

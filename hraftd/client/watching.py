@@ -296,10 +296,10 @@ class Watch:
         arrived: list[tuple[tuple[Event, ...], int]] = []
         compacted = None
         try:
-            piece = await connections.next_piece(self._body, SILENT_SECONDS)
-            if not piece:
+            chunk = await connections.next_chunk(self._body, SILENT_SECONDS)
+            if not chunk:
                 raise InvalidResponse("the event stream ended unexpectedly")
-            arrived.extend(changes.receive(piece))
+            arrived.extend(changes.receive(chunk))
         except Compacted as error:
             self._disconnect()
             compacted = error
@@ -397,7 +397,7 @@ class Watch:
         if not self._address:
             # The client's timeout includes the first round of attempts.
             self._failing_since = self._session.seconds()
-        patience = _FIRST_OPEN_SECONDS
+        open_timeout = _FIRST_OPEN_SECONDS
         #: The nodes that ran out of a shortened timeout, and so have not had a chance.
         hurried: set[str] = set()
         while True:
@@ -408,7 +408,9 @@ class Watch:
             route = self._route()
             for address in route:
                 if self._compacted is None:
-                    seconds = self._share(patience, others_left=address != route[-1])
+                    seconds = self._share(
+                        open_timeout, others_left=address != route[-1]
+                    )
                 elif address in self._asked:
                     continue
                 else:
@@ -424,7 +426,7 @@ class Watch:
                     reasons[address] = str(error)
                     code = error.code if isinstance(error, Unavailable) else code
                     if isinstance(error, NotSent | ResponseLost) and error.is_late:
-                        patience = min(2 * patience, OPEN_SECONDS)
+                        open_timeout = min(2 * open_timeout, OPEN_SECONDS)
                         if seconds < OPEN_SECONDS:
                             hurried.add(address)
                 else:

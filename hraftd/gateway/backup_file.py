@@ -31,7 +31,7 @@ _FIRST_LINE = b"hraftd backup 1\n"
 _MAX_HEADER_BYTES = 4096
 
 #: The size limit for a chunk. Keys and values within their limits never reach it.
-MAX_PIECE_BYTES = 12 << 20
+MAX_CHUNK_BYTES = 12 << 20
 
 #: No cluster reaches this index, and a restore could not continue from it.
 _MAX_INDEX = 10**17
@@ -91,9 +91,9 @@ class BackupHeader:
         raise BackupDamaged("the backup header is corrupt")
 
 
-def frame(piece: bytes) -> bytes:
+def frame(chunk: bytes) -> bytes:
     """Return a snapshot chunk with its length prefix, as stored in a backup."""
-    return _LENGTH.pack(len(piece)) + piece
+    return _LENGTH.pack(len(chunk)) + chunk
 
 
 class BackupReader:
@@ -120,16 +120,16 @@ class BackupReader:
         self._buffer += data
         if self.header is None:
             self.header = self._read_header()
-        pieces: list[bytes] = []
-        while self.header is not None and (piece := self._read_piece()) is not None:
-            self._size += len(piece)
-            self._digest.update(piece)
+        chunks: list[bytes] = []
+        while self.header is not None and (chunk := self._read_chunk()) is not None:
+            self._size += len(chunk)
+            self._digest.update(chunk)
             if self._size >= self.header.size:
                 self._verify_digest(self.header)
-            pieces.append(piece)
+            chunks.append(chunk)
         if self.is_complete and self._buffer:
             raise BackupDamaged("there is extra data after the end of the backup")
-        return pieces
+        return chunks
 
     @property
     def is_complete(self) -> bool:
@@ -161,19 +161,19 @@ class BackupReader:
         del buffer[: end + 1]
         return header
 
-    def _read_piece(self) -> bytes | None:
+    def _read_chunk(self) -> bytes | None:
         buffer = self._buffer
         if self.is_complete or len(buffer) < _LENGTH.size:
             return None
         (length,) = _LENGTH.unpack_from(buffer)
-        if not 0 < length <= MAX_PIECE_BYTES:
+        if not 0 < length <= MAX_CHUNK_BYTES:
             raise BackupDamaged("the backup is corrupt: invalid chunk length")
         end = _LENGTH.size + length
         if len(buffer) < end:
             return None
-        piece = bytes(buffer[_LENGTH.size : end])
+        chunk = bytes(buffer[_LENGTH.size : end])
         del buffer[:end]
-        return piece
+        return chunk
 
     def _verify_digest(self, header: BackupHeader) -> None:
         if self._size > header.size or self._digest.digest() != header.digest:

@@ -34,7 +34,7 @@ from hraftd.gateway.backup_file import BackupHeader, frame
 from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
-from hraftd.kv.commands import ETCD_VERSION, BackupPiece, RequireVersion
+from hraftd.kv.commands import ETCD_VERSION, BackupChunk, RequireVersion
 from hraftd.kv.indexes import continue_index, seconds_ahead
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot_header import version_of_snapshot
@@ -84,8 +84,8 @@ class Backup:
 
     async def read(self) -> bytes:
         """Return the next length-prefixed chunk, or empty bytes at the end."""
-        piece = await self._reading.read()
-        return frame(piece) if piece else b""
+        chunk = await self._reading.read()
+        return frame(chunk) if chunk else b""
 
     def close(self) -> None:
         """Release the snapshot; may be called more than once."""
@@ -181,26 +181,26 @@ class RestoreUpload:
             now += wait
         return now
 
-    async def put(self, piece: bytes) -> Applied:
+    async def put(self, chunk: bytes) -> Applied:
         """
         Replicate and apply the next chunk of the backup.
 
-        :param piece: the chunk. An empty chunk marks the end of the backup, and causes
+        :param chunk: the chunk. An empty chunk marks the end of the backup, and causes
             the backup to replace the cluster's state.
         :raises Refusal: if the chunk was not applied, or its outcome is unknown.
         """
         requests = self._backups.requests
         if self._number == 0:
-            await self._require(version_of_snapshot(piece))
-        self._has_leases |= LEASES.encode() in piece
+            await self._require(version_of_snapshot(chunk))
+        self._has_leases |= LEASES.encode() in chunk
         involves_leases = self._has_leases or has_leases(requests.store.etcd_state)
-        if not piece and involves_leases and requests.gate.allows(ETCD_VERSION):
+        if not chunk and involves_leases and requests.gate.allows(ETCD_VERSION):
             # Earlier versions do not preserve etcd leases across a restore.
             await self._require(ETCD_VERSION)
-        if not piece:
+        if not chunk:
             self._check_jump()
-        command = BackupPiece(self._name, self._number, piece)
-        applied = await self._write(command, is_last=not piece)
+        command = BackupChunk(self._name, self._number, chunk)
+        applied = await self._write(command, is_last=not chunk)
         self._uploaded_at = applied.index
         self._number += 1
         # If leadership changes from here on, forward the remaining chunks.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hraftd.encoding.entries import CodecError
 from hraftd.interfaces import Applied
-from hraftd.kv.results import RecordedResult, TokenReused, TooLarge, result_of
+from hraftd.kv.results import IdempotencyKeyReused, RecordedResult, TooLarge, result_of
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, unknown
 
@@ -25,7 +25,7 @@ def outcome_of(index: int, plain: object) -> Applied:
     if isinstance(result, RecordedResult):
         # For a retry, report the index of the original entry.
         index, result = result.index, result.result
-    if isinstance(result, TokenReused):
+    if isinstance(result, IdempotencyKeyReused):
         # A 409 would mean that the first request is not done yet
         # (draft-ietf-httpapi-idempotency-key-header, 2.7).
         raise Refusal(

@@ -35,18 +35,20 @@ if TYPE_CHECKING:
     from hraftd.kv.state import Changes, StoreState
 
 
-def batched(write: Write, token: str | None) -> BatchedWrite:
+def batched(write: Write, idempotency_key: str | None) -> BatchedWrite:
     """
     Validate a write, and wrap it for inclusion in a batch.
 
     :raises CodecError: if the write is not valid. Without this check, the error would
         surface only when the committed batch is decoded, and would stop every node.
     """
-    if token is None:
+    if idempotency_key is None:
         encode_command(write)
         return BatchedWrite(write)
     return BatchedWrite(
-        write, token, digest_of(encode_command(Idempotent(token, write)))
+        write,
+        idempotency_key,
+        digest_of(encode_command(Idempotent(idempotency_key, write))),
     )
 
 
@@ -58,15 +60,19 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
     attempt. All other writes take effect at the index of the batch's entry, and return
     their results unwrapped.
     """
-    tokens, look_up = contents.tokens, contents.records.get
+    idempotency_keys, look_up = contents.idempotency_keys, contents.records.get
     record_prefix = encode_index(index)
     bytes_left = min(batch.result_bytes, MAX_RESULT_BYTES)
     skipped = Skipped(bytes_left)
     changes: Changes = {}
     results: list[Result] = []
     for each in batch.writes:
-        write, token = each.write, each.token
-        replayed = None if token is None else tokens.replay(token, each.digest)
+        write, idempotency_key = each.write, each.idempotency_key
+        replayed = (
+            None
+            if idempotency_key is None
+            else idempotency_keys.replay(idempotency_key, each.digest)
+        )
         if replayed is not None:
             size = (
                 _value_bytes(replayed.result)
@@ -94,8 +100,10 @@ def apply_batch(contents: StoreState, index: int, batch: Batch) -> list[Result]:
             changes.update(its_changes)
             if any(result.results):
                 bytes_left -= _value_bytes(result)
-        if token is not None:
-            tokens.remember(token, index, each.digest, encode_result(result))
+        if idempotency_key is not None:
+            idempotency_keys.remember(
+                idempotency_key, index, each.digest, encode_result(result)
+            )
         results.append(result)
     contents.change(index, changes.items())
     return results

@@ -24,7 +24,7 @@ from hraftd.kv.commands import (
     BATCH_VERSION,
     ETCD_VERSION,
     TTL_VERSION,
-    BackupPiece,
+    BackupChunk,
     Batch,
     Delete,
     DeletePrefix,
@@ -159,7 +159,7 @@ _ROWS: tuple[Declaration[Any], ...] = (
     Declaration(NotChangedAt, 1, Clock.NEVER, FullDisk.ALLOW, _reads_key),
     # Commands without parts. A backup's deadlines are rebased onto the clock.
     Declaration(DeletePrefix, 4, Clock.NEVER, FullDisk.ALLOW, letter="F"),
-    Declaration(BackupPiece, 1, Clock.ALWAYS, FullDisk.REFUSE, letter="R"),
+    Declaration(BackupChunk, 1, Clock.ALWAYS, FullDisk.REFUSE, letter="R"),
     Declaration(RequireVersion, 4, Clock.NEVER, FullDisk.REFUSE, letter="U"),
     Declaration(JournalEntry, 4, Clock.NEVER, FullDisk.REFUSE, letter="M"),
     # Commands with parts.

@@ -2,9 +2,9 @@
 The idempotency keys of applied writes, with the results of those writes.
 
 A client that gets no response to a write retries it, perhaps on another node, although
-the write may have been applied. If the write has an idempotency key (``token`` in the
-code), every node can recognise the retry, because the table of these keys is part of
-the replicated state. Only log entries change the table, and every snapshot includes it,
+the write may have been applied. If the write has an idempotency key, every node can
+recognise the retry, because the table of these keys is part of the replicated
+state. Only log entries change the table, and every snapshot includes it,
 so it is the same on all nodes at the same index, even after a change of leader, a
 restart or a restore.
 
@@ -37,9 +37,9 @@ import msgspec
 
 from hraftd.encoding.entries import CodecError
 from hraftd.encoding.values import decode_value
-from hraftd.kv.commands import DIGEST_BYTES, is_token
+from hraftd.kv.commands import DIGEST_BYTES, is_idempotency_key
 from hraftd.kv.records import OrderedRecords
-from hraftd.kv.results import RecordedResult, TokenReused, write_result_of
+from hraftd.kv.results import IdempotencyKeyReused, RecordedResult, write_result_of
 
 if TYPE_CHECKING:
     from hraftd.encoding.values import PlainValue
@@ -47,14 +47,14 @@ if TYPE_CHECKING:
 
 #: The maximum number of tokens in all chunks together. At ten thousand writes a second,
 #: a token outlasts the timeout of a client's write.
-MAX_TOKENS = 1 << 17
+MAX_IDEMPOTENCY_KEYS = 1 << 17
 
 #: Bytes of tokens and records in all chunks together.
-MAX_TOKEN_BYTES = 64 << 20
+MAX_IDEMPOTENCY_BYTES = 64 << 20
 
 #: A chunk is full with this many tokens or bytes. That depends only on its content, so
 #: chunks have the same boundaries in a state that was read from a snapshot.
-CHUNK_TOKENS = 256
+KEYS_PER_CHUNK = 256
 CHUNK_BYTES = 1 << 20
 
 _INDEX = 8
@@ -76,9 +76,9 @@ class IdempotencyRecord(msgspec.Struct, frozen=True):
         return decode_value(self.record[_RESULT:])
 
 
-def scoped_token(user: str, token: str) -> str:
+def scoped_idempotency_key(user: str, idempotency_key: str) -> str:
     """Add a user's name to an idempotency key, to avoid clashes between users."""
-    return blake2b(f"{user} {token}".encode(), digest_size=24).hexdigest()
+    return blake2b(f"{user} {idempotency_key}".encode(), digest_size=24).hexdigest()
 
 
 def digest_of(command: bytes) -> bytes:
@@ -110,23 +110,27 @@ class IdempotencyTable:
     def __len__(self) -> int:
         return self._count
 
-    def find(self, token: str) -> IdempotencyRecord | None:
+    def find(self, idempotency_key: str) -> IdempotencyRecord | None:
         """Return the record of an idempotency key, or ``None`` if it is unknown."""
-        record = self._records.get(token)
+        record = self._records.get(idempotency_key)
         if record is None or (index := _index_in(record)) < self._oldest:
             return None
         return IdempotencyRecord(index, record[_INDEX:_RESULT], record)
 
-    def replay(self, token: str, digest: bytes) -> RecordedResult | TokenReused | None:
+    def replay(
+        self, idempotency_key: str, digest: bytes
+    ) -> RecordedResult | IdempotencyKeyReused | None:
         """Return the original result for a retried write, or ``None`` for a new one."""
-        known = self.find(token)
+        known = self.find(idempotency_key)
         if known is None:
             return None
         if known.digest != digest:
-            return TokenReused(known.index)
+            return IdempotencyKeyReused(known.index)
         return RecordedResult(known.index, write_result_of(known.result))
 
-    def remember(self, token: str, index: int, digest: bytes, result: bytes) -> None:
+    def remember(
+        self, idempotency_key: str, index: int, digest: bytes, result: bytes
+    ) -> None:
         """
         Record a new idempotency key and the result of its write.
 
@@ -134,24 +138,26 @@ class IdempotencyTable:
         :param digest: the digest of its command (:func:`digest_of`).
         :param result: the encoded result (:func:`~hraftd.kv.results.encode_result`).
         """
-        self._add(token, index, index.to_bytes(_INDEX, "big") + digest + result)
+        self._add(
+            idempotency_key, index, index.to_bytes(_INDEX, "big") + digest + result
+        )
 
-    def _add(self, token: str, index: int, record: bytes) -> None:
+    def _add(self, idempotency_key: str, index: int, record: bytes) -> None:
         if self._dropped:
             self._evict_batch()
         if index != self._last and (
-            len(self._chunks[-1]) >= CHUNK_TOKENS or self._sizes[-1] >= CHUNK_BYTES
+            len(self._chunks[-1]) >= KEYS_PER_CHUNK or self._sizes[-1] >= CHUNK_BYTES
         ):
             self._chunks.append({})
             self._sizes.append(0)
-        self._chunks[-1][token] = record
-        self._records.put_all((token,), (record,))
+        self._chunks[-1][idempotency_key] = record
+        self._records.put_all((idempotency_key,), (record,))
         self._last = index
         self._count += 1
-        added = len(token) + len(record)
+        added = len(idempotency_key) + len(record)
         self._sizes[-1] += added
         self._bytes += added
-        while self._count > MAX_TOKENS or self._bytes > MAX_TOKEN_BYTES:
+        while self._count > MAX_IDEMPOTENCY_KEYS or self._bytes > MAX_IDEMPOTENCY_BYTES:
             if len(self._chunks) == 1:
                 # No entry has that many tokens, but a malformed snapshot may.
                 break
@@ -170,13 +176,13 @@ class IdempotencyTable:
         does not have to wait for many small ones.
         """
         cleared = 0
-        while self._dropped and cleared < 2 * CHUNK_TOKENS:
+        while self._dropped and cleared < 2 * KEYS_PER_CHUNK:
             chunk = self._dropped.pop()
             cleared += len(chunk)
-            for token, record in chunk.items():
+            for idempotency_key, record in chunk.items():
                 # The same token may have been added again since.
-                if self._records.get(token) is record:
-                    self._records.remove(token)
+                if self._records.get(idempotency_key) is record:
+                    self._records.remove(idempotency_key)
 
     # Snapshots.
 
@@ -185,7 +191,9 @@ class IdempotencyTable:
         *full, filling = self._chunks
         return [*full, dict(filling)]
 
-    def load(self, token: bytes, record: bytes, *, may_share_index: bool) -> None:
+    def load(
+        self, idempotency_key: bytes, record: bytes, *, may_share_index: bool
+    ) -> None:
         """
         Add the next idempotency key from a snapshot.
 
@@ -193,8 +201,8 @@ class IdempotencyTable:
             as the previous one.
         :raises CodecError: if the idempotency key is malformed, or is not in log order.
         """
-        name = token.decode("ascii", "replace")
-        if not is_token(name):
+        name = idempotency_key.decode("ascii", "replace")
+        if not is_idempotency_key(name):
             raise CodecError(
                 f"the snapshot contains an invalid idempotency key: {name[:99]!r}"
             )

@@ -12,9 +12,9 @@ each class also has a JSON object form, which :func:`plain` returns and
     Removed            {"removed": 12}
     TooLarge           {"too_large": 8388608}
     RecordedResult     {"first": 42, "result": ...}
-    TokenReused        {"reused": 42}
+    IdempotencyKeyReused        {"reused": 42}
     Skipped            {"skipped": 1048576}
-    PieceStaged        {"keys": 1000}
+    ChunkStaged        {"keys": 1000}
     BackupRejected     {"unusable": "a sentence"}
     Evaluated          {"status": 200, "grpc": 0, "text": "{}", "ran_else": false}
 """
@@ -77,7 +77,7 @@ class RecordedResult(msgspec.Struct, frozen=True, rename={"index": "first"}):
     result: Any
 
 
-class TokenReused(msgspec.Struct, frozen=True, rename={"index": "reused"}):
+class IdempotencyKeyReused(msgspec.Struct, frozen=True, rename={"index": "reused"}):
     """The write was rejected: its idempotency key was used for a different write."""
 
     #: The index of the other command's entry.
@@ -92,7 +92,7 @@ class Skipped(msgspec.Struct, frozen=True, rename={"limit": "skipped"}):
     limit: int
 
 
-class PieceStaged(msgspec.Struct, frozen=True):
+class ChunkStaged(msgspec.Struct, frozen=True):
     """A chunk of a backup was staged, or the complete backup was restored."""
 
     #: The number of keys in the store. The backup's keys count only once it has been
@@ -111,9 +111,9 @@ WriteResult: TypeAlias = bool | TransactionResult | Removed | TooLarge | None
 Result: TypeAlias = (
     WriteResult
     | RecordedResult
-    | TokenReused
+    | IdempotencyKeyReused
     | Skipped
-    | PieceStaged
+    | ChunkStaged
     | BackupRejected
     | Evaluated
 )
@@ -126,9 +126,9 @@ _FORMS = {
         Removed,
         TooLarge,
         RecordedResult,
-        TokenReused,
+        IdempotencyKeyReused,
         Skipped,
-        PieceStaged,
+        ChunkStaged,
         BackupRejected,
         Evaluated,
     )

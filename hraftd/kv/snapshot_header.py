@@ -32,7 +32,7 @@ class Header(msgspec.Struct, frozen=True):
     """A snapshot's header: its item counts, cluster clock and wire version."""
 
     keys: int
-    tokens: int = 0
+    idempotency_keys: int = 0
     deadlines: int = 0
     clock: int = 0
     #: The oldest wire version whose servers can hold the state.
@@ -42,7 +42,7 @@ class Header(msgspec.Struct, frozen=True):
 
 def encode_header(header: Header) -> bytes:
     """Encode a header in the oldest format that can represent it."""
-    numbers = header.keys, header.tokens, header.deadlines, header.clock
+    numbers = header.keys, header.idempotency_keys, header.deadlines, header.clock
     if header.journal_items:
         return _JOURNAL_HEADER.pack(
             JOURNAL_FORMAT, *numbers, header.version, header.journal_items
@@ -52,47 +52,47 @@ def encode_header(header: Header) -> bytes:
     return _VERSIONED_HEADER.pack(VERSIONED_FORMAT, *numbers, header.version)
 
 
-def version_of_snapshot(first_piece: bytes) -> int:
+def version_of_snapshot(first_chunk: bytes) -> int:
     """Return the minimum wire version that a server needs to load a snapshot."""
     try:
-        return read_header(first_piece)[0].version
+        return read_header(first_chunk)[0].version
     except CodecError:
         # Every server refuses it.
         return FIRST_VERSION
 
 
-def read_header(piece: bytes) -> tuple[Header, int]:
+def read_header(chunk: bytes) -> tuple[Header, int]:
     """
     Parse the header in a snapshot's first chunk; return it and its end offset.
 
     :raises CodecError: if it is malformed, or this version does not support its format.
     """
-    if not piece:
+    if not chunk:
         raise CodecError("the snapshot is missing its format byte")
-    if piece[0] not in _HEADERS:
+    if chunk[0] not in _HEADERS:
         reason = (
-            f"the snapshot has format {piece[0]}, but this version of hraftd supports "
+            f"the snapshot has format {chunk[0]}, but this version of hraftd supports "
             f"only formats {FORMAT} to {JOURNAL_FORMAT}"
         )
-        if 0 < piece[0] < FORMAT:
+        if 0 < chunk[0] < FORMAT:
             # This format predates the first release, which can still read it.
             reason += "; run hraftd 0.1.0 and make a backup to convert it to format 3"
         raise CodecError(reason)
     try:
-        header = Header(*_HEADERS[piece[0]].unpack_from(piece)[1:])
+        header = Header(*_HEADERS[chunk[0]].unpack_from(chunk)[1:])
     except struct.error as error:
         raise CodecError("the snapshot header is truncated") from error
     if header.clock > MAX_MILLISECONDS:
         raise CodecError(
             f"the timestamp in the snapshot header is out of range: {header.clock}"
         )
-    if piece[0] != FORMAT and header.version < BATCH_VERSION:
+    if chunk[0] != FORMAT and header.version < BATCH_VERSION:
         raise CodecError(
-            f"wire version {header.version} is invalid for snapshot format {piece[0]}"
+            f"wire version {header.version} is invalid for snapshot format {chunk[0]}"
         )
     if header.version > NEWEST_VERSION:
         raise CodecError(
             f"the snapshot needs wire version {header.version}, but this version of "
             f"hraftd supports only up to {NEWEST_VERSION}; upgrade hraftd"
         )
-    return header, _HEADERS[piece[0]].size
+    return header, _HEADERS[chunk[0]].size

@@ -122,12 +122,12 @@ class Child:
         name: str,
         arguments: Sequence[str],
         events: Events,
-        told: Callable[[dict[str, Any]], object],
+        on_report: Callable[[dict[str, Any]], object],
     ) -> None:
         """
         Start the process.
 
-        :param told: called from a separate thread with each of the node's reports,
+        :param on_report: called from a separate thread with each of the node's reports,
             except state reports.
         :raises OSError: if the system cannot start it.
         """
@@ -135,7 +135,7 @@ class Child:
         self.state: dict[str, Any] | None = None
         self.is_paused = False
         self._events = events
-        self._on_report = told
+        self._on_report = on_report
         own_group: dict[str, Any] = (
             {"creationflags": getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)}
             if sys.platform == "win32"
@@ -272,8 +272,8 @@ class Nodes:
         :raises OSError: if the system cannot start a process.
         """
         arguments = [*([] if self.is_kept else [TEMPORARY]), *self.arguments(place)]
-        told = self.reports.append
-        self.children[place.id] = Child(place.id, arguments, self.events, told)
+        on_report = self.reports.append
+        self.children[place.id] = Child(place.id, arguments, self.events, on_report)
         self.killed.discard(place.id)
 
     def kill(self, name: str) -> None:

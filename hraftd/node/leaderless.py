@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 #: Seconds without a leader before a node queries the others, and between queries. An
 #: election takes much less time.
-PATIENCE = 5.0
+QUERY_SECONDS = 5.0
 
 #: Seconds before an unreachable majority is logged. Until then, the other members may
 #: simply be starting.
@@ -78,7 +78,7 @@ class LeaderlessDiagnosis(Service):
     def startService(self) -> None:
         Service.startService(self)
         self._last_leader_at = self._clock.seconds()
-        self._due = self._last_leader_at + PATIENCE
+        self._due = self._last_leader_at + QUERY_SECONDS
 
     def stopService(self) -> Deferred[None]:
         Service.stopService(self)
@@ -91,7 +91,7 @@ class LeaderlessDiagnosis(Service):
         now = self._clock.seconds()
         if self._server.consensus.leader_id is not None or not self._server.is_member:
             self._last_leader_at = now
-            self._due = now + PATIENCE
+            self._due = now + QUERY_SECONDS
             self._server.leaderless = None
             self._logged = ""
         elif now >= self._due and self._querying.called:
@@ -99,7 +99,7 @@ class LeaderlessDiagnosis(Service):
             self._querying.addErrback(self._failed).addCallback(self._schedule_next)
 
     def _schedule_next(self, _: None) -> None:
-        self._due = self._clock.seconds() + PATIENCE
+        self._due = self._clock.seconds() + QUERY_SECONDS
 
     def _failed(self, failure: Failure) -> None:
         if failure.check(CancelledError) is None:

@@ -36,7 +36,7 @@ MAX_LENGTH = 8_192
 
 #: The total time in seconds that the process may wait for the log during startup, and
 #: again during shutdown.
-PATIENCE = 0.2
+WAIT_SECONDS = 0.2
 
 #: Seconds after which a failed write is retried, unless a new line comes first.
 RETRY_SECONDS = 1.0
@@ -92,7 +92,7 @@ class LogWriter:
     Before the reactor starts and after it stops, :meth:`add` blocks until the line is
     written. This ensures that the last lines are written before the process exits, and
     that no thread is running when ``twistd`` forks. The total time spent blocking is
-    limited to :data:`PATIENCE` during startup, and again during shutdown.
+    limited to :data:`WAIT_SECONDS` during startup, and again during shutdown.
     """
 
     def __init__(self, output: LogOutput, max_lines: int = MAX_LINES) -> None:
@@ -109,7 +109,7 @@ class LogWriter:
         self._finishing = Event()
         self._thread: Thread | None = None
         self._callers_wait = True
-        self._wait_budget = PATIENCE
+        self._wait_budget = WAIT_SECONDS
         #: Whether the latest write has failed.
         self._is_failing = False
 
@@ -146,7 +146,7 @@ class LogWriter:
     def finish(self) -> None:
         """Flush the buffer for shutdown, and make :meth:`add` blocking again."""
         self._callers_wait = True
-        self._wait_budget = PATIENCE
+        self._wait_budget = WAIT_SECONDS
         self._finishing.set()
         self._wake()
 

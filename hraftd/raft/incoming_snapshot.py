@@ -47,19 +47,19 @@ class IncomingSnapshot:
             snapshot or has the wrong ``done`` flag, or if it is the last chunk and the
             content does not match the snapshot's digest.
         """
-        piece = request.piece
-        end = piece.offset + len(piece.data)
+        chunk = request.piece
+        end = chunk.offset + len(chunk.data)
         if (
-            not piece.data
+            not chunk.data
             or (end == self.snapshot.size) != request.done
             or (end > self.snapshot.size)
         ):
             raise ProtocolViolation(
                 f"{request.leader_id} sent an invalid chunk of a "
-                f"{self.snapshot.size}-byte snapshot: bytes {piece.offset} to "
+                f"{self.snapshot.size}-byte snapshot: bytes {chunk.offset} to "
                 f"{end}{', marked as the last' if request.done else ''}"
             )
-        self._received.update(piece.data)
+        self._received.update(chunk.data)
         if self.is_complete and not self._received.matches(self.snapshot):
             raise ProtocolViolation(
                 f"the snapshot at index {self.snapshot.last_index} from "

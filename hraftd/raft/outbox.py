@@ -178,7 +178,7 @@ class Outbox(ServerState):
         """Take the work that the driver can do now, and return it as a ``Ready``."""
         hard_state: HardState | None = None
         entries: tuple[Entry, ...] = ()
-        pieces: tuple[Piece, ...] = ()
+        chunks: tuple[Piece, ...] = ()
         snapshot: Snapshot | None = None
         calls: tuple[Call, ...] = ()
         if self._saving is None:
@@ -190,14 +190,14 @@ class Outbox(ServerState):
             saved = self.stable_index if snapshot is None else self.log.snapshot_index
             if saved < self.log.last_index:
                 entries = self.log.between(saved + 1, self.log.last_index)
-            pieces, self.pieces = tuple(self.pieces), []
+            chunks, self.pieces = tuple(self.pieces), []
             calls, self.calls = tuple(self.calls), []
         early_calls, self.early_calls = tuple(self.early_calls), []
         fetches, self.fetches = tuple(self.fetches), []
         ready = Ready(
             hard_state=hard_state,
             entries=entries,
-            pieces=pieces,
+            pieces=chunks,
             snapshot=snapshot,
             calls=calls,
             early_calls=early_calls,

@@ -263,9 +263,9 @@ class NodeSecurity(Service):
             f"fewer than {SHORTEST_PASSWORD} characters"
         )
 
-    def on_change(self, tell: Callable[[], object]) -> None:
+    def on_change(self, listener: Callable[[], object]) -> None:
         """Register a function to call whenever :attr:`current` changes."""
-        self._listeners.append(tell)
+        self._listeners.append(listener)
 
     def startService(self) -> None:
         Service.startService(self)

@@ -130,7 +130,7 @@ class SlowParts:
             self._slow_syncs.clear()
             return
         size = sum(map(size_of, ready.entries))
-        size += sum(len(piece.data) for piece in ready.pieces)
+        size += sum(len(chunk.data) for chunk in ready.pieces)
         if seconds >= SLOW_SYNC_SECONDS + size / _BYTES_PER_SECOND:
             self._slow_syncs.append(seconds)
             self._synced_at = self._core.now

@@ -94,7 +94,7 @@ class Clients:
     #: The fraction of requests that the client cancels early.
     impatient: float
     #: The fraction of writes that have a token and are retried.
-    with_token: float
+    with_idempotency_key: float
     #: The length of each value, in characters.
     value_length: int
     #: The keys that may expire; none in most worlds.
@@ -142,7 +142,7 @@ class Clients:
             operation = client.under_way = self._new_request(client, running)
             answer = await self._send(client, running)
             for _ in range(1, _ATTEMPTS):
-                if operation.token is None or not _is_unknown(answer):
+                if operation.idempotency_key is None or not _is_unknown(answer):
                     break
                 self.cluster.transcript.count(
                     "asked again", client.name, f"retries {operation.request}"
@@ -204,11 +204,16 @@ class Clients:
                 # In a crowd, also read a key that another client may be changing.
                 other = (Get(self.rng.choice(self.keys)),) if self.is_burst else ()
                 request = Transaction((condition,), (write, *other), (Get(key),))
-        token = None
-        if not isinstance(request, ReadLevel) and self.rng.random() < self.with_token:
-            token = f"token-{number}"
+        idempotency_key = None
+        if (
+            not isinstance(request, ReadLevel)
+            and self.rng.random() < self.with_idempotency_key
+        ):
+            idempotency_key = f"token-{number}"
         now, moment = self.cluster.world.now, self._moment()
-        operation = Operation(client.name, key, request, now, moment, token=token)
+        operation = Operation(
+            client.name, key, request, now, moment, idempotency_key=idempotency_key
+        )
         operation.server = running.process.name
         self.operations.append(operation)
         kind = request if isinstance(request, ReadLevel) else type(request)
@@ -273,7 +278,7 @@ class Clients:
             return running.requests.write(operation.command, on_follower)
         assert isinstance(operation.request, Set | Delete | Transaction)
         return running.requests.write_batched(
-            operation.request, operation.token, self.value_length, on_follower
+            operation.request, operation.idempotency_key, self.value_length, on_follower
         ).as_deferred()
 
     def _record(

@@ -45,7 +45,7 @@ class Puzzle:
     #: A regular expression for the violation that best shows this bug, and the
     #: replacement template that explains it to a student.
     shown: str
-    told: str
+    explanation: str
     #: The first seed to try, which is known to expose the bug.
     seed: int
     servers: int = 3
@@ -140,7 +140,9 @@ def make_puzzle(number: int) -> str:
         "they did, or drag the diagram back and forth. Which rule did they break?",
         choices=[one.rule for one in PUZZLES],
         answer=puzzle.rule,
-        why=re.sub(f".*?{puzzle.shown}.*", puzzle.told, str(recording.violation)),
+        why=re.sub(
+            f".*?{puzzle.shown}.*", puzzle.explanation, str(recording.violation)
+        ),
         at=round(1000 * recording.violated, 3),
     )
 

@@ -149,7 +149,7 @@ class Schedule:
             str(self.seed),
             timing,
             policy,
-            piece_bytes=rng.choice((1 << 18, 60, 60)),
+            chunk_bytes=rng.choice((1 << 18, 60, 60)),
             votes=self._vote_policy(),
         )
         if election_timeout > LEASE_TICKS and Random(f"{self.seed} mix").random() < 0.5:
@@ -170,7 +170,7 @@ class Schedule:
                 rng.choice((1, 3)),
                 rng.choice((0, 1)),
             ),
-            with_token=rng.choice((0.0, 0.5, 1.0)),
+            with_idempotency_key=rng.choice((0.0, 0.5, 1.0)),
             levels=_LEVELS,
             forwarded=rng.choice((0.0, 0.5, 1.0)),
             impatient=rng.choice((0.0, 0.0, 0.2)),

@@ -67,7 +67,7 @@ class Generations:
         self._last = 0 if latest is None else latest.generation
 
     def receive(
-        self, pieces: Sequence[Piece], snapshot: Snapshot | None
+        self, chunks: Sequence[Piece], snapshot: Snapshot | None
     ) -> list[tuple[int, Piece]]:
         """
         Record snapshot chunks received from a leader.
@@ -81,11 +81,11 @@ class Generations:
         """
         received = self._received
         written: list[tuple[int, Piece]] = []
-        for piece in pieces:
-            if piece.offset == 0:
+        for chunk in chunks:
+            if chunk.offset == 0:
                 written.clear()
-            received = self._extended(received, piece)
-            written.append((received.generation, piece))
+            received = self._extended(received, chunk)
+            written.append((received.generation, chunk))
         installed = None if snapshot is None else self._complete(received, snapshot)
         self._replace(self._received, received)
         self._received = received
@@ -99,13 +99,13 @@ class Generations:
             self._make_current(installed)
         return written
 
-    def take(self, piece: Piece) -> Incomplete:
+    def take(self, chunk: Piece) -> Incomplete:
         """
         Record the next chunk of the snapshot that this server is taking.
 
         :raises ValueError: if the chunk is out of sequence.
         """
-        taken = self._extended(self._taken, piece)
+        taken = self._extended(self._taken, chunk)
         self._replace(self._taken, taken)
         self._taken = taken
         return taken
@@ -136,7 +136,7 @@ class Generations:
         self._make_current(stored)
         return stored
 
-    def _extended(self, before: Incomplete | None, piece: Piece) -> Incomplete:
+    def _extended(self, before: Incomplete | None, chunk: Piece) -> Incomplete:
         """
         Return the incomplete snapshot extended by one chunk.
 
@@ -144,16 +144,16 @@ class Generations:
             because such a chunk starts a new snapshot with a new generation.
         """
         size = 0 if before is None else before.content.size
-        if not piece.data or piece.offset not in (0, size):
+        if not chunk.data or chunk.offset not in (0, size):
             raise ValueError(
-                f"invalid snapshot chunk at offset {piece.offset}: expected a "
+                f"invalid snapshot chunk at offset {chunk.offset}: expected a "
                 f"non-empty chunk at offset {size}"
             )
-        if before is None or piece.offset == 0:
+        if before is None or chunk.offset == 0:
             self._last += 1
-            return Incomplete(self._last, SnapshotDigest(piece.data))
+            return Incomplete(self._last, SnapshotDigest(chunk.data))
         content = before.content.copy()
-        content.update(piece.data)
+        content.update(chunk.data)
         return Incomplete(before.generation, content)
 
     def _complete(

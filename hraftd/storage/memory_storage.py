@@ -62,23 +62,23 @@ class MemoryStorage:
         self._last_index = 0
         self._snapshots = Generations()
         #: The data of all chunks, by generation and offset.
-        self._pieces: dict[tuple[int, int], bytes] = {}
+        self._chunks: dict[tuple[int, int], bytes] = {}
         self.is_loaded = False
 
     def load(self) -> PersistentState:
         self.is_loaded = True
         latest = self._snapshots.latest
         self._snapshots = Generations(latest)
-        self._pieces = {
+        self._chunks = {
             location: data
-            for location, data in self._pieces.items()
+            for location, data in self._chunks.items()
             if latest is not None and location[0] == latest.generation
         }
         return PersistentState(
             self._cluster_id,
             self._hard_state,
             None if latest is None else latest.snapshot,
-            tuple(self._pieces.values()),
+            tuple(self._chunks.values()),
             tuple(self._entries),
         )
 
@@ -94,8 +94,8 @@ class MemoryStorage:
     ) -> None:
         snapshots = self._snapshots
         check_entries(entries, self._last_index, snapshots.snapshot_index, snapshot)
-        for generation, piece in snapshots.receive(pieces, snapshot):
-            self._pieces[generation, piece.offset] = piece.data
+        for generation, chunk in snapshots.receive(pieces, snapshot):
+            self._chunks[generation, chunk.offset] = chunk.data
         if snapshot is not None:
             self._entries, self._last_index = [], snapshot.last_index
         if entries:
@@ -110,7 +110,7 @@ class MemoryStorage:
     @_returns_deferred
     def write_piece(self, piece: Piece) -> bytes:
         taken = self._snapshots.take(piece)
-        self._pieces[taken.generation, piece.offset] = piece.data
+        self._chunks[taken.generation, piece.offset] = piece.data
         self._delete_garbage()
         return taken.content.digest
 
@@ -139,9 +139,9 @@ class MemoryStorage:
         garbage = self._snapshots.garbage
         if garbage:
             for location in [
-                location for location in self._pieces if location[0] in garbage
+                location for location in self._chunks if location[0] in garbage
             ]:
-                del self._pieces[location]
+                del self._chunks[location]
             garbage.clear()
 
     def _between(self, first_index: int, last_index: int) -> list[Entry]:
@@ -157,9 +157,9 @@ class MemoryStorage:
         latest = self._snapshots.latest
         if latest is None or latest.snapshot != snapshot:
             raise LookupError(f"there is no snapshot at index {snapshot.last_index}")
-        if (latest.generation, offset) not in self._pieces:
+        if (latest.generation, offset) not in self._chunks:
             raise LookupError(f"the snapshot has no chunk at offset {offset}")
-        return self._pieces[latest.generation, offset]
+        return self._chunks[latest.generation, offset]
 
     @_returns_deferred
     def read_entries(self, first: int, last: int, max_bytes: int) -> Sequence[Entry]:

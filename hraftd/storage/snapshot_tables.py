@@ -72,15 +72,15 @@ def read_snapshot(connection: sqlite3.Connection) -> StoredSnapshot | None:
     )
 
 
-def insert_piece(generation: int, piece: Piece) -> Statement:
-    crc = bytes_checksum(generation, piece.offset, piece.data)
+def insert_chunk(generation: int, chunk: Piece) -> Statement:
+    crc = bytes_checksum(generation, chunk.offset, chunk.data)
     return (
         "INSERT INTO snapshot_piece VALUES (?, ?, ?, ?)",
-        (generation, piece.offset, crc, piece.data),
+        (generation, chunk.offset, crc, chunk.data),
     )
 
 
-def check_pieces(connection: sqlite3.Connection, stored: StoredSnapshot) -> None:
+def check_chunks(connection: sqlite3.Connection, stored: StoredSnapshot) -> None:
     """Check that the snapshot's chunks are contiguous and add up to its size."""
     expected = 0
     rows = connection.execute(
@@ -115,11 +115,11 @@ def read_piece(
         raise CorruptionError(
             f"the snapshot chunk at offset {offset} has an invalid checksum"
         )
-    piece: bytes = data
-    return piece
+    chunk: bytes = data
+    return chunk
 
 
-def read_pieces(
+def read_chunks(
     connection: sqlite3.Connection, stored: StoredSnapshot
 ) -> Iterator[bytes]:
     """Yield the data of all chunks in order, reading one row at a time."""
@@ -142,7 +142,7 @@ def read_generations(connection: sqlite3.Connection) -> list[int]:
     return [generation for (generation,) in rows]
 
 
-def delete_pieces(generation: int) -> Statement:
+def delete_chunks(generation: int) -> Statement:
     """
     Return the SQL that deletes the first few megabytes of an obsolete snapshot.
 

@@ -143,21 +143,21 @@ class SqliteStorage:
         self._is_loaded = True
         if stored.snapshot is None:
             return stored
-        return evolve(stored, pieces=self._read_stored_pieces(stored.pieces))
+        return evolve(stored, pieces=self._read_stored_chunks(stored.pieces))
 
-    def _read_stored_pieces(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    def _read_stored_chunks(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the stored snapshot's chunks; fail if another operation has started."""
-        remaining = iter(pieces)
+        remaining = iter(chunks)
         while True:
             if self._has_jobs:
                 raise RuntimeError(
                     "the snapshot chunks must be read before any other storage "
                     "method is called"
                 )
-            piece = next(remaining, None)
-            if piece is None:
+            chunk = next(remaining, None)
+            if chunk is None:
                 return
-            yield piece
+            yield chunk
 
     save = _on_thread(Database.write, is_urgent=True)
     write_piece = _on_thread(Database.write_piece)

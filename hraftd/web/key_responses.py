@@ -83,7 +83,7 @@ def value_of(
     return body
 
 
-def listed(
+def keys_listed(
     reply: Reply,
     index: int,
     listing: Listing,
@@ -118,7 +118,7 @@ def key_written(reply: Reply, outcome: Applied) -> bytes:
     return keys_written(reply, outcome)
 
 
-def deleted(reply: Reply, outcome: Applied) -> bytes:
+def key_deleted(reply: Reply, outcome: Applied) -> bytes:
     """Respond to a delete, reporting whether the key existed."""
     existed = outcome.result
     if isinstance(existed, TransactionResult):

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hraftd.gateway.backup_file import (
-    MAX_PIECE_BYTES,
+    MAX_CHUNK_BYTES,
     BackupDamaged,
     BackupHeader,
     BackupReader,
@@ -98,7 +98,7 @@ def test_truncated_backup_or_trailing_data_is_rejected() -> None:
         (b"hraftd backup 1\n" + b"[" * 3000 + b"\n", "backup header is corrupt"),
         (header_of(b"x").encode() + bytes(4), "invalid chunk length"),
         (
-            header_of(b"x").encode() + (MAX_PIECE_BYTES + 1).to_bytes(4, "big"),
+            header_of(b"x").encode() + (MAX_CHUNK_BYTES + 1).to_bytes(4, "big"),
             "invalid chunk length",
         ),
         (header_of(b"x").encode() + frame(b"xy"), "digest does not match"),

@@ -15,7 +15,7 @@ from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied, ClientRequest
 from hraftd.kv.codec import decode_command, encode_command
 from hraftd.kv.commands import (
-    BackupPiece,
+    BackupChunk,
     Delete,
     Get,
     Idempotent,
@@ -131,7 +131,7 @@ class ForwardTests(Scripted):
     ) -> None:
         """A 0.1.0 leader only fills in a timestamp; it does not add the field."""
         self.server.leaders_outcome = Applied(42, {"keys": 1}, index_offset=0)
-        piece = BackupPiece("r", 0, b"piece")
+        piece = BackupChunk("r", 0, b"piece")
         for command in (piece, Timestamped(0, piece)):
             self.successResultOf(self.requests.write(command))
             _, (request, _), _ = self.server.asked[-1]

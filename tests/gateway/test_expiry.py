@@ -20,7 +20,7 @@ from hraftd.errors import Overloaded, Stopped
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.expiry import POLL_SECONDS, TIMESTAMP_SECONDS, Expiry
 from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import BackupPiece, Delete, Set, Timestamped
+from hraftd.kv.commands import BackupChunk, Delete, Set, Timestamped
 from hraftd.kv.store import EXPIRED_AT_ONCE, KeyValueStore
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import AppendEntries
@@ -268,7 +268,7 @@ class ChangeTests(SynchronousTestCase):
             assert cluster.has("a") == {False}
             requests = Gateway(leader, store, cluster.group.clock)
             for number, piece in enumerate(pieces):
-                command = BackupPiece("r", number, piece)
+                command = BackupChunk("r", number, piece)
                 done = (
                     leader.propose(encode_command(command))
                     if is_old

@@ -8,7 +8,7 @@ from hraftd.errors import Overloaded
 from hraftd.gateway.backups import Backups
 from hraftd.gateway.client_requests import Gateway
 from hraftd.gateway.version_gate import VersionGate
-from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupPiece, Delete
+from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION, BackupChunk, Delete
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.store import KeyValueStore
 from hraftd.peers.hello import RELEASES, WIRE_VERSION
@@ -145,7 +145,7 @@ class GateTests(GatedCluster):
     ) -> None:
         """An old leader has no gate, so the chunk is logged and all nodes reject it."""
         before = list(self.group.stores["b"].snapshot())
-        piece = BackupPiece("name", 0, self.new_backup())
+        piece = BackupChunk("name", 0, self.new_backup())
         applied = self.group.settled(self.requests["a"].write(piece))
         assert isinstance(self.successResultOf(applied).result, BackupRejected)
         assert self.required() == [1, 1, 1]

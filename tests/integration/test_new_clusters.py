@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tests.nodes import Node, Processes
 
 
-def token_of(client: Client) -> int:
+def idempotency_key_of(client: Client) -> int:
     with client.lock("lock", 15) as lock:
         return lock.token
 
@@ -36,7 +36,7 @@ def test_restored_cluster_uses_higher_indexes_than_the_original(
         for number in range(200):
             client.set("color", f"red {number}")
         known = client.get("color").index
-        token = token_of(client)
+        token = idempotency_key_of(client)
         client.backup(backup.write)
     old.kill()
 
@@ -58,7 +58,7 @@ def test_restored_cluster_uses_higher_indexes_than_the_original(
             client.set("color", "blue", if_index=known)
         index = client.set("color", "green", if_index=found.index)
         assert found.index < index == client.get("color").index
-        assert index <= client.list("color").index < token_of(client)
+        assert index <= client.list("color").index < idempotency_key_of(client)
         while changes.index < index:
             next(changes)
         ran = client.update("color", lambda color: f"dark {color}")

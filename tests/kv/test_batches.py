@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hraftd.encoding.entries import CodecError
-from hraftd.kv import idempotency as tokens
+from hraftd.kv import idempotency as idempotency_keys
 from hraftd.kv.codec import decode_command, encode_command, version_of
 from hraftd.kv.commands import (
-    BackupPiece,
+    BackupChunk,
     Batch,
     BatchedWrite,
     Delete,
@@ -39,10 +39,14 @@ def batch(*writes, result_bytes=1 << 20) -> bytes:
     ``None``.
     """
     batched = tuple(
-        BatchedWrite(write, token, digest_of(encode_command(Idempotent(token, write))))
-        if token
+        BatchedWrite(
+            write,
+            idempotency_key,
+            digest_of(encode_command(Idempotent(idempotency_key, write))),
+        )
+        if idempotency_key
         else BatchedWrite(write)
-        for write, token in writes
+        for write, idempotency_key in writes
     )
     return encode_command(Batch(batched, result_bytes))
 
@@ -137,9 +141,9 @@ def test_batched_write_has_the_same_outcome_as_an_unbatched_write(before, candid
     assert together.page("", None, 99) == alone.page("", None, 99)
     assert (together.deadlines, together.next_due) == (alone.deadlines, alone.next_due)
     copy = restored(together.snapshot())
-    for (write, token), result in zip(writes, results, strict=True):
-        if token:
-            retry = copy.apply(11, encode_command(Idempotent(token, write)))
+    for (write, idempotency_key), result in zip(writes, results, strict=True):
+        if idempotency_key:
+            retry = copy.apply(11, encode_command(Idempotent(idempotency_key, write)))
             assert result_of(retry) == RecordedResult(10, result_of(result))
 
 
@@ -155,7 +159,7 @@ def test_write_skipped_in_a_batch_changes_nothing_and_stores_no_idempotency_key(
     assert result_of(results[2]) == Skipped(200)
     assert results[3] is False
     assert [key for key in "abc" if store.get(key)] == ["a", "b"]
-    assert [key for key in "abc" if store.knows_token(key)] == ["a", "b"]
+    assert [key for key in "abc" if store.knows_idempotency_key(key)] == ["a", "b"]
     # The results of retries count too.
     results = store.apply(3, batch(*writes, result_bytes=199))
     assert [type(result_of(each)) for each in results] == [
@@ -170,17 +174,17 @@ def test_idempotency_keys_from_one_entry_are_evicted_together(monkeypatch) -> No
     Otherwise a node restored from a snapshot would remember different idempotency
     keys.
     """
-    monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
-    monkeypatch.setattr(tokens, "MAX_TOKENS", 16)
+    monkeypatch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 4)
+    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_KEYS", 16)
     store, names = KeyValueStore(), []
     for index in range(1, 30):
         new = [f"{index}.{number}" for number in range(1 + index % 5)]
         names += new
         store.apply(index, batch(*((Delete(name), name) for name in new)))
         copy = restored(store.snapshot())
-        known = [name for name in names if store.knows_token(name)]
-        assert known == [name for name in names if copy.knows_token(name)]
-        assert len(known) == store.tokens <= 16
+        known = [name for name in names if store.knows_idempotency_key(name)]
+        assert known == [name for name in names if copy.knows_idempotency_key(name)]
+        assert len(known) == store.idempotency_keys <= 16
 
 
 def test_snapshots_keep_the_old_format_until_a_batch_command_is_applied() -> None:
@@ -193,6 +197,6 @@ def test_snapshots_keep_the_old_format_until_a_batch_command_is_applied() -> Non
     assert (new[0][0], restored(new).version) == (4, 4)
     # An old backup does not lower the version: the batch is still in the log.
     for number, piece in enumerate([*old, b""]):
-        store.apply(3 + number, encode_command(BackupPiece("name", number, piece)))
-    assert store.knows_token("t")
+        store.apply(3 + number, encode_command(BackupChunk("name", number, piece)))
+    assert store.knows_idempotency_key("t")
     assert store.version == 4

@@ -16,7 +16,7 @@ from hraftd.kv.codec import (
     stamped,
 )
 from hraftd.kv.commands import (
-    BackupPiece,
+    BackupChunk,
     Command,
     Delete,
     Get,
@@ -61,7 +61,7 @@ LINES = st.lists(
 ).map(tuple)
 TOKENS = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1)
 MAYBE_ONCE = WRITES | st.builds(
-    Idempotent, TOKENS.map(lambda token: token[:128]), WRITES
+    Idempotent, TOKENS.map(lambda idempotency_key: idempotency_key[:128]), WRITES
 )
 COMMANDS = MAYBE_ONCE | st.builds(
     Timestamped, st.integers(0, 2**63 - 1), st.none() | MAYBE_ONCE
@@ -90,7 +90,7 @@ EXAMPLES = [
     Timestamped(0),
     Timestamped(2**63 - 1, Idempotent("t", Set((("k", "v"),), 1))),
     Timestamped(1, Transaction((), (), (Delete("k"),))),
-    Timestamped(1, BackupPiece("r", 2, b"piece")),
+    Timestamped(1, BackupChunk("r", 2, b"piece")),
 ]
 
 
@@ -214,7 +214,7 @@ def test_leader_adds_timestamps_only_to_commands_that_need_them(
     encoded = stamped(encode_command(command), now)
     if isinstance(command, Timestamped):
         assert decode_command(encoded) == Timestamped(now, command.command)
-    elif isinstance(command, BackupPiece):
+    elif isinstance(command, BackupChunk):
         assert decode_command(encoded) == Timestamped(now, command)
     else:
         assert encoded == encode_command(command)
@@ -233,7 +233,7 @@ def test_leader_adds_timestamps_only_to_commands_that_need_them(
         (Transaction((), (), (Set((("k", "v"),), 1),)), True),
         (Idempotent("t", Transaction((), (), (Set((("k", "v"),), 1),))), True),
         (Timestamped(0), True),
-        (BackupPiece("r", 0, b""), True),
+        (BackupChunk("r", 0, b""), True),
     ],
 )
 def test_command_needs_a_timestamp_if_any_part_of_it_has_a_ttl(
@@ -369,8 +369,11 @@ def test_truncated_command_is_refused_at_every_length(data: bytes) -> None:
         (Transaction((HasValue("k", "\udc80"),), ()), "Unicode"),
         (Transaction((), (), (Get("\udc80"),)), "Unicode"),
         *[
-            (Idempotent(token, Delete("k")), "idempotency key must be 1 to 128")
-            for token in ("", "a b", "é", "a\n", "\x7f", "t" * 129)
+            (
+                Idempotent(idempotency_key, Delete("k")),
+                "idempotency key must be 1 to 128",
+            )
+            for idempotency_key in ("", "a b", "é", "a\n", "\x7f", "t" * 129)
         ],
         *[(Set((), ttl), "milliseconds is out of range") for ttl in (0, -1, 2**63)],
         *[(Timestamped(now), "milliseconds is out of range") for now in (-1, 2**63)],

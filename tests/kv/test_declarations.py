@@ -12,7 +12,7 @@ from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec import allowed_when_full, encode_command, headers, version_of
 from hraftd.kv.commands import (
     NEWEST_VERSION,
-    BackupPiece,
+    BackupChunk,
     Batch,
     BatchedWrite,
     Command,
@@ -49,9 +49,9 @@ RELEASED = {
     "kv.commands.Delete": "1 key",
     "kv.commands.Get": "1 key",
     "kv.commands.Transaction": "1 conditions then otherwise",
-    "kv.commands.Idempotent": "1 token command",
+    "kv.commands.Idempotent": "1 idempotency_key command",
     "kv.commands.Timestamped": "1 now command",
-    "kv.commands.BackupPiece": "1 name number piece",
+    "kv.commands.BackupChunk": "1 name number chunk",
     "kv.conditions.Exists": "1 key",
     "kv.conditions.Absent": "1 key",
     "kv.conditions.HasValue": "1 key value",
@@ -112,7 +112,7 @@ def test_released_classes_keep_their_versions_and_fields() -> None:
         fields = () if kind is EtcdCommand else kind.__struct_fields__
         found[name] = " ".join([str(declaration.version), *fields])
     assert found == RELEASED
-    assert BatchedWrite.__struct_fields__ == ("write", "token", "digest")
+    assert BatchedWrite.__struct_fields__ == ("write", "idempotency_key", "digest")
 
 
 def test_no_declaration_is_newer_than_the_newest_version() -> None:
@@ -216,7 +216,7 @@ PUT, DELETE = Set((("k", "v"),)), Delete("k")
         (Idempotent("t", DeletePrefix("k")), 4, True),
         (batch(DELETE, Transaction((), (Delete("l"),))), 4, True),
         (batch(DELETE, Transaction((), (), (PUT,))), 4, False),
-        (BackupPiece("r", 0, b""), 1, False),
+        (BackupChunk("r", 0, b""), 1, False),
         (RequireVersion(4), 4, False),
         (JournalEntry("a", 0, b""), 4, False),
         (nested_txn(request_range=etcd.Range(b"k")), 4, True),

@@ -8,13 +8,13 @@ import sys
 import pytest
 
 from hraftd.encoding.values import encode_value
-from hraftd.kv import idempotency as tokens
+from hraftd.kv import idempotency as idempotency_keys
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Get, Idempotent, Set, Transaction, Write
 from hraftd.kv.idempotency import (
     CHUNK_BYTES,
-    CHUNK_TOKENS,
-    MAX_TOKENS,
+    KEYS_PER_CHUNK,
+    MAX_IDEMPOTENCY_KEYS,
     IdempotencyTable,
 )
 from hraftd.kv.records import Versioned
@@ -26,8 +26,12 @@ A = Set((("a", "1"),))
 B = Set((("a", "2"),))
 
 
-def once(store: KeyValueStore, index: int, token: str, command: Write) -> Result:
-    return result_of(store.apply(index, encode_command(Idempotent(token, command))))
+def once(
+    store: KeyValueStore, index: int, idempotency_key: str, command: Write
+) -> Result:
+    return result_of(
+        store.apply(index, encode_command(Idempotent(idempotency_key, command)))
+    )
 
 
 def test_retry_is_not_applied_again() -> None:
@@ -45,23 +49,25 @@ def test_oldest_idempotency_key_is_evicted_first() -> None:
     log.
     """
     table = IdempotencyTable()
-    for index in range(1, MAX_TOKENS + 1):
+    for index in range(1, MAX_IDEMPOTENCY_KEYS + 1):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
-    assert len(table) == MAX_TOKENS
+    assert len(table) == MAX_IDEMPOTENCY_KEYS
     first = table.find("t1")
     assert first is not None
     assert first.index == 1
-    table.remember("one more", MAX_TOKENS + 1, bytes(16), encode_value(None))
-    assert len(table) == MAX_TOKENS - CHUNK_TOKENS + 1
+    table.remember("one more", MAX_IDEMPOTENCY_KEYS + 1, bytes(16), encode_value(None))
+    assert len(table) == MAX_IDEMPOTENCY_KEYS - KEYS_PER_CHUNK + 1
     assert table.find("t1") is None
-    assert table.find(f"t{CHUNK_TOKENS}") is None
-    assert table.find(f"t{CHUNK_TOKENS + 1}") is not None
-    table.remember("t1", MAX_TOKENS + 2, bytes(16), encode_value(True))
+    assert table.find(f"t{KEYS_PER_CHUNK}") is None
+    assert table.find(f"t{KEYS_PER_CHUNK + 1}") is not None
+    table.remember("t1", MAX_IDEMPOTENCY_KEYS + 2, bytes(16), encode_value(True))
     again = table.find("t1")
     assert again is not None
-    assert again.index == MAX_TOKENS + 2
+    assert again.index == MAX_IDEMPOTENCY_KEYS + 2
     # Removing the old idempotency key from the map later must not remove the new one.
-    for index in range(MAX_TOKENS + 3, MAX_TOKENS + 4 * CHUNK_TOKENS):
+    for index in range(
+        MAX_IDEMPOTENCY_KEYS + 3, MAX_IDEMPOTENCY_KEYS + 4 * KEYS_PER_CHUNK
+    ):
         table.remember(f"t{index}", index, bytes(16), encode_value(None))
     assert table.find("t1") == again
 
@@ -70,10 +76,10 @@ def test_stored_results_stay_within_the_byte_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Large results evict many small idempotency keys, and are not held for long."""
-    monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 20_000)
-    monkeypatch.setattr(tokens, "CHUNK_BYTES", 2_000)
+    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_BYTES", 20_000)
+    monkeypatch.setattr(idempotency_keys, "CHUNK_BYTES", 2_000)
     # Clear so few at a time that the large results would have to wait a long time.
-    monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
+    monkeypatch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 4)
     table = IdempotencyTable()
     for index in range(1, 401):
         table.remember(f"{index:>8}", index, bytes(16), encode_value(None))
@@ -82,9 +88,9 @@ def test_stored_results_stay_within_the_byte_limit(
         table.remember(f"{index:>8}", index, bytes(16), encode_value("x" * 5_000))
         assert table._bytes <= 20_000
         kept = sum(
-            len(token) + len(record)
+            len(idempotency_key) + len(record)
             for chunk in (*table._records._leaves, *table._chunks, *table._dropped)
-            for token, record in chunk.items()
+            for idempotency_key, record in chunk.items()
         )
         # One copy in the map, one in the chunks, plus whatever is being cleared.
         assert kept <= 4 * 20_000
@@ -107,10 +113,10 @@ def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Its chunks start at the same idempotency keys as the original's."""
-    monkeypatch.setattr(tokens, "MAX_TOKENS", 20)
-    monkeypatch.setattr(tokens, "CHUNK_TOKENS", 4)
-    monkeypatch.setattr(tokens, "MAX_TOKEN_BYTES", 700)
-    monkeypatch.setattr(tokens, "CHUNK_BYTES", 130)
+    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_KEYS", 20)
+    monkeypatch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 4)
+    monkeypatch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_BYTES", 700)
+    monkeypatch.setattr(idempotency_keys, "CHUNK_BYTES", 130)
     for moment in range(1, 60):
         store, copy = KeyValueStore(), KeyValueStore()
         for index in range(1, 120):
@@ -123,7 +129,7 @@ def test_store_restored_from_a_snapshot_evicts_the_same_idempotency_keys(
             result = once(store, index, f"t{index}", command)
             if index >= moment:
                 assert once(copy, index, f"t{index}", command) == result
-        assert store.tokens == copy.tokens
+        assert store.idempotency_keys == copy.idempotency_keys
         assert [*store.snapshot()] == [*copy.snapshot()]
 
 
@@ -137,7 +143,7 @@ def test_idempotency_keys_are_not_tracked_by_the_garbage_collector() -> None:
     for index in range(1, 5001):
         once(store, index, f"token-{index}", A)
     copy = restored(store.snapshot())
-    assert store.tokens == copy.tokens == 5000
+    assert store.idempotency_keys == copy.idempotency_keys == 5000
     # The collector can untrack a tuple only after the tuples in it, which are two deep.
     for _ in range(3):
         gc.collect()

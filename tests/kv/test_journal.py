@@ -4,12 +4,12 @@ import pytest
 
 from hraftd.encoding.entries import CodecError
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupPiece, JournalEntry, RequireVersion
+from hraftd.kv.commands import BackupChunk, JournalEntry, RequireVersion
 from hraftd.kv.store import KeyValueStore
 
 
 def store_with(*payloads, application="App"):
-    store = KeyValueStore(piece_bytes=60)
+    store = KeyValueStore(chunk_bytes=60)
     store.apply(1, encode_command(RequireVersion(4)))
     for index, payload in enumerate(payloads, 2):
         store.apply(index, encode_command(JournalEntry(application, 0, payload)))
@@ -28,7 +28,7 @@ def load(pieces):
 def restore_backup(store, source):
     for number, piece in enumerate([*source.snapshot(), b""]):
         result = store.apply(
-            50 + number, encode_command(BackupPiece("b", number, piece))
+            50 + number, encode_command(BackupChunk("b", number, piece))
         )
     return result
 

@@ -21,7 +21,7 @@ from hraftd.kv.codec import (
     transactions,
 )
 from hraftd.kv.commands import (
-    BackupPiece,
+    BackupChunk,
     Delete,
     Get,
     Idempotent,
@@ -89,7 +89,7 @@ def changes_in(store: KeyValueStore) -> list[tuple[Change, bool]]:
 
 
 @settings(max_examples=100, deadline=None)
-@given(st.lists(COMMANDS | st.just(BackupPiece("b", 0, b"")), max_size=12), st.data())
+@given(st.lists(COMMANDS | st.just(BackupChunk("b", 0, b"")), max_size=12), st.data())
 def test_incremental_apply_gives_the_same_result_as_applying_at_once(
     given_commands: list[Command], data: st.DataObject
 ) -> None:

@@ -12,7 +12,7 @@ from hraftd.encoding.entries import CodecError
 from hraftd.kv import snapshot
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import Delete, Get, Idempotent, Set, Timestamped, Transaction
-from hraftd.kv.snapshot import PIECE_BYTES, PIECE_KEYS
+from hraftd.kv.snapshot import CHUNK_BYTES, CHUNK_KEYS
 from hraftd.kv.store import KeyValueStore, Versioned
 from tests.kv.stores import restored
 
@@ -33,21 +33,27 @@ def record(key: bytes, value: bytes, index: bytes = bytes(8)) -> bytes:
     return struct.pack(">II", len(key), 8 + len(value)) + key + index + value
 
 
-def header(count: int, tokens: int = 0, deadlines: int = 0, clock: int = 0) -> bytes:
+def header(
+    count: int, idempotency_keys: int = 0, deadlines: int = 0, clock: int = 0
+) -> bytes:
     """Return the header of a snapshot with these counts."""
-    return struct.pack(">BQQQQ", 3, count, tokens, deadlines, clock)
+    return struct.pack(">BQQQQ", 3, count, idempotency_keys, deadlines, clock)
 
 
 def part(*records: bytes, kind: bytes = b"K") -> bytes:
     return kind + struct.pack(">I", len(records)) + b"".join(records)
 
 
-def token_record(token: bytes, index: int, result: bytes = b"n") -> bytes:
+def token_record(idempotency_key: bytes, index: int, result: bytes = b"n") -> bytes:
     content = struct.pack(">Q", index) + b"d" * 16 + result
-    return struct.pack(">II", len(token), len(content)) + token + content
+    return (
+        struct.pack(">II", len(idempotency_key), len(content))
+        + idempotency_key
+        + content
+    )
 
 
-def tokens(*records: bytes) -> bytes:
+def idempotency_keys(*records: bytes) -> bytes:
     return part(*records, kind=b"T")
 
 
@@ -123,8 +129,8 @@ def test_chunks_are_filled_up_to_the_byte_limit() -> None:
     store = filled({str(number): "v" * 1000 for number in range(1000)})
     pieces = [*store.snapshot()]
     sizes = [len(piece) for piece in pieces]
-    assert max(sizes) <= PIECE_BYTES + 5
-    assert min(sizes[:-1]) > PIECE_BYTES - 1100
+    assert max(sizes) <= CHUNK_BYTES + 5
+    assert min(sizes[:-1]) > CHUNK_BYTES - 1100
     copy = restored(pieces)
     assert len(copy) == 1000
     assert copy.get("999") == Versioned("v" * 1000, 1)
@@ -132,21 +138,21 @@ def test_chunks_are_filled_up_to_the_byte_limit() -> None:
 
 def test_number_of_keys_per_chunk_is_limited() -> None:
     """However short the keys are, a chunk must be quick to encode."""
-    store = filled({str(number): "" for number in range(2 * PIECE_KEYS + 1)})
+    store = filled({str(number): "" for number in range(2 * CHUNK_KEYS + 1)})
     counts = [
         int.from_bytes(piece[start : start + 4], "big")
         for piece, start in zip(store.snapshot(), (34, 1, 1), strict=True)
     ]
-    assert counts == [PIECE_KEYS, PIECE_KEYS, 1]
+    assert counts == [CHUNK_KEYS, CHUNK_KEYS, 1]
 
 
 def test_oversized_value_gets_a_chunk_of_its_own() -> None:
     """No empty chunk is produced as a result."""
-    large = "x" * (3 * PIECE_BYTES)
+    large = "x" * (3 * CHUNK_BYTES)
     pieces = [*filled({"a": "1", "b": large, "c": large, "d": "1"}).snapshot()]
     assert len(pieces) <= 4
-    assert sum(len(piece) > PIECE_BYTES for piece in pieces) == 2
-    assert max(map(len, pieces)) < 3 * PIECE_BYTES + 100
+    assert sum(len(piece) > CHUNK_BYTES for piece in pieces) == 2
+    assert max(map(len, pieces)) < 3 * CHUNK_BYTES + 100
     assert [*filled({"b": large}).snapshot()] == [
         header(1) + part(record(b"b", large.encode(), b"\0\0\0\0\0\0\0\x01"))
     ]
@@ -227,30 +233,42 @@ def test_chunks_after_the_first_are_accepted_in_any_order() -> None:
         ([header(2) + part(record(b"k", b"")), b""], "chunk type"),
         ([EMPTY, EMPTY], "chunk type"),
         ([header(2) + part(record(b"k", b"")), EMPTY], "chunk type"),
-        ([header(0, 1) + tokens(token_record(b"t", 0))], "out of order"),
+        ([header(0, 1) + idempotency_keys(token_record(b"t", 0))], "out of order"),
         (
-            [header(0, 1) + tokens(token_record(b"t", 1, b""))],
+            [header(0, 1) + idempotency_keys(token_record(b"t", 1, b""))],
             "record for .* truncated",
         ),
-        ([header(0, 1) + tokens(token_record(b"t", 1, b"x"))], "unknown value type"),
-        ([header(0, 1) + tokens(token_record(b"", 1))], "invalid idempotency key"),
-        ([header(0, 1) + tokens(token_record(b"a b", 1))], "invalid idempotency key"),
         (
-            [header(0, 1) + tokens(token_record(b"\xff", 1))],
+            [header(0, 1) + idempotency_keys(token_record(b"t", 1, b"x"))],
+            "unknown value type",
+        ),
+        (
+            [header(0, 1) + idempotency_keys(token_record(b"", 1))],
             "invalid idempotency key",
         ),
         (
-            [header(0, 1) + tokens(token_record(b"t" * 129, 1))],
+            [header(0, 1) + idempotency_keys(token_record(b"a b", 1))],
             "invalid idempotency key",
         ),
         (
-            [header(0, 2) + tokens(token_record(b"t", 1), token_record(b"t", 2))],
+            [header(0, 1) + idempotency_keys(token_record(b"\xff", 1))],
+            "invalid idempotency key",
+        ),
+        (
+            [header(0, 1) + idempotency_keys(token_record(b"t" * 129, 1))],
+            "invalid idempotency key",
+        ),
+        (
+            [
+                header(0, 2)
+                + idempotency_keys(token_record(b"t", 1), token_record(b"t", 2))
+            ],
             "'t' appears twice",
         ),
         (
             [
-                header(0, 2) + tokens(token_record(b"t", 2)),
-                tokens(token_record(b"u", 2)),
+                header(0, 2) + idempotency_keys(token_record(b"t", 2)),
+                idempotency_keys(token_record(b"u", 2)),
             ],
             "'u' is out of order",
         ),
@@ -284,7 +302,10 @@ def test_malformed_chunk_fails_the_restore_and_keeps_the_old_state(
         ([header(0, 1) + part()], "0 tokens, .* specifies 1"),
         ([header(0, 0, 1) + part()], "0 deadlines, .* specifies 1"),
         (
-            [header(0, 1) + tokens(token_record(b"t", 1), token_record(b"u", 2))],
+            [
+                header(0, 1)
+                + idempotency_keys(token_record(b"t", 1), token_record(b"u", 2))
+            ],
             "2 tok",
         ),
     ],
@@ -317,7 +338,7 @@ def test_chunks_added_after_a_restore_has_finished_are_refused() -> None:
 
 def four_pieces(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     """Return a snapshot of a few keys and idempotency keys."""
-    monkeypatch.setattr(snapshot, "PIECE_KEYS", 2)
+    monkeypatch.setattr(snapshot, "CHUNK_KEYS", 2)
     store = filled({"a": "1", "é": "ж", "": "", "d": "4", "e": "5"})
     store.apply(2, encode_command(Idempotent("t", Delete("no such key"))))
     store.apply(3, encode_command(Idempotent("u", Transaction((), (Get("é"),)))))
@@ -367,6 +388,6 @@ def test_bit_flip_is_either_rejected_or_leaves_the_snapshot_structure_intact(
                 assert len(store) == 0
             else:
                 outcomes.add("taken")
-                assert (len(store), store.tokens) == (5, 2)
+                assert (len(store), store.idempotency_keys) == (5, 2)
                 assert sum(map(len, store.snapshot())) == sum(map(len, pieces))
     assert outcomes == {"refused", "taken"}

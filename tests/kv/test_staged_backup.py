@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.kv import staged_backup
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupPiece, Delete, Idempotent, Set, Timestamped
+from hraftd.kv.commands import BackupChunk, Delete, Idempotent, Set, Timestamped
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import restored
 
@@ -17,12 +17,12 @@ def state_of(store: KeyValueStore) -> bytes:
     return b"".join(store.snapshot())
 
 
-def backup(piece_bytes: int = 30) -> list[bytes]:
+def backup(chunk_bytes: int = 30) -> list[bytes]:
     """
     Return the chunks of a backup with three keys, one idempotency key and
     one TTL.
     """
-    store = KeyValueStore(piece_bytes)
+    store = KeyValueStore(chunk_bytes)
     store.apply(70, encode_command(Idempotent("token", Set((("a", "1"), ("b", "2"))))))
     store.apply(71, encode_command(Timestamped(HOUR, Set((("brief", "3"),), ttl=500))))
     return list(store.snapshot())
@@ -42,7 +42,7 @@ class Restored:
     def put(self, name: str, *pieces: bytes, first: int = 0) -> list[object]:
         """Apply chunks of a restore, and return the result of each."""
         return [
-            self.apply(BackupPiece(name, number, piece))
+            self.apply(BackupChunk(name, number, piece))
             for number, piece in enumerate(pieces, start=first)
         ]
 
@@ -112,7 +112,7 @@ def test_duplicate_backup_chunks_do_not_affect_the_restore() -> None:
     for number, piece in enumerate((*pieces, b"")):
         for _ in range(2):
             result = twice.store.apply(
-                3 + number, encode_command(BackupPiece("r", number, piece))
+                3 + number, encode_command(BackupChunk("r", number, piece))
             )
             assert "keys" in result
     assert state_of(once.store) == state_of(twice.store)

@@ -21,9 +21,9 @@ from hraftd.kv.conditions import (
 from hraftd.kv.records import Versioned, record_of
 from hraftd.kv.results import (
     MAX_RESULT_BYTES,
+    IdempotencyKeyReused,
     RecordedResult,
     Result,
-    TokenReused,
     TooLarge,
     TransactionResult,
     plain,
@@ -145,7 +145,7 @@ RESULTS: list[Result] = [
     TooLarge(MAX_RESULT_BYTES),
     RecordedResult(7, None),
     RecordedResult(7, TransactionResult(True, (Versioned("x" * 100_000, 3),))),
-    TokenReused(9),
+    IdempotencyKeyReused(9),
 ]
 
 

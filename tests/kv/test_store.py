@@ -19,7 +19,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from zope.interface.verify import verifyObject
 
 from hraftd.interfaces import IStateMachine
-from hraftd.kv import idempotency as tokens
+from hraftd.kv import idempotency as idempotency_keys
 from hraftd.kv import records, snapshot
 from hraftd.kv.codec import encode_command
 from hraftd.kv.commands import (
@@ -36,13 +36,13 @@ from hraftd.kv.commands import (
 from hraftd.kv.conditions import holds
 from hraftd.kv.records import LEAF_BYTES, Versioned, record_of
 from hraftd.kv.results import (
+    IdempotencyKeyReused,
     RecordedResult,
     Removed,
-    TokenReused,
     TransactionResult,
     result_of,
 )
-from hraftd.kv.snapshot import PIECE_BYTES
+from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.kv.store import KeyValueStore
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
 from tests.kv.test_codec import in_lines
@@ -127,7 +127,7 @@ class _Held:
     FULL = 4096 * 1024
     #: The most that may be freed at once: a snapshot chunk and the rest of a leaf, plus
     #: Python's overhead for each value.
-    MOST = 1.1 * (PIECE_BYTES + LEAF_BYTES)
+    MOST = 1.1 * (CHUNK_BYTES + LEAF_BYTES)
 
     def __init__(self) -> None:
         self.store = KeyValueStore()
@@ -251,11 +251,11 @@ class Model:
     #: The value of each key, and its deadline.
     keys: dict[str, tuple[Versioned, int | None]] = field(factory=dict)
     #: In log order: the idempotency key, the command, and its result.
-    tokens: list[tuple[str, Command, RecordedResult]] = field(factory=list)
+    idempotency_keys: list[tuple[str, Command, RecordedResult]] = field(factory=list)
     clock: int = 0
 
     def copy(self) -> Model:
-        return Model({**self.keys}, [*self.tokens], self.clock)
+        return Model({**self.keys}, [*self.idempotency_keys], self.clock)
 
     def apply(self, index: int, command: Command | Get) -> Any:
         match command:
@@ -266,14 +266,16 @@ class Model:
                 for key, (_, deadline) in [*self.keys.items()]:
                     if deadline is not None and deadline <= self.clock:
                         del self.keys[key]
-            case Idempotent(token, write):
-                for known, other, done in self.tokens:
-                    if known == token:
-                        return done if other == write else TokenReused(done.index)
+            case Idempotent(idempotency_key, write):
+                for known, other, done in self.idempotency_keys:
+                    if known == idempotency_key:
+                        return (
+                            done if other == write else IdempotencyKeyReused(done.index)
+                        )
                 done = RecordedResult(index, self.apply(index, write))
-                self.tokens.append((token, write, done))
-                if len(self.tokens) > 6:
-                    del self.tokens[:2]
+                self.idempotency_keys.append((idempotency_key, write, done))
+                if len(self.idempotency_keys) > 6:
+                    del self.idempotency_keys[:2]
                 return done
             case Set(pairs, ttl):
                 deadline = None if ttl is None else self.clock + ttl
@@ -316,7 +318,10 @@ class Model:
         deadlines = [when for _, when in self.keys.values() if when is not None]
         assert store.deadlines == len(deadlines)
         assert store.next_due == min(deadlines, default=None)
-        assert (store.clock, store.tokens) == (self.clock, len(self.tokens))
+        assert (store.clock, store.idempotency_keys) == (
+            self.clock,
+            len(self.idempotency_keys),
+        )
 
 
 class StoreMachine(RuleBasedStateMachine):
@@ -331,9 +336,9 @@ class StoreMachine(RuleBasedStateMachine):
         self._patch = pytest.MonkeyPatch()
         self._patch.setattr(records, "LEAF_KEYS", self.leaf_keys)
         self._patch.setattr(records, "LEAF_BYTES", self.leaf_bytes)
-        self._patch.setattr(snapshot, "PIECE_KEYS", 2)
-        self._patch.setattr(tokens, "MAX_TOKENS", 6)
-        self._patch.setattr(tokens, "CHUNK_TOKENS", 2)
+        self._patch.setattr(snapshot, "CHUNK_KEYS", 2)
+        self._patch.setattr(idempotency_keys, "MAX_IDEMPOTENCY_KEYS", 6)
+        self._patch.setattr(idempotency_keys, "KEYS_PER_CHUNK", 2)
         self.store = KeyValueStore()
         self.model = Model()
         self.index = 0
@@ -377,8 +382,8 @@ class StoreMachine(RuleBasedStateMachine):
         self.last = self.pieces, self.at_its_time
         copy = restored(self.pieces)
         self.at_its_time.check(copy)
-        for token, command, done in self.at_its_time.tokens:
-            retry = encode_command(Idempotent(token, command))
+        for idempotency_key, command, done in self.at_its_time.idempotency_keys:
+            retry = encode_command(Idempotent(idempotency_key, command))
             assert result_of(copy.apply(self.index + 1, retry)) == done
 
     @precondition(lambda self: self.reading is not None)

@@ -71,8 +71,8 @@ def apply(store: KeyValueStore, index: int, command: Command) -> None:
 
 def leaves_of(store: KeyValueStore) -> dict[int, Leaf]:
     contents = store._contents
-    lifetimes = contents.lifetimes
-    maps = contents.records, lifetimes.deadlines, lifetimes._in_order
+    ttl_table = contents.ttl_table
+    maps = contents.records, ttl_table.deadlines, ttl_table._in_order
     return {id(leaf): leaf for each in maps for leaf in each._leaves}
 
 

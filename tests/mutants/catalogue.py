@@ -289,17 +289,17 @@ MUTANTS = (
     Mutant(
         "snapshots omit idempotency keys",
         "hraftd.kv.store",
-        "        tokens = contents.tokens.view()\n",
-        "        tokens = []\n",
+        "        idempotency_keys = contents.idempotency_keys.view()\n",
+        "        idempotency_keys = []\n",
         "openraft 2096",
     ),
     # Keys that expire.
     Mutant(
         "snapshots omit the expiry times of keys",
         "hraftd.kv.store",
-        "        deadlines = contents.lifetimes.deadlines.freeze()\n",
+        "        deadlines = contents.ttl_table.deadlines.freeze()\n",
         "        deadlines = type(records)().freeze()\n",
-        "openraft 2096, where it was tokens",
+        "openraft 2096, where it was idempotency keys",
     ),
     Mutant(
         "a new leader expires keys by its own clock, not the cluster's",
@@ -449,7 +449,7 @@ MUTANTS = (
     Mutant(
         "a retry is applied again despite its idempotency key",
         "hraftd.kv.idempotency",
-        "        known = self.find(token)\n        if known is None:\n",
+        "        known = self.find(idempotency_key)\n        if known is None:\n",
         "        known = None\n        if known is None:\n",
         "jetcd 0.8.2",
     ),
@@ -531,7 +531,7 @@ MUTANTS = (
     Mutant(
         "a batched write and its retry have different digests",
         "hraftd.kv.batches",
-        "digest_of(encode_command(Idempotent(token, write)))",
+        "digest_of(encode_command(Idempotent(idempotency_key, write)))",
         "digest_of(encode_command(write))",
         "hraftd",
         ("reset", "isolate leader"),

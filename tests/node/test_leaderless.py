@@ -9,7 +9,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.gateway.client_requests import Gateway
-from hraftd.node.leaderless import LONG, PATIENCE, LeaderlessDiagnosis, conclude
+from hraftd.node.leaderless import LONG, QUERY_SECONDS, LeaderlessDiagnosis, conclude
 from hraftd.web.site import HttpSite
 from tests.network import Network
 from tests.servers import Group
@@ -78,12 +78,12 @@ class DiagnosisTests(SynchronousTestCase):
     ) -> None:
         """The diagnosis lasts until the node is a member again."""
         self.group.cut("c")
-        self.seconds(PATIENCE + 2)
+        self.seconds(QUERY_SECONDS + 2)
         assert "a is the leader, but" in (self.c.status().leaderless or "")
         told: list[None] = []
         self.inquiry.on_removed = lambda: told.append(None)
         self.a.remove_server("c")
-        self.seconds(PATIENCE + 2)
+        self.seconds(QUERY_SECONDS + 2)
         status = self.c.status()
         assert status.role == "removed"
         assert told
@@ -91,7 +91,7 @@ class DiagnosisTests(SynchronousTestCase):
         # By now the leader has stopped replicating to the node.
         self.seconds(10)
         self.group.heal()
-        self.seconds(PATIENCE)
+        self.seconds(QUERY_SECONDS)
         assert self.c.status().role == "removed"
         self.a.add_server(member_of_group("c"))
         self.seconds(5)
@@ -105,7 +105,7 @@ class DiagnosisTests(SynchronousTestCase):
         """It must not be told to run a recovery of its own."""
         self.group.cut(*"abc")
         self.a._identity.cluster_id = f"{self.c.cluster_id}.1.5.1000.aa"
-        self.seconds(PATIENCE + 2)
+        self.seconds(QUERY_SECONDS + 2)
         assert "stop c, move its data directory aside" in self.c.status().leaderless
 
     def test_recovery_is_suggested_once_after_a_minute_without_a_majority(self) -> None:
@@ -125,7 +125,7 @@ class DiagnosisTests(SynchronousTestCase):
     def test_stopping_cancels_the_requests_in_flight(self) -> None:
         self.agent = SilentAgent()
         self.group.cut("c")
-        self.seconds(PATIENCE + 2)
+        self.seconds(QUERY_SECONDS + 2)
         assert self.agent.under_way == 2
         self.successResultOf(self.inquiry.stopService())
         assert self.agent.under_way == 0

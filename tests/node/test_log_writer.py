@@ -81,7 +81,7 @@ def test_shutdown_waits_only_briefly_for_a_blocked_output() -> None:
     writer.finish()
     for number in range(20):
         writer.add(line(number))
-    assert monotonic() - began < 10 * log_writer.PATIENCE
+    assert monotonic() - began < 10 * log_writer.WAIT_SECONDS
     assert not output.written
     output.is_free.set()
 

@@ -15,7 +15,7 @@ import pytest
 from hraftd.interfaces import StorageError
 from hraftd.kv import snapshot as kv_snapshot
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupPiece, Delete, Set
+from hraftd.kv.commands import BackupChunk, Delete, Set
 from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
@@ -285,7 +285,7 @@ def test_recovery_continues_after_the_indexes_of_a_restore(data_dir: Path) -> No
     """The restore is ahead of the clock, and its offset is not added a second time."""
     [piece] = KeyValueStore().snapshot()
     restore = [
-        Entry(8 + number, 4, encode_command(BackupPiece(f"r+{INDEX}", number, data)))
+        Entry(8 + number, 4, encode_command(BackupChunk(f"r+{INDEX}", number, data)))
         for number, data in enumerate((piece, b""))
     ]
     with closing(Database(data_dir, NODE)) as database:
@@ -340,7 +340,7 @@ def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
         write(*arguments, **more)
 
     monkeypatch.setattr(Database, "write", write_after_image)
-    monkeypatch.setattr(kv_snapshot, "PIECE_KEYS", 1)
+    monkeypatch.setattr(kv_snapshot, "CHUNK_KEYS", 1)
     with stopped_node(data_dir) as node:
         node.replace_members(NEW, NOW)
     monkeypatch.undo()

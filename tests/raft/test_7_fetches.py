@@ -18,7 +18,7 @@ from hraftd.raft.messages import (
     NoOp,
     Snapshot,
 )
-from hraftd.raft.ready import FetchEntries, FetchPiece, Timing
+from hraftd.raft.ready import FetchChunk, FetchEntries, Timing
 from tests.raft.answers import beat, leading, only, respond_until_idle
 from tests.raft.one_server import save
 
@@ -68,7 +68,7 @@ def test_snapshot_transfer_starts_over_if_a_chunk_cannot_be_read() -> None:
     assert save(core).fetches == ()
     core.response_received(heartbeat, AppendEntriesResponse(2, True))
     [again] = save(core).fetches
-    assert isinstance(again, FetchPiece)
+    assert isinstance(again, FetchChunk)
     assert again.offset == 0
 
 
@@ -94,5 +94,5 @@ def test_data_compacted_while_being_read_from_disk_is_not_sent(compacted: bool) 
     ready = save(core)
     assert ready.early_calls == ()
     [instead] = ready.fetches
-    assert isinstance(instead, FetchPiece)
+    assert isinstance(instead, FetchChunk)
     assert (instead.snapshot, instead.offset) == (newer, 0)

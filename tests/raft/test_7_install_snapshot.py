@@ -28,7 +28,7 @@ from hraftd.raft.messages import (
     Snapshot,
 )
 from hraftd.raft.progress import Progress, Sending
-from hraftd.raft.ready import FetchPiece
+from hraftd.raft.ready import FetchChunk
 from hraftd.raft.roles import Candidate, Follower
 from tests.raft.answers import accept
 from tests.raft.one_server import campaign, lead, member, save, server, stand, terms
@@ -468,7 +468,7 @@ def test_conflict_index_never_points_into_the_snapshot() -> None:
 SENT = at(4, 1, configuration=Configuration(tuple(map(member, "ab"))))
 
 
-def sender() -> tuple[ConsensusModule, FetchPiece]:
+def sender() -> tuple[ConsensusModule, FetchChunk]:
     """Return a leader whose follower b needs the snapshot at 4, and its first fetch."""
     core = server(log=(1, 1, 1, 1, 1), voters="ab")
     [probe] = lead(core)
@@ -477,7 +477,7 @@ def sender() -> tuple[ConsensusModule, FetchPiece]:
     core.compact(SENT, first_index=5)
     core.response_received(probe, AppendEntriesResponse(2, False, 0, 2))
     [fetch] = save(core).fetches
-    assert isinstance(fetch, FetchPiece)
+    assert isinstance(fetch, FetchChunk)
     return core, fetch
 
 
@@ -524,7 +524,7 @@ def test_leader_sends_chunks_from_the_requested_offset_and_then_entries() -> Non
         assert call.request.done is (fetch.offset == 11)
         core.response_received(call, InstallSnapshotResponse(2, needed))
         [fetch] = save(core).fetches
-        assert isinstance(fetch, FetchPiece)
+        assert isinstance(fetch, FetchChunk)
         assert fetch.offset == needed
     core.fetched(fetch, CONTENT[2])
     [call] = save(core).early_calls
@@ -561,7 +561,7 @@ def test_match_index_advances_for_an_outdated_snapshot_only_if_it_was_fully_rece
     core.response_received(call, InstallSnapshotResponse(2, needed))
     assert core.match_index("b") == match
     [fetch] = save(core).fetches
-    assert isinstance(fetch, FetchPiece)
+    assert isinstance(fetch, FetchChunk)
     assert (fetch.snapshot, fetch.offset) == (newer, 0)
 
 
@@ -570,12 +570,12 @@ def test_response_for_an_older_snapshot_does_not_move_the_current_ones_offset() 
     older, newer = SENT, at(5, 1, (b"other", b"content"))
     [request, *_] = requests(older)
     progress = Progress(next_index=2, last_contact=0, catch_up=CatchUp(1, 0))
-    progress.received_piece(request, InstallSnapshotResponse(3, 5))
+    progress.received_chunk(request, InstallSnapshotResponse(3, 5))
     assert progress.sending is None
     progress.sending = Sending(newer)
-    progress.received_piece(request, InstallSnapshotResponse(3, 5))
+    progress.received_chunk(request, InstallSnapshotResponse(3, 5))
     assert progress.sending == Sending(newer)
-    progress.received_piece(request, InstallSnapshotResponse(3, older.size))
+    progress.received_chunk(request, InstallSnapshotResponse(3, older.size))
     assert (progress.match_index, progress.next_index) == (4, 5)
 
 
@@ -593,7 +593,7 @@ def test_only_heartbeats_are_sent_after_a_snapshot_chunk_fails() -> None:
     [heartbeat] = ready.early_calls
     core.response_received(heartbeat, AppendEntriesResponse(2, True))
     [again] = save(core).fetches
-    assert isinstance(again, FetchPiece)
+    assert isinstance(again, FetchChunk)
     assert again.offset == 0
 
 

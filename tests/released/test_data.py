@@ -21,7 +21,7 @@ from attrs import evolve
 
 from hraftd.gateway.backup_file import BackupReader
 from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import BackupPiece, Timestamped
+from hraftd.kv.commands import BackupChunk, Timestamped
 from hraftd.kv.records import Versioned
 from hraftd.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
@@ -72,7 +72,7 @@ def replay(directory: Path) -> tuple[KeyValueStore, int, str]:
         if isinstance(entry.payload, bytes):
             match decode_command(entry.payload):
                 case (
-                    BackupPiece(name=name) | Timestamped(command=BackupPiece(name=name))
+                    BackupChunk(name=name) | Timestamped(command=BackupChunk(name=name))
                 ):
                     restore = name
             if entry.index > stored.snapshot.last_index:
@@ -130,13 +130,13 @@ def test_replaying_snapshot_and_log_gives_the_original_state(data: Path) -> None
     assert listing(store) == keys
     store, index, name = replay(data / "killed")
     assert listing(store) == [each for each in keys if not each[0].startswith("last/")]
-    assert (store.tokens, store.deadlines) == (9, 6)
+    assert (store.idempotency_keys, store.deadlines) == (9, 6)
     reader = BackupReader()
     pieces = reader.feed((data / "first.backup").read_bytes())
     assert reader.is_complete
     for number, piece in enumerate([*pieces, b""]):
         # Entries that were already applied have no effect now.
-        command = BackupPiece(name, number, piece)
+        command = BackupChunk(name, number, piece)
         result = store.apply(index + 1 + number, encode_command(command))
     assert result == {"keys": 1101}
     assert store.get("first") == Versioned("1", 16)

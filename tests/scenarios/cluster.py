@@ -39,7 +39,7 @@ class Cluster(Group):
     """Servers whose messages wait until they are delivered or lost."""
 
     def __init__(self, timing: Timing | None = None) -> None:
-        super().__init__(policy=snapshots_keeping(0), timing=timing, piece_bytes=30)
+        super().__init__(policy=snapshots_keeping(0), timing=timing, chunk_bytes=30)
         self.chronicle = Chronicle()
         self.holds = lambda _: True
         #: The directions in which nothing gets through.

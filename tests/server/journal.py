@@ -35,9 +35,9 @@ class Journal(KeyValueStore):
         return len(self.applied)
 
     def snapshot(self) -> Generator[bytes, None, None]:
-        return self._pieces(list(self.applied))
+        return self._chunks(list(self.applied))
 
-    def _pieces(self, applied: list[tuple[int, bytes]]) -> Generator[bytes, None, None]:
+    def _chunks(self, applied: list[tuple[int, bytes]]) -> Generator[bytes, None, None]:
         self.being_read += 1
         try:
             yield b"journal"

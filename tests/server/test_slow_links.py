@@ -56,7 +56,7 @@ def test_follower_catches_up_over_a_low_bandwidth_link() -> None:
 
 
 def test_snapshot_transfer_needs_only_a_few_round_trips() -> None:
-    group = cluster(policy=SnapshotPolicy(trailing_entries=0), piece_bytes=1000)
+    group = cluster(policy=SnapshotPolicy(trailing_entries=0), chunk_bytes=1000)
     leader = group.leader()
     move_apart(group, 0.1)
     group.kill("c")

@@ -150,13 +150,13 @@ REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
     ],
 )
 def test_retried_write_must_take_effect_only_once(
-    command: Write, token: str | None, outcome: object, sentence: str | None
+    command: Write, idempotency_key: str | None, outcome: object, sentence: str | None
 ) -> None:
     """
     The first entry with an idempotency key determines both the state and the
     response.
     """
-    operation = evolve(done(command, outcome, 1, 2), token=token)
+    operation = evolve(done(command, outcome, 1, 2), idempotency_key=idempotency_key)
     history = [operation, done(ReadLevel.STRONG, Read(Versioned("2", 3)), 3, 4)]
     if sentence is None:
         check_history(history, RETRIED)

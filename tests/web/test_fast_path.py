@@ -433,9 +433,9 @@ class UnexpectedErrorTests(Wire):
 class DisconnectedClientTests(Wire):
     def test_abandoned_requests_are_cancelled_and_counted_as_unanswered(self) -> None:
         self.server.outcome = None
-        with_token = post(b'{"foo": "bar"}', b"Idempotency-Key: 0a1b")
+        with_idempotency_key = post(b'{"foo": "bar"}', b"Idempotency-Key: 0a1b")
         fresh = GET.replace(b"foo ", b"foo?level=linearizable ")
-        for request in (SET, with_token, fresh):
+        for request in (SET, with_idempotency_key, fresh):
             self.connect()
             self.send(request)
             self.lose()

@@ -13,8 +13,8 @@ from hraftd.kv.conditions import Absent, ChangedAt, Condition, Exists, NotChange
 from hraftd.kv.records import Versioned
 from hraftd.web.parsing.headers import (
     are_satisfied,
-    idempotency_key,
     no_preconditions,
+    parse_idempotency_key,
     preconditions,
 )
 from hraftd.web.responses import Refusal
@@ -131,8 +131,10 @@ def test_preconditions_are_evaluated_for_existing_and_missing_keys(
     "token", [b"x", b"8e03978e-40d5-43dd-bc93-6894a57f9324", b'"', b'a"b"', b"~" * 128]
 )
 def test_valid_idempotency_key_is_accepted(token: bytes) -> None:
-    assert idempotency_key(with_header("idempotency-key", token)) == token.decode()
-    assert idempotency_key(with_header("X", token)) is None
+    assert (
+        parse_idempotency_key(with_header("idempotency-key", token)) == token.decode()
+    )
+    assert parse_idempotency_key(with_header("X", token)) is None
 
 
 @pytest.mark.parametrize(
@@ -143,7 +145,7 @@ def test_quoted_idempotency_key_equals_the_unquoted_one(
     written: bytes, token: str
 ) -> None:
     """The standard specifies the quoted form."""
-    assert idempotency_key(with_header("Idempotency-Key", written)) == token
+    assert parse_idempotency_key(with_header("Idempotency-Key", written)) == token
 
 
 @pytest.mark.parametrize(
@@ -156,7 +158,7 @@ def test_quoted_idempotency_key_equals_the_unquoted_one(
 def test_invalid_idempotency_key_is_refused(values: list[bytes]) -> None:
     """If it were ignored instead, a retry would be applied a second time."""
     with pytest.raises(Refusal, match="Idempotency-Key") as refused:
-        idempotency_key(with_header("Idempotency-Key", *values))
+        parse_idempotency_key(with_header("Idempotency-Key", *values))
     assert refused.value.status == 400
 
 

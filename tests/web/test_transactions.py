@@ -14,7 +14,7 @@ from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue
 from hraftd.kv.records import Versioned
 from hraftd.kv.results import TransactionResult
 from hraftd.web.parsing.documents import LARGE_BYTES
-from hraftd.web.parsing.transactions import ran, transaction
+from hraftd.web.parsing.transactions import format_result, transaction
 from hraftd.web.responses import Refusal
 
 LIMITS = Limits()
@@ -203,7 +203,7 @@ def test_response_has_a_result_for_each_operation() -> None:
         (Get("f"),),
     )
     results = (None, True, False, Versioned("x", 7), None)
-    assert ran(command, 9, TransactionResult(True, results)) == {
+    assert format_result(command, 9, TransactionResult(True, results)) == {
         "index": 9,
         "ran": "then",
         "results": [
@@ -214,7 +214,7 @@ def test_response_has_a_result_for_each_operation() -> None:
             {"get": "e", "value": None, "index": None},
         ],
     }
-    assert ran(command, 9, TransactionResult(False, (None,))) == {
+    assert format_result(command, 9, TransactionResult(False, (None,))) == {
         "index": 9,
         "ran": "else",
         "results": [{"get": "f", "value": None, "index": None}],

@@ -75,21 +75,21 @@ def _scan(text: str) -> tuple[str, list[int]]:
     :raises InvalidFile: if the JSON is too deeply nested or too large to parse.
     """
     lines: list[int] = []
-    pieces: list[str] = []
+    segments: list[str] = []
     line = name_line = 1
     end = depth = nodes = 0
-    #: The index in ``pieces`` of a comma that follows a value and precedes none so far.
+    #: The index in ``segments`` of a comma that no value has followed yet.
     comma: int | None = None
     follows_value = False
     for count, token in enumerate(_TOKEN.finditer(mask_escapes(text, '"'))):
-        gap, piece = text[end : token.start()], text[token.start() : token.end()]
+        gap, chunk = text[end : token.start()], text[token.start() : token.end()]
         end = token.end()
         line += gap.count("\n")
         if gap.strip():
             comma, follows_value = None, True
-        symbol = piece[0]
+        symbol = chunk[0]
         if symbol == "/":
-            piece = _blank(piece, line)
+            chunk = _blank(chunk, line)
         else:
             if symbol == '"':
                 name_line = line
@@ -100,17 +100,17 @@ def _scan(text: str) -> tuple[str, list[int]]:
             elif symbol in "]}":
                 depth -= 1
                 if comma is not None:
-                    pieces[comma] = " "
-            comma = len(pieces) + 1 if symbol == "," and follows_value else None
+                    segments[comma] = " "
+            comma = len(segments) + 1 if symbol == "," and follows_value else None
             follows_value = symbol in '"]}'
             if symbol != '"':
                 nodes += 1
         # Besides its punctuation, a node may have a string and a comment.
         if depth > MAX_DEPTH or nodes > MAX_NODES or count > 3 * MAX_NODES:
             raise InvalidFile(TOO_DEEP if depth > MAX_DEPTH else TOO_MANY, line)
-        pieces += gap, piece
-        line += piece.count("\n")
-    return "".join([*pieces, text[end:]]), lines
+        segments += gap, chunk
+        line += chunk.count("\n")
+    return "".join([*segments, text[end:]]), lines
 
 
 def _blank(comment: str, line: int) -> str:

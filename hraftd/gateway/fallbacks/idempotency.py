@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.kv.idempotency import scoped_token
+from hraftd.kv.idempotency import scoped_idempotency_key
 
 if TYPE_CHECKING:
     from hraftd.gateway.client_requests import Gateway
@@ -22,11 +22,13 @@ def stored_idempotency_key(
     which may have gone through such a server. So if the store already has the
     idempotency key in only one of the two forms, that form is returned.
     """
-    scoped = scoped_token(user, key)
+    scoped = scoped_idempotency_key(user, key)
     preferred, other = (
         (scoped, key) if gateway.all_peers_support_user_tokens() else (key, scoped)
     )
     store = gateway.store
-    if not store.knows_token(preferred) and store.knows_token(other, write):
+    if not store.knows_idempotency_key(preferred) and store.knows_idempotency_key(
+        other, write
+    ):
         return other
     return preferred

@@ -35,7 +35,7 @@ T    :class:`~hraftd.kv.commands.Transaction`
 O    :class:`~hraftd.kv.commands.Idempotent`
 C    :class:`~hraftd.kv.commands.Timestamped`: the time, followed by a command
 X    :class:`~hraftd.kv.commands.Timestamped` without a command
-R    :class:`~hraftd.kv.commands.BackupPiece`
+R    :class:`~hraftd.kv.commands.BackupChunk`
 B    :class:`~hraftd.kv.commands.Batch`, since wire version 4. Every node decodes
      every write, and msgspec does that much faster than the functions here
 U    :class:`~hraftd.kv.commands.RequireVersion`, since wire version 4

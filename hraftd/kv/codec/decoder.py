@@ -11,7 +11,7 @@ from hraftd.etcd.commands import EtcdCommand
 from hraftd.kv.codec.fields import (
     EPOCH_AND_LENGTH,
     TWO,
-    check_token,
+    check_idempotency_key,
     read_milliseconds,
     read_text,
 )
@@ -32,7 +32,7 @@ from hraftd.kv.codec.messagepack import read_messagepack, read_versioned
 from hraftd.kv.codec.sets import read_long_set, read_set, read_set_in_lines
 from hraftd.kv.codec.transactions import read_operation, read_transaction
 from hraftd.kv.commands import (
-    BackupPiece,
+    BackupChunk,
     Batch,
     Delete,
     DeletePrefix,
@@ -124,7 +124,7 @@ def _read_command(data: bytes) -> tuple[Command, int]:
     if letter == EXPIRE:
         now, end = read_milliseconds(data, 1)
         return Timestamped(now), end
-    time, token, position = read_envelope(data)
+    time, idempotency_key, position = read_envelope(data)
     letter = data[position : position + 1]
     read = _READERS.get(letter)
     if read is None:
@@ -132,10 +132,10 @@ def _read_command(data: bytes) -> tuple[Command, int]:
             raise CodecError("the command is truncated")
         raise CodecError(f"unknown command type {letter!r}")
     command, end = read(data, position)
-    if token is not None:
+    if idempotency_key is not None:
         if type(command) not in _IN_IDEMPOTENT:
             raise CodecError(f"command type {letter!r} cannot have an idempotency key")
-        command = Idempotent(token, command)
+        command = Idempotent(idempotency_key, command)
     if time is not None:
         if type(command) not in _IN_TIMESTAMPED:
             raise CodecError(f"command type {letter!r} cannot have a timestamp")
@@ -160,13 +160,13 @@ def _read_journal_entry(data: bytes, position: int) -> tuple[JournalEntry, int]:
     return JournalEntry(application, epoch, data[start:end]), end
 
 
-def _read_backup_piece(data: bytes, position: int) -> tuple[BackupPiece, int]:
+def _read_backup_chunk(data: bytes, position: int) -> tuple[BackupChunk, int]:
     name, position = read_text(data, position + 1)
-    check_token(name)
+    check_idempotency_key(name)
     number, length = TWO.unpack_from(data, position)
     start = position + TWO.size
     end = start + length
-    return BackupPiece(name, number, data[start:end]), end
+    return BackupChunk(name, number, data[start:end]), end
 
 
 #: Each function reads a command, starting at its letter.
@@ -181,6 +181,6 @@ _READERS: dict[bytes, Callable[[bytes, int], tuple[Any, int]]] = {
     letter_of(EtcdCommand): read_messagepack,
     letter_of(JournalEntry): _read_journal_entry,
     REQUIRE_VERSION: read_requirement,
-    letter_of(BackupPiece): _read_backup_piece,
+    letter_of(BackupChunk): _read_backup_chunk,
     VERSIONED: read_versioned,
 }

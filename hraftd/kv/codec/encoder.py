@@ -11,7 +11,7 @@ from hraftd.kv.codec.fields import (
     COUNT,
     EPOCH_AND_LENGTH,
     TWO,
-    check_token,
+    check_idempotency_key,
     encode_milliseconds,
     encode_text,
 )
@@ -33,7 +33,7 @@ from hraftd.kv.codec.transactions import (
     encode_transaction_in_steps,
 )
 from hraftd.kv.commands import (
-    BackupPiece,
+    BackupChunk,
     Batch,
     Delete,
     DeletePrefix,
@@ -102,7 +102,7 @@ def encode_in_steps(command: Command) -> Generator[None, None, bytes]:
 def _encode(command: Command) -> bytes:
     # This compares types, because a ``match`` is slow.
     if type(command) is Idempotent:
-        return _idempotent_header(command.token) + _encode(command.command)
+        return _idempotent_header(command.idempotency_key) + _encode(command.command)
     if type(command) is Set:
         return encode_set(command)
     if type(command) is Timestamped:
@@ -128,7 +128,7 @@ def _encode_parts(command: Command) -> Iterator[bytes]:
         ) <= LAST_UNPREFIXED_VERSION:
             yield from encode_transaction_in_steps(command, version)
         case Idempotent():
-            yield _idempotent_header(command.token)
+            yield _idempotent_header(command.idempotency_key)
             yield from _encode_parts(command.command)
         case Timestamped() if command.command is not None:
             yield STAMP + encode_milliseconds(command.now)
@@ -137,9 +137,9 @@ def _encode_parts(command: Command) -> Iterator[bytes]:
             yield _encode(command)
 
 
-def _idempotent_header(token: str) -> bytes:
-    check_token(token)
-    return IDEMPOTENT + encode_text(token)
+def _idempotent_header(idempotency_key: str) -> bytes:
+    check_idempotency_key(idempotency_key)
+    return IDEMPOTENT + encode_text(idempotency_key)
 
 
 def _encode_prefix(command: DeletePrefix) -> bytes:
@@ -156,10 +156,10 @@ def _encode_requirement(command: RequireVersion) -> bytes:
     return REQUIRE_VERSION + COUNT.pack(command.version)
 
 
-def _encode_backup_piece(command: BackupPiece) -> bytes:
-    check_token(command.name)
-    lengths = TWO.pack(command.number, len(command.piece))
-    return letter_of(BackupPiece) + encode_text(command.name) + lengths + command.piece
+def _encode_backup_chunk(command: BackupChunk) -> bytes:
+    check_idempotency_key(command.name)
+    lengths = TWO.pack(command.number, len(command.chunk))
+    return letter_of(BackupChunk) + encode_text(command.name) + lengths + command.chunk
 
 
 #: The other commands of wire versions 1 to 4.
@@ -170,5 +170,5 @@ _ENCODERS: dict[type, Callable[[Any], bytes]] = {
     EtcdCommand: encode_messagepack,
     JournalEntry: _encode_journal_entry,
     RequireVersion: _encode_requirement,
-    BackupPiece: _encode_backup_piece,
+    BackupChunk: _encode_backup_chunk,
 }

@@ -13,7 +13,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, TypeVar
 
 from hraftd.encoding.entries import CodecError
-from hraftd.kv.commands import MAX_TOKEN_LENGTH, is_token
+from hraftd.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
 from hraftd.kv.ttl import MAX_MILLISECONDS
 
 if TYPE_CHECKING:
@@ -58,11 +58,11 @@ def _check_milliseconds(number: int, least: int) -> None:
         raise CodecError(f"a TTL or timestamp of {number} milliseconds is out of range")
 
 
-def check_token(token: str) -> None:
-    if not is_token(token):
+def check_idempotency_key(idempotency_key: str) -> None:
+    if not is_idempotency_key(idempotency_key):
         raise CodecError(
-            f"an idempotency key must be 1 to {MAX_TOKEN_LENGTH} visible ASCII "
-            "characters"
+            f"an idempotency key must be 1 to {MAX_IDEMPOTENCY_KEY_LENGTH} visible "
+            "ASCII characters"
         )
 
 

@@ -9,7 +9,7 @@ from hraftd.kv.codec.fields import (
     COUNT,
     MILLISECONDS,
     TWO,
-    check_token,
+    check_idempotency_key,
     read_milliseconds,
     read_text,
 )
@@ -67,14 +67,14 @@ def read_envelope(command: bytes) -> tuple[int | None, str | None, int]:
     The timestamp and the idempotency key are each ``None`` if the command has none.
     """
     now: int | None = None
-    token: str | None = None
+    idempotency_key: str | None = None
     position = 0
     if command[:1] == STAMP:
         now, position = read_milliseconds(command, 1)
     if command[position : position + 1] == IDEMPOTENT:
-        token, position = read_text(command, position + 1)
-        check_token(token)
-    return now, token, position
+        idempotency_key, position = read_text(command, position + 1)
+        check_idempotency_key(idempotency_key)
+    return now, idempotency_key, position
 
 
 def _find_letter(command: bytes) -> tuple[bytes, int]:
@@ -84,8 +84,10 @@ def _find_letter(command: bytes) -> tuple[bytes, int]:
         letter, position = command[STAMP_BYTES : STAMP_BYTES + 1], STAMP_BYTES
     if letter != IDEMPOTENT:
         return letter, position
-    token = position + 1 + COUNT.size
-    position = token + int.from_bytes(command[position + 1 : token], "big")
+    idempotency_key = position + 1 + COUNT.size
+    position = idempotency_key + int.from_bytes(
+        command[position + 1 : idempotency_key], "big"
+    )
     return command[position : position + 1], position
 
 

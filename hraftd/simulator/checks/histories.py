@@ -62,9 +62,9 @@ class _Order:
     #: The correct result of each write that had an effect, by its index and its bytes.
     results: dict[tuple[int, bytes], object] = field(factory=dict)
     #: The result of the first write with each token.
-    tokens: dict[str, object] = field(factory=dict)
+    idempotency_keys: dict[str, object] = field(factory=dict)
     #: Each timestamp in the log, with the command that carries it.
-    told: list[tuple[int, bytes]] = field(factory=list)
+    stamps_in_log: list[tuple[int, bytes]] = field(factory=list)
     #: Counts of expired keys, and of batched writes by kind.
     seen: Counter[str] = field(factory=Counter)
 
@@ -83,7 +83,7 @@ class _Order:
                 self._read_writes(index, command)
                 continue
             self.model.clock = max(self.model.clock, command.now)
-            self.told.append((command.now, payload))
+            self.stamps_in_log.append((command.now, payload))
             if command.command is None:
                 self._expire(index)
             else:
@@ -94,27 +94,29 @@ class _Order:
         writes = _writes_in(command)
         check_independent(index, [write for _, write in writes])
         budget = command.result_bytes if isinstance(command, Batch) else inf
-        for token, write in writes:
-            is_retry = token in self.tokens
+        for idempotency_key, write in writes:
+            is_retry = idempotency_key in self.idempotency_keys
             if len(writes) > 1:
                 kind = "retry" if is_retry else type(write).__name__.lower()
                 self.seen[f"batched {kind}"] += 1
             result = (
-                self.tokens[token] if token in self.tokens else self._dry_run(write)
+                self.idempotency_keys[idempotency_key]
+                if idempotency_key in self.idempotency_keys
+                else self._dry_run(write)
             )
             if _size_of(result) > budget:
                 self.seen["skipped in a batch"] += 1
                 continue
             budget -= _size_of(result)
             encoded = encode_command(
-                write if token is None else Idempotent(token, write)
+                write if idempotency_key is None else Idempotent(idempotency_key, write)
             )
             self.times[encoded] = self.times.get(encoded, 0) + 1
             self.places.add((index, encoded))
             if not is_retry:
                 result = self.results[index, encoded] = self.model.apply(index, write)
-                if token is not None:
-                    self.tokens[token] = result
+                if idempotency_key is not None:
+                    self.idempotency_keys[idempotency_key] = result
 
     def _dry_run(self, write: Write) -> object:
         """Return the result that a transaction would have, without applying it."""
@@ -141,9 +143,9 @@ def _writes_in(command: Command) -> list[tuple[str | None, Write]]:
     """Return the client writes in a command, each with its idempotency key."""
     match command:
         case Batch(writes):
-            return [(each.token, each.write) for each in writes]
-        case Idempotent(token, Set() | Delete() | Transaction() as write):
-            return [(token, write)]
+            return [(each.idempotency_key, each.write) for each in writes]
+        case Idempotent(idempotency_key, Set() | Delete() | Transaction() as write):
+            return [(idempotency_key, write)]
         case Set(pairs, ttl):
             # A simulated client sets one key at a time.
             return [(None, Set((pair,), ttl)) for pair in pairs]
@@ -223,17 +225,17 @@ class Stamps:
 
         return watched
 
-    def check(self, told: Sequence[tuple[int, bytes]]) -> None:
+    def check(self, stamps_in_log: Sequence[tuple[int, bytes]]) -> None:
         """
         Check that the log's timestamps neither decrease nor advance too fast.
 
         They must not advance faster than the servers' clocks. That rule is checked only
         if all clocks run at the same rate, since there is no exact bound otherwise.
 
-        :param told: each timestamp in the log with its command, in log order.
+        :param stamps_in_log: each timestamp in the log with its command, in log order.
         :raises InvariantViolated: if either rule is broken.
         """
-        for (before, _), (now, _) in pairwise(told):
+        for (before, _), (now, _) in pairwise(stamps_in_log):
             require(
                 now >= before,
                 f"the cluster's clock went back from {before} ms to {now} ms",
@@ -243,7 +245,7 @@ class Stamps:
         [rate] = self._rates
         #: The smallest lead of any timestamp over the clocks so far, in milliseconds.
         least = inf
-        for now, command in told:
+        for now, command in stamps_in_log:
             ahead = now - self._last[command] * rate * 1000
             require(
                 ahead <= least + _ROUNDED,
@@ -269,7 +271,7 @@ def check_history(
     order = _Order(committed)
     order.read_log()
     if stamps is not None:
-        stamps.check(order.told)
+        stamps.check(order.stamps_in_log)
     for operation in operations:
         if operation.command is not None:
             _check_write(operation, operation.command, order)

@@ -67,7 +67,7 @@ class Operation:
     #: The server that it was first sent to.
     server: str = ""
     #: The idempotency key that makes a write safe to retry.
-    token: str | None = None
+    idempotency_key: str | None = None
     #: Whether any attempt had an unknown outcome. If so, a later error does not prove
     #: that the request had no effect.
     is_unsure: bool = False
@@ -90,7 +90,9 @@ class Operation:
         if isinstance(self.request, ReadLevel):
             return None
         return (
-            self.request if self.token is None else Idempotent(self.token, self.request)
+            self.request
+            if self.idempotency_key is None
+            else Idempotent(self.idempotency_key, self.request)
         )
 
     @property

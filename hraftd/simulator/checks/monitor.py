@@ -56,16 +56,16 @@ def state_of(store: KeyValueStore) -> tuple[object, ...]:
     number of keys with a TTL, and the time of the next expiry.
     """
     keys = store.page("", None, 99).items
-    return keys, store.tokens, store.clock, store.deadlines, store.next_due
+    return keys, store.idempotency_keys, store.clock, store.deadlines, store.next_due
 
 
 class MonitoredStore(KeyValueStore):
     """The real store, extended to compare itself with its peers after each command."""
 
     def __init__(
-        self, server_id: str, monitor: Monitor, piece_bytes: int, many_keys: int
+        self, server_id: str, monitor: Monitor, chunk_bytes: int, many_keys: int
     ) -> None:
-        super().__init__(piece_bytes, many_keys=many_keys)
+        super().__init__(chunk_bytes, many_keys=many_keys)
         self._server_id = server_id
         self._monitor = monitor
 
@@ -169,9 +169,9 @@ class Monitor:
             )
             return response
 
-        def watched_ready(tell: int | None) -> Ready:
+        def watched_ready(announce: int | None) -> Ready:
             # The state on entry was already checked after the previous event.
-            result = ready(tell)
+            result = ready(announce)
             if result.committed or result.confirmed_reads:
                 self._show(self.observer.handed_out, core, result)
             return result
@@ -247,7 +247,7 @@ class Monitor:
         self,
         server_id: str,
         snapshot: Snapshot,
-        pieces: Sequence[Piece],
+        chunks: Sequence[Piece],
         first_index: int,
     ) -> None:
         """Check the snapshot that a server has just taken to compact its log."""
@@ -258,9 +258,9 @@ class Monitor:
             f"{first_index}",
         )
         self._show(
-            self.observer.compacted, server_id, snapshot, tuple(pieces), first_index
+            self.observer.compacted, server_id, snapshot, tuple(chunks), first_index
         )
-        self._show(self._compare_snapshot, server_id, snapshot, pieces)
+        self._show(self._compare_snapshot, server_id, snapshot, chunks)
 
     def called(self, server_id: str, request: Request) -> None:
         self._show(self.observer.called, server_id, request)
@@ -299,7 +299,7 @@ class Monitor:
         )
 
     def _compare_snapshot(
-        self, server_id: str, snapshot: Snapshot, pieces: Sequence[Piece]
+        self, server_id: str, snapshot: Snapshot, chunks: Sequence[Piece]
     ) -> None:
         which = snapshot.last_index, snapshot.digest
         if which in self._compared:
@@ -308,8 +308,8 @@ class Monitor:
         self._compared.add(which)
         store = KeyValueStore()
         restoration = store.restore()
-        for piece in pieces:
-            restoration.add(piece.data)
+        for chunk in chunks:
+            restoration.add(chunk.data)
         restoration.finish()
         self._compare_stored(server_id, snapshot, store)
 

@@ -85,16 +85,16 @@ class ObservedDisks:
         if ready.hard_state is not None:
             check_succession(server_id, disk.hard_state, ready.hard_state)
             disk.hard_state = ready.hard_state
-        for piece in ready.pieces:
-            if piece.offset == 0:
+        for chunk in ready.pieces:
+            if chunk.offset == 0:
                 disk.received.clear()
             received = sum(len(one.data) for one in disk.received)
             require(
-                piece.offset == received,
-                f"{server_id} wrote a snapshot chunk at offset {piece.offset}, but "
+                chunk.offset == received,
+                f"{server_id} wrote a snapshot chunk at offset {chunk.offset}, but "
                 f"the next expected offset is {received}",
             )
-            disk.received.append(piece)
+            disk.received.append(chunk)
         if ready.snapshot is not None:
             self._keep_snapshot(server_id, disk, ready.snapshot, tuple(disk.received))
             disk.received.clear()
@@ -129,7 +129,7 @@ class ObservedDisks:
         self,
         server_id: str,
         snapshot: Snapshot,
-        pieces: Iterable[Piece],
+        chunks: Iterable[Piece],
         first_index: int,
     ) -> None:
         """
@@ -143,7 +143,7 @@ class ObservedDisks:
             f"{server_id} has a snapshot at index {snapshot.last_index}, but has "
             f"applied entries only up to index {disk.applied}",
         )
-        self._keep_snapshot(server_id, disk, snapshot, tuple(pieces))
+        self._keep_snapshot(server_id, disk, snapshot, tuple(chunks))
         for index in [index for index in disk.entries if index < first_index]:
             require(
                 index <= snapshot.last_index,
@@ -157,7 +157,7 @@ class ObservedDisks:
         server_id: str,
         disk: ObservedDisk,
         snapshot: Snapshot,
-        pieces: tuple[Piece, ...],
+        chunks: tuple[Piece, ...],
     ) -> None:
         """
         Check that a snapshot is complete, and newer than the one it replaces.
@@ -170,10 +170,10 @@ class ObservedDisks:
             f"{server_id} replaced its snapshot at index {disk.snapshot_index} with "
             f"one at index {snapshot.last_index}, which is not newer",
         )
-        data = b"".join(piece.data for piece in pieces)
+        data = b"".join(chunk.data for chunk in chunks)
         require(
             SnapshotDigest(data).matches(snapshot)
-            and self._contents.setdefault(snapshot.digest, pieces) == pieces,
+            and self._contents.setdefault(snapshot.digest, chunks) == chunks,
             f"the data stored by {server_id} does not match its snapshot at index "
             f"{snapshot.last_index}",
         )
@@ -224,10 +224,10 @@ class ObservedDisks:
             ),
         )
         if isinstance(request, InstallSnapshot):
-            pieces = self._contents.get(request.snapshot.digest, ())
+            chunks = self._contents.get(request.snapshot.digest, ())
             require(
-                request.piece in pieces
-                and request.done is (request.piece == pieces[-1]),
+                request.piece in chunks
+                and request.done is (request.piece == chunks[-1]),
                 f"{server_id} sent a chunk that is not part of its snapshot at index "
                 f"{request.snapshot.last_index} (offset {request.piece.offset})",
             )

@@ -10,7 +10,7 @@ from attrs import define, evolve, field, frozen
 
 from hraftd.cli.node_options import Options
 from hraftd.kv.codec import kind_of
-from hraftd.kv.commands import BackupPiece
+from hraftd.kv.commands import BackupChunk
 from hraftd.kv.store import KeyValueStore
 from hraftd.node.listening import CannotStart
 from hraftd.node.node import Node
@@ -74,7 +74,7 @@ class NodeOptions:
     #: Whether nodes run their main loop for Linux, instead of Twisted's.
     is_optimized: bool
     #: The arguments of :class:`~hraftd.kv.store.KeyValueStore`.
-    piece_bytes: int
+    chunk_bytes: int
     many_keys: int
     #: Each run of a node has one of these, so that histories differ in length.
     max_changes: tuple[int, ...]
@@ -254,7 +254,7 @@ class _ObservedStore(KeyValueStore):
     def __init__(self, machine: Machine) -> None:
         options = machine.cluster.options
         max_changes = machine.cluster.rng.choice(options.max_changes)
-        super().__init__(options.piece_bytes, options.many_keys, max_changes)
+        super().__init__(options.chunk_bytes, options.many_keys, max_changes)
         self._machine = machine
 
     def apply(self, index: int, command: bytes) -> object:
@@ -289,7 +289,7 @@ class _ObservedStore(KeyValueStore):
             cause = Cause.EXPIRY if self.expired != expired else Cause.WRITE
             if self.history.epoch != epoch:
                 cause = Cause.RESTORE
-            self._record(index, cause, is_upload=kind_of(command) is BackupPiece)
+            self._record(index, cause, is_upload=kind_of(command) is BackupChunk)
 
         return observe
 

@@ -23,7 +23,7 @@ from zope.interface import implementer
 from hraftd.client.errors import HraftdError
 from hraftd.kv.history import MAX_CHANGES
 from hraftd.kv.records import MANY_KEYS
-from hraftd.kv.snapshot import PIECE_BYTES
+from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.simulator.failures import command_line, explain
 from hraftd.simulator.trace import Transcript
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
@@ -62,7 +62,7 @@ SECONDS = 12.0
 
 #: Seconds that each stage may take after the faults have ended. The longest wait is for
 #: a watch to notice that its node has lost power.
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 
 #: Seconds of virtual time between two runs of the garbage collector.
 _COLLECTION_INTERVAL = 30.0
@@ -176,7 +176,7 @@ class WholeSchedule:
             tuple(words),
             cost=rng.choice((5e-6, 2e-5, 1e-4)),
             is_optimized=rng.random() < 0.7,
-            piece_bytes=rng.choice((PIECE_BYTES, 500)),
+            chunk_bytes=rng.choice((CHUNK_BYTES, 500)),
             many_keys=rng.choice((MANY_KEYS, 3)),
             max_changes=rng.choice(((MAX_CHANGES,), (MAX_CHANGES, 8), (32, 8))),
             application=APPLICATION.name if rng.random() < 0.2 else None,
@@ -265,7 +265,7 @@ class WholeSchedule:
         self,
         promise: Promise,
         problem: Callable[[], str | None],
-        seconds: float = _PATIENCE,
+        seconds: float = _TIMEOUT,
     ) -> None:
         """Run until there is no problem; blame ``promise`` if that takes too long."""
         end = self.world.now + seconds

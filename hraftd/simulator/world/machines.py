@@ -67,7 +67,7 @@ class SimulatedCluster:
     timing: Timing
     policy: SnapshotPolicy
     #: The size of a snapshot chunk.
-    piece_bytes: int
+    chunk_bytes: int
     #: When unresponsive voters are demoted; by default, never.
     votes: VotePolicy = field(factory=VotePolicy)
     #: What leaders assume about clock drift, and the actual maximum drift between two
@@ -281,7 +281,7 @@ class Machine:
         # Some servers apply every command in steps, and the others apply none in steps.
         many_keys = 1 if self.server_id[-1] in "13579" else MANY_KEYS
         return MonitoredStore(
-            self.server_id, self.cluster.monitor, self.cluster.piece_bytes, many_keys
+            self.server_id, self.cluster.monitor, self.cluster.chunk_bytes, many_keys
         )
 
     def failed(self, failure: Failure) -> None:

@@ -244,7 +244,7 @@ class SimulatedStorage:
             lambda: self._platter.save(
                 hard_state, entries, cluster_id, pieces=pieces, snapshot=snapshot
             ),
-            sum(len(piece.data) for piece in pieces),
+            sum(len(chunk.data) for chunk in pieces),
             lambda _: self._disk.monitor.saved(self._disk.server_id, saved),
             is_urgent=True,
         )

@@ -22,7 +22,7 @@ from zope.interface import implementer
 from hraftd.errors import SnapshotImpossible
 from hraftd.gateway.backup_file import BackupDamaged, BackupReader
 from hraftd.interfaces import StorageError
-from hraftd.kv.results import PieceStaged
+from hraftd.kv.results import ChunkStaged
 from hraftd.server.refusals import Refusal, invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
@@ -157,7 +157,7 @@ class Upload:
         self._restoring = backups.begin_restore(on_follower(query(request, ELSEWHERE)))
         self._reader = BackupReader()
         self._beginning = b""
-        self._pieces: deque[bytes] = deque()
+        self._chunks: deque[bytes] = deque()
         self._damage: BackupDamaged | None = None
         self._has_ended = False
         #: Fires when another chunk, or the end of the body, has arrived.
@@ -171,10 +171,10 @@ class Upload:
             self._beginning += data[:FORM_BYTES]
         if self._damage is None and not self._answer.called:
             try:
-                self._pieces += self._reader.feed(data)
+                self._chunks += self._reader.feed(data)
             except BackupDamaged as error:
                 self._damage = error
-            if len(self._pieces) > MAX_WAITING:
+            if len(self._chunks) > MAX_WAITING:
                 self._request.channel.hold()
             self._wake()
 
@@ -204,14 +204,14 @@ class Upload:
 
     async def _run(self) -> bytes:
         is_begun = False
-        while not (self._has_ended or self._damage) or self._pieces:
-            if self._damage is None and self._pieces:
+        while not (self._has_ended or self._damage) or self._chunks:
+            if self._damage is None and self._chunks:
                 if not is_begun:
                     assert self._reader.header is not None
                     await self._restoring.continue_after(self._reader.header.index)
                     is_begun = True
-                await self._restoring.put(self._pieces.popleft())
-                self._request.channel.restart_timeout(len(self._pieces) <= MAX_WAITING)
+                await self._restoring.put(self._chunks.popleft())
+                self._request.channel.restart_timeout(len(self._chunks) <= MAX_WAITING)
             elif self._damage is None:
                 self._more = Deferred()
                 await self._more
@@ -224,7 +224,7 @@ class Upload:
         except BackupDamaged as error:
             raise self._damaged(error) from None
         applied = await self._restoring.put(b"")
-        assert isinstance(applied.result, PieceStaged)
+        assert isinstance(applied.result, ChunkStaged)
         content = {"index": applied.index, "keys": applied.result.keys}
         return answer(self._request, 200, content)
 

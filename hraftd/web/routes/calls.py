@@ -9,7 +9,7 @@ from urllib.parse import unquote
 from hraftd.common.parsing import quote_briefly
 from hraftd.server.error_codes import ErrorCode
 from hraftd.web.app import new_app
-from hraftd.web.parsing.headers import idempotency_key, no_preconditions
+from hraftd.web.parsing.headers import no_preconditions, parse_idempotency_key
 from hraftd.web.parsing.target import on_follower, parameters_in
 from hraftd.web.responses import PendingResponse, Refusal, json_answer
 
@@ -37,7 +37,7 @@ class CallAPI:
     def call(self, request: Request, segment: str) -> PendingResponse:
         """Run a command, with the arguments in the body."""
         callee = self._find(request, _CALL_PARAMETERS)
-        key, user = idempotency_key(request), request.as_user
+        key, user = parse_idempotency_key(request), request.as_user
         if key is not None and user is not None and user.is_known:
             # Keys have no spaces, so no other user's key can be the same.
             key = f"{user.name} {key}"

@@ -10,7 +10,7 @@ from typing import Any
 from twisted.internet.interfaces import ISystemHandle
 from zope.interface import alsoProvides
 
-from hraftd.gateway.etcd import PATIENCE
+from hraftd.gateway.etcd import WAIT_SECONDS
 from hraftd.web.watchers import ALIVE_SECONDS, MAX_WATCHERS, Watchers
 from tests.web.etcd import WithNode, b64, kv
 from tests.web.streams import Stream
@@ -82,7 +82,7 @@ class WatchTests(WithNode):
         for name, value in (("is_cut_off", True), ("__len__", lambda _: MAX_WATCHERS)):
             patch = self.patch(Watchers, name, value)
             stream = self.watch(key=A)
-            self.clock.advance(PATIENCE - 1)
+            self.clock.advance(WAIT_SECONDS - 1)
             assert not stream.transport.value()
             self.clock.advance(1)
             assert stream.code == 503

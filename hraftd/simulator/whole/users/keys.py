@@ -64,16 +64,16 @@ async def perform(user: User, who: str, action: Action) -> None:
     rng, history = user.rng, user.history
     request = history.begin(who, action.key, action.request)
     is_impatient = rng.random() < user.impatience
-    patience = rng.choice((0.001, 0.05, 1.2)) if is_impatient else None
-    is_cancelled = patience is not None and rng.random() < 0.5
+    give_up_after = rng.choice((0.001, 0.05, 1.2)) if is_impatient else None
+    is_cancelled = give_up_after is not None and rng.random() < 0.5
     method = getattr(user.client, action.method)
-    timeout = None if is_cancelled else patience
-    is_judged = patience is None and not request.may_be_too_new
+    timeout = None if is_cancelled else give_up_after
+    is_judged = give_up_after is None and not request.may_be_too_new
     try:
         with user.calling(who, action.method) if is_judged else nullcontext():
             call = method(*action.arguments, **action.options, timeout=timeout)
             if is_cancelled:
-                user.reactor.callLater(patience or 0.0, call.cancel)
+                user.reactor.callLater(give_up_after or 0.0, call.cancel)
             result = await call
     except PreconditionFailed as error:
         history.end(request, ConditionFailed(as_versioned(error.found)))
