@@ -24,10 +24,10 @@ from hraftd.kv.codec import (
 )
 from hraftd.kv.commands import (
     NEWEST_VERSION,
-    Append,
     Batch,
     BatchedWrite,
     Delete,
+    FutureAppend,
     Idempotent,
     Pause,
     Timestamped,
@@ -42,7 +42,7 @@ from tests.kv.stores import restored
 
 
 def append(key: str, ttl: int | None = None) -> Transaction:
-    return Transaction((), (Append(key, "x", ttl),))
+    return Transaction((), (FutureAppend(key, "x", ttl),))
 
 
 def write_concurrently(at: str, know_of_old_member: str) -> dict[str, Any]:
@@ -82,12 +82,12 @@ def write_concurrently(at: str, know_of_old_member: str) -> dict[str, Any]:
 
 COMMANDS = {
     "operation": append("k"),
-    "else branch": Transaction((), (), (Append("k", "x", None),)),
+    "else branch": Transaction((), (), (FutureAppend("k", "x", None),)),
     "condition": Transaction((IsEmpty("k"),), (Delete("k"),)),
     "idempotent": Idempotent("t", append("k")),
     "envelopes": Timestamped(1, Idempotent("t", append("k", 5))),
     "batch": Batch((BatchedWrite(Delete("l")), BatchedWrite(append("k"))), 9),
-    "long": Transaction((), tuple(Append(f"k{n}", "x", None) for n in range(50))),
+    "long": Transaction((), tuple(FutureAppend(f"k{n}", "x", None) for n in range(50))),
     "etcd": Timestamped(1, EtcdCommand.of(Ping())),
     "command": Pause(7),
 }

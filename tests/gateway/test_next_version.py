@@ -31,23 +31,23 @@ NEXT = NEWEST_VERSION + 1
 INSERTIONS = [
     ("peers/hello.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
     # An operation.
-    ("kv/commands.py", "\nOperation: TypeAlias = ", "Append | "),
+    ("kv/commands.py", "\nOperation: TypeAlias = ", "FutureAppend | "),
     (
         "kv/commands.py",
         "le=MAX_MILLISECONDS)]\n",
         """
-class Append(msgspec.Struct, frozen=True, array_like=True, tag="a"):
+class FutureAppend(msgspec.Struct, frozen=True, array_like=True, tag="z"):
     key: str
     value: str
     ttl: _TTL | None
 """,
     ),
-    ("kv/state.py", "from hraftd.kv.commands import (", "Append,"),
+    ("kv/state.py", "from hraftd.kv.commands import (", "FutureAppend,"),
     (
         "kv/state.py",
         "        match operation:\n",
         """
-            case Append(key, value, ttl):
+            case FutureAppend(key, value, ttl):
                 record = _latest(key, changes, look_up) or record_of(index, "")
                 changes[key] = record_of(index, versioned(record).value + value), ttl
                 results.append(None)
@@ -91,14 +91,14 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
     (
         "kv/declarations.py",
         "import EtcdCommand\n",
-        "from hraftd.kv.commands import Append, Pause\n"
+        "from hraftd.kv.commands import FutureAppend, Pause\n"
         "from hraftd.kv.conditions import IsEmpty\n",
     ),
     (
         "kv/declarations.py",
         "_ROWS: tuple[Declaration[Any], ...] = (",
         f"""
-    Declaration(Append, {NEXT}, Clock.WITH_TTL, FullDisk.REFUSE, _changes_key),
+    Declaration(FutureAppend, {NEXT}, Clock.WITH_TTL, FullDisk.REFUSE, _changes_key),
     Declaration(IsEmpty, {NEXT}, Clock.NEVER, FullDisk.ALLOW, _reads_key),
     Declaration(etcd.Ping, {NEXT}, Clock.ALWAYS, FullDisk.ALLOW),
     Declaration(Pause, {NEXT}, Clock.NEVER, FullDisk.REFUSE, letter="p"),
