@@ -227,7 +227,7 @@ def test_encoding_of_new_operations_is_stable(report: dict[str, Any]) -> None:
     assert bytes.fromhex(report["commands"]["envelopes"]["encoded"]) == (
         b"C\0\0\0\0\0\0\0\1O\0\0\0\1t"
         + b"V%cT" % NEXT
-        + b"\x94\xa1T\x90\x91\x94\xa1a\xa1k\xa1x\x05\x90"
+        + b"\x94\xa1T\x90\x91\x94\xa1z\xa1k\xa1x\x05\x90"
     )
 
 

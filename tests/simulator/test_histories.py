@@ -133,7 +133,7 @@ REFUSED = TransactionResult(succeeded=False, results=(Versioned("2", 3),))
 
 
 @pytest.mark.parametrize(
-    ("command", "token", "outcome", "sentence"),
+    ("command", "idempotency_key", "outcome", "sentence"),
     [
         (AGAIN.command, "token", Applied(3, DONE), None),
         (cas("1", "9"), None, Applied(5, REFUSED), None),
