@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
+from hraftd.kv.commands import FIRST_VERSION
 from hraftd.simulator.whole.checks.availability import Availability, Period
 from hraftd.simulator.whole.checks.history import History
 from hraftd.simulator.whole.machines import ALL_MEMBERS, HTTP_PORT, Machine, Moment
@@ -65,12 +66,20 @@ class Cluster:
     _counts: Counter[str] = field(factory=Counter)
 
     def __attrs_post_init__(self) -> None:
-        self.history = History(self.world, self.verdict)
+        self.history = History(self.world, self.verdict, self._lowest_version)
         self.availability = Availability(self.world, self.verdict)
 
     @property
     def world(self) -> World:
         return self.network.world
+
+    def _lowest_version(self) -> int:
+        """Return the lowest wire version that a running node has recorded."""
+        steps = (each.applied for each in self.machines if each.running is not None)
+        return min(
+            (step[1].state.version if step else FIRST_VERSION for step in steps),
+            default=FIRST_VERSION,
+        )
 
     def _next(self, what: str) -> int:
         self._counts[what] += 1

@@ -26,7 +26,7 @@ from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from hraftd.kv.commands import DeletePrefix, Write
     from hraftd.simulator.whole.checks.promises import Verdict
@@ -59,6 +59,8 @@ class Start:
     timeline: Timeline
     #: The highest index that any user had seen.
     highest: int
+    #: The lowest wire version that any running node had recorded as required.
+    lowest_version: int
 
 
 @define(eq=False)
@@ -91,7 +93,11 @@ class Request(Operation):
 
 def is_for_version(request: Request, status: int) -> bool:
     """Return whether a 4xx status may be the refusal of a request that is too new."""
-    return status == 409 and request.may_be_too_new
+    if status != 409 or request.command is None:
+        return False
+    # A node judges by its own state, which may lag behind the cluster's.
+    version = version_of(encode_command(request.command))
+    return request.may_be_too_new or version > request.start.lowest_version
 
 
 @define(eq=False)
@@ -104,6 +110,7 @@ class History:
 
     _world: World
     _verdict: Verdict
+    _lowest_version: Callable[[], int]
     timelines: list[Timeline] = field(factory=lambda: [Timeline(0.0)])
     requests: list[Request] = field(factory=list)
     undone_at: float = -1.0
@@ -141,7 +148,9 @@ class History:
                 )
 
     def start(self) -> Start:
-        return Start(self._world.now, self.timeline, self._highest)
+        return Start(
+            self._world.now, self.timeline, self._highest, self._lowest_version()
+        )
 
     def is_undone_since(self, start: Start) -> bool:
         return self.undone_at >= start.time
