@@ -31,10 +31,11 @@ _T = TypeVar("_T")
 
 def sleep(reactor: IReactorTime, seconds: float) -> Deferred[None]:
     """Return a Deferred that fires after a delay, unless it is cancelled."""
-    # This imports the code of reactors, which importing the client should not do.
-    from twisted.internet.task import deferLater
-
-    return deferLater(reactor, seconds)
+    # Importing deferLater would load the code of reactors along with the client. Nor
+    # can it be imported here, since this also runs while the interpreter shuts down.
+    done: Deferred[None] = Deferred(lambda _: timer.cancel())
+    timer = reactor.callLater(seconds, done.callback, None)
+    return done
 
 
 class Waiter(Protocol):
