@@ -114,7 +114,13 @@ class Members:
 
     async def _promote_after_restart(self, machine: Machine) -> None:
         """Restart a non-voter, which must stay one until it is promoted."""
-        while self._suffrage(machine) is not Suffrage.NONVOTER:
+        # The node itself may have heard from a leader that is about to be deposed. Its
+        # own request to join would then be repeated, and could undo the promotion.
+        while not all(
+            self._suffrage(machine, each) is Suffrage.NONVOTER
+            for each in self._cluster.members
+            if each is machine or each.running is not None
+        ):
             await self._user.sleep(POLL)
         await self._upkeep.stop(machine)
         machine.start()
@@ -126,12 +132,12 @@ class Members:
         await self._upkeep.until_whole()
 
     @staticmethod
-    def _suffrage(machine: Machine) -> Suffrage | None:
-        """Return what a member itself believes its vote to be."""
-        if machine.running is None:
+    def _suffrage(machine: Machine, observer: Machine) -> Suffrage | None:
+        """Return a machine's vote according to one node's configuration."""
+        if observer.running is None:
             return None
-        me = machine.running.node.server.configuration.get(machine.id)
-        return None if me is None else me.suffrage
+        found = observer.running.node.server.configuration.get(machine.id)
+        return None if found is None else found.suffrage
 
     async def _set_vote(self, machine: Machine, *, is_voter: bool) -> None:
         fields = {"id": machine.id, "addr": machine.as_member.raft, "voter": is_voter}
