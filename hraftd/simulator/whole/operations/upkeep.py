@@ -53,6 +53,8 @@ class Upkeep:
         is_first = moment is Moment.FIRST_WRITE and self._is_creating
         if not is_first or machine.expects < 3 or machine.running is None:
             return
+        # The store may become empty again, after a member has been removed.
+        self._is_creating = False
         voters = machine.running.node.server.configuration.voters
         if len(voters) < machine.expects:
             details = f"a write was applied with {len(voters)} of the expected voters"
