@@ -367,6 +367,10 @@ class RetryingRequest(Generic[_T]):
                 share = left / 2
             sending = len(request.body or b"") / _BYTES_PER_SECOND
             head_timeout = min(share, self._head_timeout + sending)
+        is_first_renewal = self._is_renewal and not self._is_retry
+        if is_first_renewal and session.connections.has_several_ips(address):
+            # A lock is lost if its renewal spends all its time on one frozen node.
+            head_timeout = min(head_timeout, left / 2)
         sent = request.forwarded() if forward else request
         self._is_retry = True
         self._refusals.pop(address, None)

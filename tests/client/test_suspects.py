@@ -8,11 +8,12 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import gatherResults
 
-from hraftd.client import Client, Unavailable
+from hraftd.client import Absent, Client, Set, Unavailable
 from hraftd.client.probes import RELAXED_INTERVAL
 from hraftd.client.suspects import MAX_ADDRESSES
 from tests.client import (
     HEAD,
+    RENEWED,
     SILENT,
     A,
     B,
@@ -190,6 +191,17 @@ def test_ip_address_that_hangs_on_a_reused_connection_is_left() -> None:
     assert world.result_of(world.writes(2)) == [1, 1]
     first.otherwise = SILENT
     assert world.result_of(world.writes(1), 1.2) == [2]
+
+
+def test_renewal_leaves_time_for_another_ip_address() -> None:
+    """A lock with a short TTL has less time than an attempt normally gets."""
+    world = OneName(2)
+    first, second = world.nodes.values()
+    first.otherwise, second.otherwise = done(1), RENEWED
+    assert world.result_of(world.writes(1)) == [1]
+    first.otherwise = SILENT
+    renewal = world.client._renew(Absent("k"), Set("k", "v"), timeout=0.6)
+    assert world.result_of(renewal, 0.6).succeeded
 
 
 def test_ip_address_that_answers_only_probes_is_not_tried_first_again() -> None:
