@@ -133,6 +133,24 @@ def test_ttl_is_displayed_and_preserved_when_the_value_is_edited(
     row.filter(has_text="bob").wait_for()
 
 
+def test_highlighted_row_stays_readable_when_the_colour_scheme_changes(
+    new_page: Callable[..., Any], node: Node
+) -> None:
+    node.set(colour="blue")
+    page = new_page(f"http://{node.http}/")
+    row = page.locator("#keys tbody tr", has_text="colour")
+    row.wait_for()
+    # Stop time for animations, so that the highlight stays at its strongest.
+    devtools = page.context.new_cdp_session(page)
+    devtools.send("Animation.setPlaybackRate", {"playbackRate": 0})
+    background = "(row) => getComputedStyle(row).backgroundColor"
+    plain = row.evaluate(background)
+    node.set(colour="green")
+    row.filter(has_text="green").wait_for()
+    check_appearance(page, "node-highlight")
+    assert row.evaluate(background) != plain
+
+
 def test_long_value_does_not_hide_other_keys_that_match_the_prefix_filter(
     new_page: Callable[..., Any], node: Node
 ) -> None:
