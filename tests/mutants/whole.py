@@ -180,15 +180,10 @@ WHOLE_MUTANTS = (
         only="add nonvoter",
     ),
     _bug(
-        "a demoted member promotes itself when it restarts",
-        "node.joining",
-        "        if known is not None:\n"
-        "            suffrage = Suffrage.VOTER\n"
-        "            if known.suffrage is Suffrage.NONVOTER:\n"
-        "                suffrage = Suffrage.NONVOTER\n"
-        "            me = evolve(me, suffrage=suffrage)\n",
-        "        if known is not None and known.suffrage is not Suffrage.NONVOTER:\n"
-        "            me = evolve(me, suffrage=Suffrage.VOTER)\n",
+        "a member that missed its demotion promotes itself when it moves",
+        "node.join_attempts",
+        "if self._was_member:",
+        "if False:",
         only="demote",
     ),
     _bug(

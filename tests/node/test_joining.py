@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
-from itertools import pairwise
+from itertools import pairwise, permutations
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -652,7 +652,7 @@ class MovingTests(Joining):
             (Suffrage.NONVOTER, Suffrage.VOTER, Suffrage.NONVOTER),
         ):
             member = self.member()
-            self.newcomer.configuration = Configuration(
+            member.server.configuration = self.newcomer.configuration = Configuration(
                 (ME, LEADER, evolve(NEWCOMER, suffrage=known))
             )
             joiner = self.joiner(me=evolve(MOVED, suffrage=told))
@@ -660,6 +660,37 @@ class MovingTests(Joining):
             assert newcomer == evolve(MOVED, suffrage=asked)
             self.successResultOf(joiner.stopService())
             self.network.settle()
+
+    def test_address_change_keeps_a_promotion_or_demotion_that_the_node_missed(
+        self,
+    ) -> None:
+        """The follower that the node asks first has missed the change too."""
+        for before, after in permutations((Suffrage.VOTER, Suffrage.NONVOTER)):
+            follower, leader = self.member(ME), self.member(LEADER)
+            follower.server.outcome = NotLeader(LEADER)
+            follower.server.configuration = self.newcomer.configuration = Configuration(
+                (ME, LEADER, evolve(NEWCOMER, suffrage=before))
+            )
+            leader.server.configuration = Configuration(
+                (ME, LEADER, evolve(NEWCOMER, suffrage=after))
+            )
+            joiner = self.joiner(me=MOVED)
+            [(newcomer, _)] = leader.server.newcomers
+            assert newcomer == evolve(MOVED, suffrage=after)
+            self.successResultOf(joiner.stopService())
+            self.network.settle()
+
+    def test_leader_that_started_as_a_nonvoter_keeps_its_vote_when_it_moves(
+        self,
+    ) -> None:
+        self.newcomer.configuration = Configuration(
+            (ME, LEADER, evolve(NEWCOMER, suffrage=Suffrage.NONVOTER))
+        )
+        self.joiner(me=MOVED)
+        self.take_in()
+        self.newcomer.role = "leader"
+        self.network.settle(*[1.0] * 5)
+        assert [moved for moved, _ in self.newcomer.newcomers] == [MOVED]
 
     def test_node_with_a_new_address_warns_if_it_is_told_to_join_itself(
         self,

@@ -14,6 +14,9 @@ from hraftd.simulator.whole.operations.upkeep import POLL
 from hraftd.simulator.whole.users.connection import request_once
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.raft.configuration import Server
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.operations.upkeep import Upkeep
     from hraftd.simulator.whole.users.user import User
@@ -81,11 +84,14 @@ class Members:
     async def _relocate(self, machines: list[Machine]) -> None:
         for machine in machines:
             await self._upkeep.stop(machine)
+        await self._start_elsewhere(machines)
+        await self._upkeep.until_whole()
+
+    async def _start_elsewhere(self, machines: list[Machine]) -> None:
         for machine in machines:
             machine.host, machine.joins = self._cluster.new_host(), True
         self._cluster.set_members(self._cluster.members)
         await self._upkeep.start(machines)
-        await self._upkeep.until_whole()
 
     async def add_nonvoter(self) -> bool:
         """Add a node with ``--nonvoter``, promote it, and make it the leader."""
@@ -97,7 +103,8 @@ class Members:
         with self._upkeep.working_on(new):
             cluster.set_members([*cluster.members, new])
             new.start()
-            await self._promote_after_restart(new)
+            await self._restart_nonvoter(new)
+            await self._promote(new)
         with suppress(HraftdError):
             await self._user.client.transfer(new.id)
         return True
@@ -108,36 +115,61 @@ class Members:
             return False
         machine = self._rng.choice(self._cluster.members)
         with self._upkeep.working_on(machine):
-            await self._set_vote(machine, is_voter=False)
-            await self._promote_after_restart(machine)
+            if self._rng.random() < 0.5:
+                await self._set_vote(machine, is_voter=False)
+                await self._restart_nonvoter(machine)
+            else:
+                # When the node asks to move, its own log still lists it as a voter.
+                await self._upkeep.stop(machine)
+                await self._set_vote(machine, is_voter=False)
+                await self._start_elsewhere([machine])
+                await self._until_listed(
+                    machine, lambda listed: listed.raft == machine.as_member.raft
+                )
+            await self._promote(machine)
         return True
 
-    async def _promote_after_restart(self, machine: Machine) -> None:
-        """Restart a non-voter, which must stay one until it is promoted."""
+    async def _restart_nonvoter(self, machine: Machine) -> None:
         # The node itself may have heard from a leader that is about to be deposed. Its
         # own request to join would then be repeated, and could undo the promotion.
+        await self._until_listed(
+            machine, lambda listed: listed.suffrage is Suffrage.NONVOTER
+        )
+        await self._upkeep.stop(machine)
+        machine.start()
+
+    async def _promote(self, machine: Machine) -> None:
+        """Check that a non-voter stays one for a while, and then promote it."""
+        await self._user.sleep(2.0)
+        # Only a leader is sure to have the demotion. A follower that was killed before
+        # its disk had synced still lists the node as a voter.
+        for each in self._cluster.members:
+            if each.running is None or not each.running.leads:
+                continue
+            listed = self._listed(machine, each)
+            if listed is not None and listed.suffrage is not Suffrage.NONVOTER:
+                details = f"{machine.id} has become a voter by itself"
+                self._user.verdict.fail(Promise.OPERATIONS, details)
+        await self._set_vote(machine, is_voter=True)
+        await self._upkeep.until_whole()
+
+    async def _until_listed(
+        self, machine: Machine, condition: Callable[[Server], bool]
+    ) -> None:
+        """Wait until the machine and all running members list it as required."""
         while not all(
-            self._suffrage(machine, each) is Suffrage.NONVOTER
+            (listed := self._listed(machine, each)) is not None and condition(listed)
             for each in self._cluster.members
             if each is machine or each.running is not None
         ):
             await self._user.sleep(POLL)
-        await self._upkeep.stop(machine)
-        machine.start()
-        await self._user.sleep(2.0)
-        if self._upkeep.is_voter(machine):
-            details = f"{machine.id} has become a voter by itself"
-            self._user.verdict.fail(Promise.OPERATIONS, details)
-        await self._set_vote(machine, is_voter=True)
-        await self._upkeep.until_whole()
 
     @staticmethod
-    def _suffrage(machine: Machine, observer: Machine) -> Suffrage | None:
-        """Return a machine's vote according to one node's configuration."""
+    def _listed(machine: Machine, observer: Machine) -> Server | None:
+        """Return a machine's entry in one node's configuration."""
         if observer.running is None:
             return None
-        found = observer.running.node.server.configuration.get(machine.id)
-        return None if found is None else found.suffrage
+        return observer.running.node.server.configuration.get(machine.id)
 
     async def _set_vote(self, machine: Machine, *, is_voter: bool) -> None:
         fields = {"id": machine.id, "addr": machine.as_member.raft, "voter": is_voter}
