@@ -91,9 +91,9 @@ class Machine:
         self._outside = ["nsenter", f"--target={self._files.pid}", "--mount"]
         root = Path(f"/proc/{self._files.pid}/root{folder}/root")
         self._printed: dict[str, str] = {}
-        shutil.copytree(
-            ROOT, root / "checkout", ignore=shutil.ignore_patterns("venv", ".*")
-        )
+        # Links must not be followed: Wine leaves one to the root directory in build/.
+        ignore = shutil.ignore_patterns("venv", "build", ".*")
+        shutil.copytree(ROOT, root / "checkout", symlinks=True, ignore=ignore)
         # There is no other machine.
         copies = root / "usr/local/bin/scp"
         copies.write_text('#!/bin/sh\ncp -rp "$2" "/tmp/${3%%:*}"\n')
