@@ -597,6 +597,10 @@ class NotJoinedTests(Joining):
 MOVED = evolve(NEWCOMER, raft="localhost:22002", http="localhost:21002")
 
 
+def with_newcomer_as(suffrage: Suffrage) -> Configuration:
+    return Configuration((ME, LEADER, evolve(NEWCOMER, suffrage=suffrage)))
+
+
 class MovingTests(Joining):
     """A member that restarts with new addresses, and rejoins to announce them."""
 
@@ -643,23 +647,30 @@ class MovingTests(Joining):
             self.network.settle(0.1)
             self.stop(joiner)
 
+    def requested_suffrage(self, leader: Member, me: Server = MOVED) -> Suffrage:
+        """Start a joiner, and return the suffrage that it asks the leader for."""
+        joiner = self.joiner(me=me)
+        [(newcomer, _)] = leader.server.newcomers
+        assert newcomer == evolve(MOVED, suffrage=newcomer.suffrage)
+        self.successResultOf(joiner.stopService())
+        self.network.settle()
+        return newcomer.suffrage
+
     def test_address_change_keeps_voting_status_despite_the_nonvoter_option(
         self,
     ) -> None:
+        """That holds even if the member was removed while it was down."""
         for known, told, asked in (
             (Suffrage.VOTER, Suffrage.NONVOTER, Suffrage.VOTER),
             (Suffrage.LEARNER, Suffrage.VOTER, Suffrage.VOTER),
             (Suffrage.NONVOTER, Suffrage.VOTER, Suffrage.NONVOTER),
         ):
-            member = self.member()
-            member.server.configuration = self.newcomer.configuration = Configuration(
-                (ME, LEADER, evolve(NEWCOMER, suffrage=known))
-            )
-            joiner = self.joiner(me=evolve(MOVED, suffrage=told))
-            [(newcomer, _)] = member.server.newcomers
-            assert newcomer == evolve(MOVED, suffrage=asked)
-            self.successResultOf(joiner.stopService())
-            self.network.settle()
+            self.newcomer.configuration = with_newcomer_as(known)
+            me = evolve(MOVED, suffrage=told)
+            for current in (with_newcomer_as(known), BEFORE):
+                leader = self.member()
+                leader.server.configuration = current
+                assert self.requested_suffrage(leader, me) is asked
 
     def test_address_change_keeps_a_promotion_or_demotion_that_the_node_missed(
         self,
@@ -668,24 +679,15 @@ class MovingTests(Joining):
         for before, after in permutations((Suffrage.VOTER, Suffrage.NONVOTER)):
             follower, leader = self.member(ME), self.member(LEADER)
             follower.server.outcome = NotLeader(LEADER)
-            follower.server.configuration = self.newcomer.configuration = Configuration(
-                (ME, LEADER, evolve(NEWCOMER, suffrage=before))
-            )
-            leader.server.configuration = Configuration(
-                (ME, LEADER, evolve(NEWCOMER, suffrage=after))
-            )
-            joiner = self.joiner(me=MOVED)
-            [(newcomer, _)] = leader.server.newcomers
-            assert newcomer == evolve(MOVED, suffrage=after)
-            self.successResultOf(joiner.stopService())
-            self.network.settle()
+            self.newcomer.configuration = with_newcomer_as(before)
+            follower.server.configuration = with_newcomer_as(before)
+            leader.server.configuration = with_newcomer_as(after)
+            assert self.requested_suffrage(leader) is after
 
     def test_leader_that_started_as_a_nonvoter_keeps_its_vote_when_it_moves(
         self,
     ) -> None:
-        self.newcomer.configuration = Configuration(
-            (ME, LEADER, evolve(NEWCOMER, suffrage=Suffrage.NONVOTER))
-        )
+        self.newcomer.configuration = with_newcomer_as(Suffrage.NONVOTER)
         self.joiner(me=MOVED)
         self.take_in()
         self.newcomer.role = "leader"

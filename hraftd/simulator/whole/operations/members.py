@@ -131,7 +131,7 @@ class Members:
 
     async def _restart_nonvoter(self, machine: Machine) -> None:
         # The node itself may have heard from a leader that is about to be deposed. Its
-        # own request to join would then be repeated, and could undo the promotion.
+        # own request to join would then be repeated, and could undo a later promotion.
         await self._until_listed(
             machine, lambda listed: listed.suffrage is Suffrage.NONVOTER
         )
@@ -141,8 +141,8 @@ class Members:
     async def _promote(self, machine: Machine) -> None:
         """Check that a non-voter stays one for a while, and then promote it."""
         await self._user.sleep(2.0)
-        # Only a leader is sure to have the demotion. A follower that was killed before
-        # its disk had synced still lists the node as a voter.
+        # Only a leader is certain to know of a demotion. A follower that was killed
+        # before its disk had synced still lists the node as a voter.
         for each in self._cluster.members:
             if each.running is None or not each.running.leads:
                 continue
