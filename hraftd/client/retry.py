@@ -139,6 +139,9 @@ class Call(Generic[_T]):
     #: Whether the call renews or releases a key such as a lock, and so must not wait
     #: behind ordinary calls.
     is_renewal: bool = False
+    #: Returns a form of the request that is safe to send after :data:`REPEATED_FOR`,
+    #: given the seconds since the earliest attempt that may have taken effect.
+    late_retry: Callable[[float], Request] | None = None
 
 
 @define
@@ -190,6 +193,7 @@ class RetryingRequest(Generic[_T]):
         self._request = call.request
         self._read_reply = call.read_reply
         self._is_renewal = call.is_renewal
+        self._late_retry = call.late_retry
         self._waiter = waiter
         self._is_retry = False
         self._deadline = session.seconds() + session.timeout_of(call.timeout)
@@ -358,7 +362,9 @@ class RetryingRequest(Generic[_T]):
         if self._unknown_since is not None and (
             began - self._unknown_since > REPEATED_FOR
         ):
-            self._give_up("stopped retrying")
+            if self._late_retry is None:
+                self._give_up("stopped retrying")
+            request = self._late_retry(began - self._unknown_since)
         share = head_timeout = left
         if request.is_idempotent and (
             others_left or self._head_timeout < _MAX_HEAD_TIMEOUT
@@ -380,7 +386,8 @@ class RetryingRequest(Generic[_T]):
                 address, sent, timeout, self._waiter
             )
         except (NotSent, ResponseLost) as error:
-            session.has_failed(address, error)
+            if not error.is_own_delay:
+                session.has_failed(address, error)
             self._unreached[address] = error
             reason = str(error)
             if error.is_late:
