@@ -7,10 +7,14 @@ retry logic is in :mod:`hraftd.client.retry`.
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, cast
 
+from twisted.internet.defer import Deferred
+
 from hraftd.client.auth import choose_access
+from hraftd.client.call_kinds import Kind, is_asyncio_future
 from hraftd.client.cluster import ClusterMethods
 from hraftd.client.connections import Connections
 from hraftd.client.elections import Election
@@ -23,11 +27,10 @@ from hraftd.client.presence import Presence
 from hraftd.client.retry import Session
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
     from pathlib import Path
     from random import Random
 
-    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
     from twisted.web.iweb import IAgent
 
@@ -60,6 +63,9 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
     Use the client as an asynchronous context manager, or call ``close``.
     """
+
+    # Twisted runs a generator as a coroutine that yields Deferreds.
+    _awaited_kinds = (*ExclusiveCoroutines._awaited_kinds, Kind.GENERATOR)
 
     def __init__(
         self,
@@ -134,6 +140,11 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
 
     async def __aexit__(self, kind: object, *_: object) -> None:
         await self._session.leave(kind, self.close)
+
+    def _as_awaitable(self, work: Any) -> Awaitable[Any]:
+        if isinstance(work, Generator):
+            return Deferred.fromCoroutine(work)
+        return Deferred.fromFuture(work) if is_asyncio_future(work) else work
 
     def lock(
         self,

@@ -1,16 +1,40 @@
-"""Decorators for functions that only one program at a time may run."""
+"""
+Decorators for functions that only one program at a time may run.
+
+A call is not always over when it returns. The result may be an awaitable, a generator
+or a ``contextmanager``, whose code has yet to run. The rule is that *such a result
+never reaches the caller unguarded*: the client either finishes it under the lock, or
+returns a wrapper that holds the lock while it runs, or stops it and raises
+``TypeError``.
+
+The rule is applied to results, because a lambda or a wrapper can return anything. The
+function is inspected only to act sooner when its kind of result is certain.
+"""
 
 from __future__ import annotations
 
+from abc import abstractmethod
+from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 from functools import partial, wraps
-from inspect import iscoroutinefunction
 from logging import getLogger
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
+from twisted.internet.defer import Deferred
+
+from hraftd.client.call_kinds import Kind, kind_of_function, kind_of_result, stop
 from hraftd.client.errors import NotAcquired
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterator,
+        Awaitable,
+        Callable,
+        Coroutine,
+        Generator,
+        Iterator,
+    )
+    from contextlib import AbstractAsyncContextManager
 
     from hraftd.client.validation import Duration
 
@@ -20,8 +44,43 @@ _T = TypeVar("_T")
 _log = getLogger("hraftd.client")
 
 
+class AsyncDecorator(Protocol):
+    """The type of the decorator that the Twisted and asyncio clients return."""
+
+    @overload
+    def __call__(
+        self, function: Callable[_P, Awaitable[_T]], /
+    ) -> Callable[_P, Coroutine[Any, Any, _T | None]]: ...
+
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, function: Callable[_P, AsyncIterator[_T]], /
+    ) -> Callable[_P, AsyncGenerator[_T, Any]]: ...
+
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, function: Callable[_P, AbstractAsyncContextManager[_T]], /
+    ) -> Callable[_P, AbstractAsyncContextManager[_T]]: ...
+
+    @overload
+    def __call__(
+        self, function: Callable[_P, _T], /
+    ) -> Callable[_P, Coroutine[Any, Any, _T | None]]: ...
+
+
 class ExclusiveCoroutines:
-    """The ``exclusive`` decorator, which runs a coroutine function under a lock."""
+    """The ``exclusive`` decorator of the Twisted and asyncio clients."""
+
+    #: The kinds of result that the client's event loop can run.
+    _awaited_kinds: tuple[Kind, ...] = (
+        Kind.COROUTINE,
+        Kind.AWAITABLE,
+        Kind.FINISHED_FUTURE,
+    )
+
+    @abstractmethod
+    def _as_awaitable(self, work: Any) -> Awaitable[Any]:
+        """Adapt a result of one of the ``_awaited_kinds`` to the client's loop."""
 
     def exclusive(
         self,
@@ -30,41 +89,27 @@ class ExclusiveCoroutines:
         *,
         holder: str = "",
         wait: Duration | None = None,
-    ) -> Callable[
-        [Callable[_P, Awaitable[_T]]], Callable[_P, Coroutine[Any, Any, _T | None]]
-    ]:
+    ) -> AsyncDecorator:
         """
         Return a decorator that runs a function only while holding a lock.
 
         The arguments are the same as for :meth:`lock`. If the lock cannot be acquired
         within ``wait`` seconds, the call does nothing and returns ``None``. If the lock
         is lost, the call is cancelled, as with the lock's ``guard`` method.
+
+        An asynchronous generator or context manager holds the lock from its first step
+        to its end. Any other function becomes a coroutine function.
+
+        :raises TypeError: from the decorator, if the function's body would run where
+            this client cannot wait for the lock.
         """
         new_lock = _lock_of(self, name, ttl, holder=holder, wait=wait)
-
-        def decorate(
-            function: Callable[_P, Awaitable[_T]],
-        ) -> Callable[_P, Coroutine[Any, Any, _T | None]]:
-            @wraps(function)
-            async def call(*args: _P.args, **kwargs: _P.kwargs) -> _T | None:
-                lock = None
-                try:
-                    async with new_lock() as lock:
-                        result: _T = await lock.guard(function(*args, **kwargs))
-                        return result
-                except NotAcquired as busy:
-                    if lock is not None:
-                        raise
-                    _log.info("%s is skipped: %s", function, busy)
-                return None
-
-            return call
-
-        return decorate
+        guard = _AsyncGuard(new_lock, self._awaited_kinds, self._as_awaitable)
+        return partial(_decorate, guard.wrap)
 
 
 class ExclusiveFunctions:
-    """The ``exclusive`` decorator, which runs a blocking function under a lock."""
+    """The ``exclusive`` decorator of the blocking client."""
 
     def exclusive(
         self,
@@ -79,34 +124,14 @@ class ExclusiveFunctions:
 
         The arguments are the same as for :meth:`lock`. If the lock cannot be acquired
         within ``wait`` seconds, the call does nothing and returns ``None``.
+
+        A generator or a ``contextmanager`` holds the lock from its first step to its
+        end.
+
+        :raises TypeError: from the decorator, if the function is asynchronous.
         """
         new_lock = _lock_of(self, name, ttl, holder=holder, wait=wait)
-
-        def decorate(function: Callable[_P, _T]) -> Callable[_P, _T | None]:
-            if iscoroutinefunction(function):
-                raise TypeError(
-                    f"{function} is a coroutine function; use "
-                    "hraftd.client.aio.Client instead"
-                )
-
-            @wraps(function)
-            def call(*args: _P.args, **kwargs: _P.kwargs) -> _T | None:
-                # With an ExitStack, Ctrl-C could come between acquiring the lock and
-                # registering its release.
-                lock = None
-                try:
-                    with new_lock() as lock:
-                        result: _T = lock.guard(partial(function, *args, **kwargs))
-                        return result
-                except NotAcquired as busy:
-                    if lock is not None:
-                        raise
-                    _log.info("%s is skipped: %s", function, busy)
-                return None
-
-            return call
-
-        return decorate
+        return partial(_decorate, _BlockingGuard(new_lock).wrap)
 
 
 def _lock_of(
@@ -117,3 +142,243 @@ def _lock_of(
     # Create one lock now, so that invalid arguments fail immediately.
     new_lock()
     return new_lock
+
+
+def _decorate(wrap: Callable[[Any], Any], function: Any) -> Any:
+    """Wrap a function, keeping its name and the way it binds to a class."""
+    if isinstance(function, staticmethod | classmethod):
+        return type(function)(_decorate(wrap, function.__func__))
+    if not callable(function):
+        raise TypeError(
+            f"{function} is not callable; put @exclusive directly above the function"
+        )
+    return wraps(function)(wrap(function))
+
+
+def _skip(function: object, busy: NotAcquired) -> None:
+    _log.info("%s is skipped: %s", function, busy)
+
+
+def _fail(function: object, busy: NotAcquired) -> None:
+    """Report a busy lock when the call has already run, and so cannot be skipped."""
+    raise busy
+
+
+class _BlockingGuard:
+    """Runs functions, and the code that they return, under a blocking lock."""
+
+    _ADVICE = "use hraftd.client.aio.Client instead"
+
+    def __init__(self, new_lock: Callable[[], Any]) -> None:
+        self._new_lock = new_lock
+
+    def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a guarded version of a function, or raise ``TypeError``."""
+
+        def enter(*args: Any, **kwargs: Any) -> Any:
+            return self._entered(function(*args, **kwargs))
+
+        match kind := kind_of_function(function):
+            case Kind.VALUE:
+                return self._calling(function)
+            case Kind.GENERATOR:
+                return self._iterating(function, _skip)
+            case Kind.CONTEXT_MANAGER:
+                return enter
+        raise TypeError(f"{function} is {kind.value} function; {self._ADVICE}")
+
+    def _calling(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*args: Any, **kwargs: Any) -> Any:
+            # With an ExitStack, Ctrl-C could come between acquiring the lock and
+            # registering its release.
+            lock = None
+            try:
+                with self._new_lock() as lock:
+                    lock.check()
+                    return self._guarded(function, function(*args, **kwargs))
+            except NotAcquired as busy:
+                if lock is not None:
+                    raise
+                _skip(function, busy)
+            return None
+
+        return call
+
+    def _guarded(self, function: object, result: Any) -> Any:
+        """Return what the caller gets for a result. The lock is still held."""
+        match kind := kind_of_result(result):
+            case Kind.VALUE | Kind.FINISHED_FUTURE:
+                return result
+            case Kind.GENERATOR:
+                return self._iterating(lambda: result, _fail)()
+            case Kind.CONTEXT_MANAGER:
+                return self._entered(result)
+            case Kind.STARTED_GENERATOR:
+                advice = "put @exclusive directly above the generator function"
+            case _:
+                advice = self._ADVICE
+        stop(result)
+        raise TypeError(f"{function} returned {kind.value}; {advice}")
+
+    def _iterating(
+        self,
+        function: Callable[..., Generator[Any, Any, Any]],
+        on_busy: Callable[[object, NotAcquired], None],
+    ) -> Callable[..., Generator[Any, Any, Any]]:
+        def iterate(*args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
+            lock = None
+            try:
+                with (
+                    self._new_lock() as lock,
+                    closing(function(*args, **kwargs)) as generator,
+                ):
+                    # Like "yield from", but checks the lock around each step.
+                    step = partial(generator.send, None)
+                    while True:
+                        try:
+                            item = lock.guard(step)
+                        except StopIteration as end:
+                            return end.value
+                        try:
+                            step = partial(generator.send, (yield item))
+                        except GeneratorExit:
+                            raise
+                        except BaseException as error:
+                            step = partial(generator.throw, error)
+            except NotAcquired as busy:
+                if lock is not None:
+                    raise
+                on_busy(function, busy)
+
+        return iterate
+
+    @contextmanager
+    def _entered(self, manager: Any) -> Iterator[Any]:
+        with self._new_lock() as lock, manager as value:
+            yield value
+            lock.check()
+
+
+class _AsyncGuard:
+    """Runs functions, and the code that they return, under an asynchronous lock."""
+
+    _ADVICE = "make it asynchronous, or use hraftd.client.blocking.Client instead"
+
+    def __init__(
+        self,
+        new_lock: Callable[[], Any],
+        awaited_kinds: tuple[Kind, ...],
+        as_awaitable: Callable[[Any], Awaitable[Any]],
+    ) -> None:
+        self._new_lock = new_lock
+        self._awaited_kinds = awaited_kinds
+        self._as_awaitable = as_awaitable
+
+    def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a guarded version of a function, or raise ``TypeError``."""
+
+        def enter(*args: Any, **kwargs: Any) -> Any:
+            return self._entered(function(*args, **kwargs))
+
+        match kind := kind_of_function(function):
+            case Kind.ASYNC_GENERATOR:
+                return self._iterating(function, _skip)
+            case Kind.ASYNC_CONTEXT_MANAGER:
+                return enter
+            case _ if kind is Kind.VALUE or kind in self._awaited_kinds:
+                return self._calling(function, _skip)
+        raise TypeError(f"{function} is {kind.value} function; {self._ADVICE}")
+
+    def _calling(
+        self,
+        function: Callable[..., Any],
+        on_busy: Callable[[object, NotAcquired], None],
+    ) -> Callable[..., Coroutine[Any, Any, Any]]:
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            lock = None
+            try:
+                async with self._new_lock() as lock:
+                    work = self._finish(function, args, kwargs)
+                    [result] = await lock.guard(work)
+                    return result
+            except NotAcquired as busy:
+                if lock is not None:
+                    raise
+                on_busy(function, busy)
+            return None
+
+        return call
+
+    async def _finish(
+        self, function: Callable[..., Any], args: Any, kwargs: Any
+    ) -> tuple[Any]:
+        """
+        Call a function and await its result. The lock is held.
+
+        :return: what the caller gets, in a tuple so that Twisted does not run it.
+        """
+        result = function(*args, **kwargs)
+        kind = kind_of_result(result)
+        if kind in self._awaited_kinds:
+            result = await self._as_awaitable(result)
+        elif kind in (Kind.GENERATOR, Kind.STARTED_GENERATOR, Kind.CONTEXT_MANAGER):
+            stop(result)
+            raise TypeError(f"{function} returned {kind.value}; {self._ADVICE}")
+        if isinstance(result, Deferred):
+            # As in Twisted, the result of one Deferred is never another.
+            result = await self._as_awaitable(result)
+        return (self._guarded(result),)
+
+    def _guarded(self, result: Any) -> Any:
+        """Return what the caller gets for the result of a finished call."""
+        match kind_of_result(result):
+            case Kind.COROUTINE:
+                return self._calling(lambda: result, _fail)()
+            case Kind.ASYNC_GENERATOR:
+                return self._iterating(lambda: result, _fail)()
+            case Kind.ASYNC_CONTEXT_MANAGER:
+                return self._entered(result)
+        # The coroutine's body has run. A task or a plain generator that it returns
+        # cannot wait for the lock, and is the caller's to use.
+        return result
+
+    def _iterating(
+        self,
+        function: Callable[..., AsyncGenerator[Any, Any]],
+        on_busy: Callable[[object, NotAcquired], None],
+    ) -> Callable[..., AsyncGenerator[Any, Any]]:
+        async def iterate(*args: Any, **kwargs: Any) -> AsyncGenerator[Any, Any]:
+            lock = None
+            try:
+                async with (
+                    self._new_lock() as lock,
+                    aclosing(function(*args, **kwargs)) as generator,
+                ):
+                    step = partial(generator.asend, None)
+                    while items := await lock.guard(_next_item(step)):
+                        try:
+                            step = partial(generator.asend, (yield items[0]))
+                        except GeneratorExit:
+                            raise
+                        except BaseException as error:
+                            step = partial(generator.athrow, error)
+            except NotAcquired as busy:
+                if lock is not None:
+                    raise
+                on_busy(function, busy)
+
+        return iterate
+
+    @asynccontextmanager
+    async def _entered(self, manager: Any) -> AsyncIterator[Any]:
+        async with self._new_lock() as lock, manager as value:
+            yield value
+            lock.check()
+
+
+async def _next_item(step: Callable[[], Awaitable[_T]]) -> list[_T]:
+    """Resume an asynchronous generator; return its next item, or none at its end."""
+    try:
+        return [await step()]
+    except StopAsyncIteration:
+        return []
