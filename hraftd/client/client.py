@@ -126,6 +126,8 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             wait_for_nodes=wait_for_nodes,
             rng=rng or SystemRandom(),
         )
+        #: The values of the keys of the locks that this client holds.
+        self._lock_values: set[str] = set()
 
     def close(self) -> Deferred[None]:
         """
@@ -155,7 +157,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         wait: Duration | None = None,
     ) -> Lock:
         """
-        Return a lock, to be acquired with ``async with``.
+        Return a lock, to be acquired with ``async with`` or its ``acquire`` method.
 
         :param name: the key that represents the lock.
         :param ttl: seconds until the lock is released if its holder dies.

@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
+    DeferredLock,
     ensureDeferred,
     fail,
     succeed,
@@ -37,6 +38,7 @@ from twisted.internet.defer import (
 from twisted.python.failure import Failure
 
 from hraftd.client.errors import (
+    Closed,
     Failed,
     HraftdError,
     LockLost,
@@ -56,13 +58,14 @@ from hraftd.client.validation import (
 )
 from hraftd.client.waiters import sleep
 from hraftd.clock import sleep_until
+from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from twisted.internet.interfaces import IDelayedCall
 
-    from hraftd.client.keys import KeyIterators
+    from hraftd.client.client import Client
     from hraftd.client.responses import VersionedValue
     from hraftd.client.transactions import Condition
     from hraftd.client.validation import Duration
@@ -82,11 +85,17 @@ def parse_holder(value: str) -> str:
     return value.partition(" ")[2]
 
 
+def _checked_wait(wait: Duration) -> float:
+    """Return a wait in seconds, which may be 0, or raise ``ValueError``."""
+    return in_seconds(wait) and checked_timeout(wait)
+
+
 class Lock:
     """
     A lock; returned by ``Client.lock``.
 
-    Use it as an asynchronous context manager. It can be reused after the block exits.
+    Use it as an asynchronous context manager, or call ``acquire`` and ``release``. It
+    can be reused after it is released.
 
     :ivar name: the key that represents the lock.
     :ivar token: the fencing token, which increases with each new holder. ``None``
@@ -98,7 +107,7 @@ class Lock:
 
     def __init__(
         self,
-        client: KeyIterators,
+        client: Client,
         name: str,
         ttl: Duration,
         holder: str,
@@ -116,9 +125,7 @@ class Lock:
         self.name = name
         self._ttl = renewable(ttl)
         self._holder = holder
-        self._wait = inf if wait is None else in_seconds(wait)
-        if wait is not None and self._wait:
-            checked_timeout(wait)
+        self._wait = inf if wait is None else _checked_wait(wait)
         #: The lock is considered lost this many seconds before its key could expire.
         self._margin = min(1.0, self._ttl / 3)
         self.token = None  # type: ignore[assignment]
@@ -132,7 +139,10 @@ class Lock:
         self._queue_entry = QueueEntry(client, name, holder, self._ttl)
         self._removing: Deferred[Any] = succeed(None)
         self._loss_waiters: list[Deferred[LockLost | None]] = []
-        self._is_in_use = False
+        #: Lets one caller at a time use this object, from its request to its release.
+        self._turn = DeferredLock()
+        #: Whether the lock was acquired and not yet released, even if it was lost.
+        self._needs_release = False
         #: Called after each renewal. ``hraftd lock`` uses this and ``_seconds_left``.
         self._on_renewal: Callable[[], object] = lambda: None
 
@@ -147,24 +157,121 @@ class Lock:
             cancellation, the lock may stay unavailable to everyone until its TTL runs
             out.
         """
-        if self._is_in_use:
+        if self._turn.locked:
             raise RuntimeError(
                 f"this Lock object for {self.name!r} is already in use; create a new "
                 "one with client.lock()"
             )
-        self._is_in_use = True
+        await self._enter(self._wait)
+        return self
+
+    def acquire(
+        self, blocking: bool = True, timeout: Duration | None = None
+    ) -> Deferred[bool]:
+        """
+        Acquire the lock, and keep renewing it until ``release`` is called.
+
+        The lock is not reentrant. Tasks may share this object, and then take turns.
+        Nothing interrupts the holder if the lock is lost, so use ``check``, ``lost`` or
+        ``guard``.
+
+        :param blocking: whether to wait if the lock is held.
+        :param timeout: how many seconds to wait; -1 waits indefinitely. The default is
+            the lock's ``wait``.
+        :return: whether the lock was acquired.
+        :raises LockLost: if this object has lost the lock and has not been released.
+        :raises HraftdError: if the cluster does not respond within the client's
+            timeout.
+        """
+
+        def refused(failure: Failure) -> bool:
+            failure.trap(NotAcquired)
+            return False
+
+        entering = Deferred.fromCoroutine(self._enter(self._wait_of(blocking, timeout)))
+        return entering.addCallbacks(lambda _: True, refused)
+
+    def release(self) -> Deferred[None]:
+        """
+        Release the lock. Any task may call this, even after the client is closed.
+
+        If the cluster does not answer, the key expires by itself. Cancelling this does
+        not stop the release.
+
+        :raises RuntimeError: if the lock was not acquired, or is already released.
+        :raises LockLost: if the lock was lost. It can then be acquired again.
+        """
+        if not self._needs_release:
+            return fail(
+                RuntimeError(
+                    f"cannot release the lock {self.name!r}: this Lock object has not "
+                    "acquired it"
+                )
+            )
+        return Deferred.fromCoroutine(self.__aexit__(None, None, None))
+
+    def _wait_of(self, blocking: bool, timeout: Duration | None) -> float:
+        """Return the seconds to wait, given the arguments of ``acquire``."""
+        if not blocking:
+            if timeout not in (None, -1):
+                raise ValueError("a non-blocking call cannot have a timeout")
+            return 0.0
+        if timeout is None:
+            return self._wait
+        return inf if timeout == -1 else _checked_wait(timeout)
+
+    async def _enter(self, wait: float) -> None:
+        """Acquire the lock within ``wait`` seconds, or raise ``NotAcquired``."""
+        deadline = self._seconds() + wait
+        is_shared = self._turn.locked
+        await (self._wait_for_turn(wait) if is_shared else self._turn.acquire())
         try:
-            await self._acquire()
+            if is_shared:
+                # Let the previous holder's release finish, and its stack unwind.
+                await shield(self._removing)
+                await sleep(self._reactor, 0)
+                wait = max(0.0, deadline - self._seconds())
+            await self._acquire(wait)
         except BaseException:
-            self._is_in_use = False
+            self._turn.release()
             raise
+        self._needs_release = True
+        self._client._lock_values.add(self._value)
         if self._was_lost:
             self._was_lost = False
             _log.info("the lock %r was reacquired", self.name)
         self._renewing = Deferred.fromCoroutine(self._renew_periodically())
         self._renewing.addErrback(self._renewal_ended)
         self._poll()
-        return self
+
+    async def _wait_for_turn(self, wait: float) -> None:
+        """Wait until the other callers that share this object are done with it."""
+        if self._needs_release and (lost := self._loss()):
+            # The caller may be the former holder, which would wait for itself forever.
+            raise LockLost(f"{lost}; release it before acquiring it again")
+
+        async def take_turn() -> None:
+            await with_timeout(
+                self._reactor,
+                None if wait == inf else wait,
+                self._turn.acquire(),
+                lambda: Failure(self._not_acquired(self._value)),
+            )
+
+        session = self._client._session
+        try:
+            await session.start(take_turn())
+        except CancelledError:
+            if session.is_closed:
+                raise Closed("the client is closed") from None
+            raise
+
+    def _not_acquired(self, value: str) -> NotAcquired:
+        """Return the error for a lock whose key has another holder's value."""
+        holder = parse_holder(value) or "another program"
+        is_own = value in self._client._lock_values
+        note = " (this client is the holder)" if is_own else ""
+        return NotAcquired(f"the lock {self.name!r} is held by {holder}{note}")
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         """
@@ -188,7 +295,9 @@ class Lock:
         :return: fires when the key has been removed, or the removal has failed.
             Cancelling it does not stop the removal.
         """
-        self._is_in_use = False
+        if not self._needs_release:
+            return shield(self._removing)
+        self._needs_release = False
         self._stop_renewing()
         if self._reason is None:
             if self._loss() is None:
@@ -197,6 +306,7 @@ class Lock:
                 self._removing = await_at_shutdown(self._reactor, removing)
             else:
                 self._lose(_TOO_LATE)
+        self._turn.release()
         return shield(self._removing)
 
     # Checking whether the lock is held.
@@ -294,19 +404,20 @@ class Lock:
     def _end(self, reason: str, loss: LockLost | None) -> None:
         """Record why the lock is no longer held; fire the Deferreds from ``lost()``."""
         self._reason = reason
+        self._client._lock_values.discard(self._value)
         waiters, self._loss_waiters = self._loss_waiters, []
         for waiter in waiters:
             waiter.callback(loss)
 
     # Acquiring and renewing the lock.
 
-    async def _acquire(self) -> None:
+    async def _acquire(self, wait: float) -> None:
         """Acquire the lock if it is free, and otherwise queue for it."""
         self._value = f"{self._client._session.random_hex(16)} {self._holder}"
-        deadline = self._seconds() + self._wait
+        deadline = self._seconds() + wait
         # The wait limits only the time in the queue, not the time for the cluster to
         # say whether the lock is free.
-        response_deadline = self._seconds() + max(self._wait, self._timeout)
+        response_deadline = self._seconds() + max(wait, self._timeout)
         entry = self._queue_entry
         condition: Condition = Absent(self.name)
         #: The other holder's value at the last attempt, and that attempt's index.
@@ -320,8 +431,7 @@ class Lock:
                 if other is None:
                     left = self._timeout
                 elif left <= 0:
-                    holder = parse_holder(other.value) or "another program"
-                    raise NotAcquired(f"the lock {self.name!r} is held by {holder}")
+                    raise self._not_acquired(other.value)
                 elif not entry.key:
                     entry.choose(index)
                 taking = self._client.transact(

@@ -1,0 +1,102 @@
+"""Locks without a block: ``acquire`` and ``release``."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from random import Random
+from typing import Any
+
+import pytest
+from twisted.internet.defer import CancelledError
+
+from hraftd.client import Closed, LockLost, NotAcquired, aio, blocking
+from tests.client.test_locks import RealWorld
+
+
+def outcome(lock: Any, method: str, arguments: tuple[Any, ...]) -> object:
+    try:
+        return getattr(lock, method)(*arguments)
+    except (RuntimeError, ValueError) as error:
+        return type(error)
+
+
+def test_lock_behaves_like_a_threading_lock(address: str) -> None:
+    calls = [
+        *[("acquire", arguments) for arguments in [(False,), (False, -1), (False, 1)]],
+        *[("acquire", (True, timeout)) for timeout in (0, 0.01, -2)],
+        *[("release", ())] * 3,
+    ]
+    with blocking.Client(address) as client:
+        ours, model = client.lock("model", 60), threading.Lock()
+        for call in Random(1).choices(calls, k=60):
+            assert outcome(ours, *call) == outcome(model, *call), call
+            assert (client.get("model") is not None) == model.locked()
+
+
+def test_threads_take_turns_with_one_lock_object(address: str) -> None:
+    def increment(_: int) -> None:
+        assert lock.acquire()
+        client.set("count", str(int(client.get("count").value) + 1))
+        lock.release()
+
+    with blocking.Client(address) as client, ThreadPoolExecutor(4) as pool:
+        lock = client.lock("threads", 60)
+        client.set("count", "0")
+        list(pool.map(increment, range(12)))
+        assert client.get("count").value == "12"
+
+
+def test_another_task_may_release_after_the_client_is_closed(address: str) -> None:
+    async def main() -> None:
+        async with aio.Client(address) as client, aio.Client(address) as other:
+            lock, rival = client.lock("tasks", 60), other.lock("tasks", 60, wait=0)
+            assert await lock.acquire() is True
+            assert await rival.acquire() is False
+            await client.close()
+            await asyncio.create_task(lock.release())
+            assert await rival.acquire() is True
+            await rival.release()
+
+    asyncio.run(main())
+
+
+def test_lost_lock_is_reported_and_can_be_acquired_after_its_release() -> None:
+    world = RealWorld()
+    lock = world.client.lock("job", 3)
+    assert world.result_of(lock.acquire())
+    world.result_of(world.other.delete("job"))
+    assert isinstance(world.result_of(lock.lost()), LockLost)
+    with pytest.raises(LockLost, match="release it before"):
+        world.result_of(lock.acquire())
+    with pytest.raises(LockLost):
+        world.result_of(lock.release())
+    assert world.result_of(lock.acquire())
+
+
+def test_callers_that_share_an_object_stop_waiting_on_cancel_or_close() -> None:
+    world = RealWorld()
+    lock = world.client.lock("job", 60, wait=0)
+    assert world.result_of(lock.acquire())
+    cancelled, second, third = (lock.acquire(timeout=-1) for _ in range(3))
+    cancelled.cancel()
+    with pytest.raises(CancelledError):
+        world.result_of(cancelled)
+    world.result_of(lock.release())
+    assert world.result_of(second)
+    world.client.close()
+    with pytest.raises(Closed):
+        world.result_of(third)
+
+
+def test_error_says_when_this_client_is_the_holder() -> None:
+    world = RealWorld()
+    assert world.result_of(world.client.lock("job", 60).acquire())
+    for client, end in (
+        (world.client, " (this client is the holder)"),
+        (world.other, ""),
+    ):
+        with pytest.raises(NotAcquired) as busy:
+            world.result_of(client.lock("job", 60, wait=0).__aenter__())
+        assert str(busy.value) == f"the lock 'job' is held by another program{end}"
