@@ -46,6 +46,9 @@ def prepare_import(options: Namespace, screen: Screen) -> None:
                 f"{location(options.file, setting.line)}: {quoted(key)} "
                 f"does not begin with {options.prefix!r}, as --full-keys requires",
             )
+        if setting.warning is not None:
+            where = location(options.file, setting.line)
+            screen.error(f"hraftd import: warning: {where}: {setting.warning}")
     if options.prune and not options.settings:
         raise CommandError(
             FAILED,

@@ -1,6 +1,11 @@
 """
 Parses ``.env`` files.
 
+The format has no standard. A value gets a warning if it contains syntax that bash,
+python-dotenv and Node's dotenv do not all read alike, because the file does not say
+which of them it was written for. Bash has no say about a line that it would run as a
+command, such as ``NAME=two words``.
+
 python-dotenv is not used, because it drops backslashes in single quotes, takes
 quadratic time for a run of spaces, and needs hundreds of bytes per quoted character.
 """
@@ -18,6 +23,7 @@ from hraftd.cli.config_files.tree import (
     Scalar,
     mask_escapes,
     new_table,
+    quoted,
 )
 
 if TYPE_CHECKING:
@@ -32,6 +38,27 @@ _ASSIGNMENT = re.compile(
 _LINE_END = re.compile(r"[^\S\n]*(?:#.*)?(?:\n|\Z)")
 _UNQUOTED_END = re.compile(r"(?<=\s)#|\n|\Z")
 _ESCAPES = dict(zip("'\"abfnrtv", "'\"\a\b\f\n\r\t\v", strict=True))
+
+_EXPANSION = r"\$[\w{(\[@*#?$!-]|`"
+#: For each kind of quoting, the syntax that the tools disagree about.
+_DISPUTED = {
+    "'": {
+        "a backslash": re.compile(r"\\[\\']"),
+        "a variable": re.compile(r"\$\{"),
+    },
+    '"': {
+        "a backslash": re.compile(r"""\\[\\'"abfnrtv$`\n]"""),
+        "a variable or a backtick": re.compile(_EXPANSION),
+    },
+    "": {
+        "a backslash": re.compile(r"\\"),
+        "a variable or a backtick": re.compile(_EXPANSION),
+        "a quote": re.compile(r"""['"]"""),
+        "a '#' without a space before it": re.compile("#"),
+        "shell syntax": re.compile(r"^[~(]|:~|[;<>]|&&|\|\||\s\w+="),
+        "an unusual space": re.compile(r"[^\S \t]"),
+    },
+}
 
 # The message does not echo the line, as it may contain a secret.
 _MALFORMED = "expected NAME=VALUE, with balanced quotes"
@@ -52,12 +79,30 @@ def _members(text: str) -> Iterator[tuple[str, Member]]:
         end = position
         if assignment := _ASSIGNMENT.match(text, position):
             value, end = _value(text, masked, assignment.end(), line)
-            yield assignment["name"], Member(Scalar(value), line)
+            name, start = assignment["name"], text.index("=", position) + 1
+            syntax = _disputed_syntax(text, start, end)
+            warning = syntax and (
+                f"the value of {quoted(name)} has {syntax}, which shells and dotenv "
+                "libraries read differently; check it with --dry-run"
+            )
+            yield name, Member(Scalar(value), line, warning)
         rest = _LINE_END.match(text, end)
         if rest is None:
             raise InvalidFile(_MALFORMED, line)
         line += text.count("\n", position, rest.end())
         position = rest.end()
+
+
+def _disputed_syntax(text: str, start: int, end: int) -> str | None:
+    """Describe what the tools disagree about in the value at ``text[start:end]``."""
+    written = text[start:end].strip(" \t")
+    quote = written[:1] if written[:1] in _DISPUTED else ""
+    if quote and text.startswith("#", end):
+        return "a '#' directly after its closing quote"
+    for syntax, pattern in _DISPUTED[quote].items():
+        if pattern.search(written):
+            return syntax
+    return None
 
 
 def _value(text: str, masked: str, start: int, line: int) -> tuple[str, int]:

@@ -31,6 +31,7 @@ class Setting:
 
     value: str
     line: int
+    warning: str | None = None
 
 
 def flatten(table: Table, prefix: str) -> dict[str, Setting]:
@@ -77,7 +78,7 @@ def _settings(table: Table, path: tuple[str, ...]) -> Iterator[tuple[str, Settin
             case dict() as nested:
                 yield from _settings(nested, (*path, f"{name}/"))
             case Scalar(text):
-                yield "".join([*path, name]), Setting(text, member.line)
+                yield "".join([*path, name]), Setting(text, member.line, member.warning)
             case items:
                 text = _as_json(items, depth + 1, member.line)
                 yield "".join([*path, name]), Setting(text, member.line)

@@ -56,6 +56,8 @@ class Member:
 
     value: Node
     line: int
+    #: Why the value may not be what the file's author meant, if there is a doubt.
+    warning: str | None = None
 
 
 Table: TypeAlias = dict[str, Member]
