@@ -166,7 +166,7 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
             waits indefinitely. If another program still holds the lock then, acquiring
             it fails with :exc:`~hraftd.client.errors.NotAcquired`.
         """
-        return Lock(self, name, ttl, holder, wait)
+        return Lock(self, name, ttl, holder, wait, self._lock_values)
 
     def present(self, key: str, value: str, ttl: Duration) -> Presence:
         """
@@ -187,4 +187,4 @@ class Client(KeyIterators, ClusterMethods, ExclusiveCoroutines, form=_deferred):
         :param candidate: this candidate's name, shown to others while it is the leader.
         :param ttl: seconds until another candidate can take over if the leader dies.
         """
-        return Election(self, name, ttl, candidate, wait=None)
+        return Election(self, name, ttl, candidate, None, self._lock_values)

@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IDelayedCall
 
-    from hraftd.client.client import Client
+    from hraftd.client.keys import KeyIterators
     from hraftd.client.responses import VersionedValue
     from hraftd.client.transactions import Condition
     from hraftd.client.validation import Duration
@@ -107,16 +107,19 @@ class Lock:
 
     def __init__(
         self,
-        client: Client,
+        client: KeyIterators,
         name: str,
         ttl: Duration,
         holder: str,
         wait: Duration | None,
+        held_values: set[str] | None = None,
     ) -> None:
         """Create a lock without acquiring it; see ``Client.lock`` for the arguments."""
         in_path(name)
         utf8(holder, "a holder")
         self._client = client
+        #: The values of the keys of all locks that the client holds.
+        self._held_values = set() if held_values is None else held_values
         self._reactor = client._session.reactor
         #: A clock, in seconds, that keeps counting while the machine is suspended.
         self._seconds = client._session.seconds
@@ -236,7 +239,7 @@ class Lock:
             self._turn.release()
             raise
         self._needs_release = True
-        self._client._lock_values.add(self._value)
+        self._held_values.add(self._value)
         if self._was_lost:
             self._was_lost = False
             _log.info("the lock %r was reacquired", self.name)
@@ -269,7 +272,7 @@ class Lock:
     def _not_acquired(self, value: str) -> NotAcquired:
         """Return the error for a lock whose key has another holder's value."""
         holder = parse_holder(value) or "another program"
-        is_own = value in self._client._lock_values
+        is_own = value in self._held_values
         note = " (this client is the holder)" if is_own else ""
         return NotAcquired(f"the lock {self.name!r} is held by {holder}{note}")
 
@@ -404,7 +407,7 @@ class Lock:
     def _end(self, reason: str, loss: LockLost | None) -> None:
         """Record why the lock is no longer held; fire the Deferreds from ``lost()``."""
         self._reason = reason
-        self._client._lock_values.discard(self._value)
+        self._held_values.discard(self._value)
         waiters, self._loss_waiters = self._loss_waiters, []
         for waiter in waiters:
             waiter.callback(loss)
