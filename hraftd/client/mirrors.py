@@ -7,16 +7,27 @@ from abc import abstractmethod
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
 from inspect import isawaitable
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from twisted.internet.defer import CancelledError, Deferred, DeferredLock, TimeoutError
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredLock,
+    TimeoutError,
+    fail,
+    succeed,
+)
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, Unavailable
+from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
+    from hraftd.client.validation import Duration
     from hraftd.client.watching import Watch
 
 #: Called with a mirror that has changed. May return an awaitable.
@@ -95,6 +106,74 @@ class Mirror(Mirrored):
         self._is_followed = False
         #: The keys that the parent process had at the fork, if it had started.
         self._inherited: dict[str, str] | None = None
+        #: The index that ``_values`` has reached, and until when it is current.
+        self._index: int | None = None
+        self._current_until = -inf
+        #: The calls of :meth:`wait_for`, each with its index.
+        self._waiting: dict[Deferred[None], int] = {}
+
+    @property
+    def is_current(self) -> bool:
+        """
+        Whether the mirror is known to have every change made over five seconds ago.
+
+        It is false before the mirror has started, and after it has ended.
+        """
+        is_running = self._error is None and self._pid == os.getpid()
+        return is_running and self._watch._session.seconds() < self._current_until
+
+    def wait_for(
+        self, index: int, *, timeout: Duration | None = None
+    ) -> Deferred[None]:
+        """
+        Wait until the mirror has every change up to an index, such as a write's.
+
+        Do not wait for this in ``on_change``: the mirror is not updated until that
+        callback has finished.
+
+        :param timeout: in seconds; by default the client's timeout.
+        :raises Unavailable: if the mirror has not reached the index by then.
+        :raises Closed: if the mirror or its client is closed.
+        """
+        if isinstance(index, bool) or not isinstance(index, int) or index < 0:
+            raise ValueError(f"index must be a valid index, not {index!r}")
+        session = self._watch._session
+        seconds = session.timeout_of(timeout)
+        try:
+            self._now()
+        except Exception:
+            return fail()
+        if self._has_reached(index):
+            return succeed(None)
+
+        def timed_out() -> Failure:
+            reached = f"reached index {self._index or 0}, not {index}"
+            text = f"timed out after {seconds:g} s: the mirror has {reached}"
+            return Failure(Unavailable(text))
+
+        waiting: Deferred[None] = Deferred(self._stop_waiting)
+        self._waiting[waiting] = index
+        self._watch.expect(index)
+        return with_timeout(session.reactor, seconds, waiting, timed_out)
+
+    def _has_reached(self, index: int) -> bool:
+        return self._index is not None and self._index >= index
+
+    def _stop_waiting(self, waiting: Deferred[None]) -> None:
+        del self._waiting[waiting]
+
+    def _wake_waiters(self) -> None:
+        """End each wait whose index is reached, or all if the mirror has ended."""
+        for waiting, index in list(self._waiting.items()):
+            # An earlier waiter may have cancelled this one.
+            if waiting not in self._waiting:
+                continue
+            if self._error is not None:
+                self._stop_waiting(waiting)
+                waiting.errback(self._error)
+            elif self._has_reached(index):
+                self._stop_waiting(waiting)
+                waiting.callback(None)
 
     def _now(self) -> dict[str, str]:
         self._check_not_ended()
@@ -191,18 +270,21 @@ class Mirror(Mirrored):
                 # A watch gives up only on its first connection, which happens here
                 # after a fork.
                 with suppress(Unavailable):
-                    await self._watch.arrived()
+                    await self._watch.advance()
                 has_changed = self._update()
         except (StopAsyncIteration, CancelledError, Closed):
             self.close()
         except Exception as error:
-            self.close()
-            self._error = error
+            self._end(error)
             raise
 
     def close(self) -> Deferred[None]:
         """Stop following changes. Reading a key then raises ``Closed``."""
-        self._error = Closed("the mirror is closed")
+        return self._end(Closed("the mirror is closed"))
+
+    def _end(self, error: Exception) -> Deferred[None]:
+        self._error = error
+        self._wake_waiters()
         return self._watch.close()
 
     def is_shutdown(self, error: BaseException) -> bool:
@@ -211,16 +293,20 @@ class Mirror(Mirrored):
 
     def _update(self) -> bool:
         """Apply all changes that have arrived; return whether any value changed."""
-        values = self._values.copy()
+        before = values = self._values
         while (event := self._watch.take()) is not None:
+            if values is before:
+                values = before.copy()
             if event.kind == "resync":
                 values.clear()
             elif event.value is None:
                 values.pop(event.key, None)
             else:
                 values[event.key] = event.value
-        before, self._values = self._values, values
-        return values != before
+        self._values = values
+        self._index, self._current_until = self._watch.index, self._watch.current_until
+        self._wake_waiters()
+        return values is not before and values != before
 
     async def _notify(self, on_change: OnChange) -> None:
         """Call ``on_change``, and log any exception as an unhandled error."""

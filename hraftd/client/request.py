@@ -25,6 +25,9 @@ class RequestKind(Enum):
     #: Like ``LOCAL``, but sent to the leader, which can answer without asking another
     #: node.
     READ = "read"
+    #: Like ``LOCAL``, but opens a stream that can fail later. The leader is tried after
+    #: the other nodes, in case those are cut off from the cluster.
+    STREAM = "stream"
     #: Changes keys. Has an idempotency key, so it can be retried.
     WRITE = "write"
     #: Changes the cluster. Has no idempotency key, so if its response is lost, it is

@@ -23,16 +23,16 @@ attempt first waits for a connection (:mod:`hraftd.client.connection_limit`).
 - If a proxy itself redirects or rejects a request, the request has done nothing. It
   fails with the proxy's answer, unless another address might lead to a node.
 
-The Twisted, blocking and asyncio clients all use this code. It runs in the caller's
-thread or event loop, so it must await nothing but its
-:class:`~hraftd.client.waiters.Waiter`.
+The Twisted, blocking and asyncio clients all use this code, and so does a watch that
+opens a stream. It runs in the caller's thread or event loop, so it must await nothing
+but its :class:`~hraftd.client.waiters.Waiter`.
 """
 
 from __future__ import annotations
 
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
 
 from attrs import define, frozen
@@ -69,7 +69,7 @@ from hraftd.client.waiters import ReactorWaiter, sleep
 from hraftd.clock import steady_seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Awaitable, Callable, Coroutine
     from random import Random
 
     from twisted.internet.interfaces import IReactorTime
@@ -83,6 +83,11 @@ if TYPE_CHECKING:
     from hraftd.client.waiters import Waiter
 
 _T = TypeVar("_T")
+
+#: The signature of :meth:`hraftd.client.connections.Connections.exchange`.
+Exchange: TypeAlias = (
+    "Callable[[str, Request, AttemptTimeout, Waiter], Awaitable[Reply]]"
+)
 
 #: The initial and the maximum backoff between rounds, in seconds.
 SHORTEST_PAUSE = 0.05
@@ -139,6 +144,8 @@ class Call(Generic[_T]):
     #: Whether the call renews or releases a key such as a lock, and so must not wait
     #: behind ordinary calls.
     is_renewal: bool = False
+    #: Makes one attempt in place of ``Connections.exchange``, to open a stream.
+    exchange: Exchange | None = None
     #: Returns a form of the request that is safe to send after :data:`REPEATED_FOR`,
     #: given the seconds since the earliest attempt that may have taken effect.
     late_retry: Callable[[float], Request] | None = None
@@ -194,6 +201,7 @@ class RetryingRequest(Generic[_T]):
         self._read_reply = call.read_reply
         self._is_renewal = call.is_renewal
         self._late_retry = call.late_retry
+        self._exchange = call.exchange or session.connections.exchange
         self._waiter = waiter
         self._is_retry = False
         self._deadline = session.seconds() + session.timeout_of(call.timeout)
@@ -382,9 +390,7 @@ class RetryingRequest(Generic[_T]):
         self._refusals.pop(address, None)
         timeout = AttemptTimeout(head_timeout, share, left)
         try:
-            reply = await session.connections.exchange(
-                address, sent, timeout, self._waiter
-            )
+            reply = await self._exchange(address, sent, timeout, self._waiter)
         except (NotSent, ResponseLost) as error:
             if not error.is_own_delay:
                 session.has_failed(address, error)
@@ -425,7 +431,9 @@ class RetryingRequest(Generic[_T]):
             or reply.code == "application_error"
         ):
             result = self._read_reply(reply)
-            endpoints.record_success(address)
+            # A node that is cut off from its cluster still opens streams.
+            if self._request.kind is not RequestKind.STREAM:
+                endpoints.record_success(address)
             return result
         if reply.is_proxy_rejection:
             self._rejected_by_proxy(address, reply)
@@ -534,6 +542,9 @@ class Session:
     :ivar waiter: the waiter for requests that are made in the reactor's thread.
     :ivar watches: the watches to close along with the client.
     """
+
+    #: How many keys are listed in one request. Tests lower it to get several pages.
+    page_keys = 1000
 
     def __init__(
         self,

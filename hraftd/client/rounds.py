@@ -49,6 +49,8 @@ class Round:
 
     def route(self) -> list[str]:
         """Return the client's current order of nodes for this kind of request."""
+        if self._kind is RequestKind.STREAM:
+            return self._endpoints.route_with_leader()
         return self._endpoints.route(by_leader=self._kind is not RequestKind.LOCAL)
 
     def next_target(self) -> Target | None:

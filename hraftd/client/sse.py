@@ -10,6 +10,7 @@ repeats nor misses a change.
 from __future__ import annotations
 
 import json
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
@@ -39,10 +40,25 @@ class Event:
     index: int
 
 
+@frozen
+class Heartbeat:
+    """A node's report that it is alive; see :mod:`hraftd.web.heartbeats`."""
+
+    #: How many seconds ago the node last had every committed change.
+    staleness: float
+    #: Whether the node has sent every change that it has.
+    is_caught_up: bool
+
+
 class EventStreamParser:
-    """Parses an event stream that arrives in chunks of any size."""
+    """
+    Parses an event stream that arrives in chunks of any size.
+
+    :ivar heartbeats: the heartbeats in the latest chunk.
+    """
 
     def __init__(self) -> None:
+        self.heartbeats: list[Heartbeat] = []
         self._rest = bytearray()
         #: How many bytes of ``_rest`` are known to have no line feed.
         self._searched = 0
@@ -61,6 +77,7 @@ class EventStreamParser:
         :raises InvalidResponse: if the stream is malformed, or an event is too long.
         :raises Compacted: if the node has already discarded the requested changes.
         """
+        self.heartbeats = []
         self._rest += chunk
         begin = 0
         while (end := self._rest.find(b"\n", max(begin, self._searched))) >= 0:
@@ -117,6 +134,10 @@ class EventStreamParser:
             value = read(content.get("value"), str) if kind == "set" else None
             self._group.append(read({**content, "kind": kind, "value": value}, Event))
         position = message.get("id")
+        if kind == "heartbeat":
+            seconds = content.get("staleness")
+            staleness = inf if seconds is None else read(seconds, float)
+            self.heartbeats.append(Heartbeat(staleness, position is not None))
         if position is None:
             return None
         if not (position.isascii() and position.isdigit()):

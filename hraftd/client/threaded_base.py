@@ -24,7 +24,7 @@ from hraftd.client.client import Client
 from hraftd.client.cluster import ClusterMethods
 from hraftd.client.connections import import_agents
 from hraftd.client.endpoints import Endpoints
-from hraftd.client.errors import Closed
+from hraftd.client.errors import Closed, HraftdError
 from hraftd.client.keys import KeyMethods
 from hraftd.client.methods import copy_signature
 from hraftd.client.mirrors import Mirrored
@@ -296,12 +296,28 @@ class BaseMirror(Mirrored):
             local = self._latest = local.successors.setdefault(new.background, new)
         return local
 
-    def _now(self) -> dict[str, str]:
+    def _running(self) -> LocalMirror:
+        """Return the state for the current process, restarted if it has forked."""
         local = self._local()
         local.background.check_usable()
         if local.is_inherited and not local.is_started:
             self._start_blocking(local)
-        return local.mirror._now()
+        return local
+
+    def _now(self) -> dict[str, str]:
+        return self._running().mirror._now()
+
+    @property
+    def is_current(self) -> bool:
+        """
+        Whether the mirror is known to have every change made over five seconds ago.
+
+        It is false before the mirror has started, and after it has ended.
+        """
+        try:
+            return self._running().mirror.is_current
+        except HraftdError:
+            return False
 
     def __repr__(self) -> str:
         return repr(self._latest.mirror)

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.config_files import changes, consistent_read
+from hraftd.cli.config_files import changes
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE
 from hraftd.client import Client
+from hraftd.client.retry import Session
 from hraftd.gateway.limits import Limits
 
 from . import Ran, Shell, Terminal
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(changes, "_PAGE_KEYS", 2)
-    monkeypatch.setattr(consistent_read, "_PAGE_KEYS", 2)
+    monkeypatch.setattr(Session, "page_keys", 2)
     return Shell()
 
 

@@ -134,8 +134,8 @@ def test_watch_keeps_only_the_latest_progress_notification() -> None:
     assert watch.index == 999
 
 
-def test_watch_treats_a_silent_connection_as_lost() -> None:
-    """A connection that carries nothing, not even a progress marker, is dropped."""
+def test_watch_is_patient_with_an_older_node_that_sends_no_heartbeats() -> None:
+    """Its connection is dropped only if it carries not even a progress marker."""
     world = World(A, B)
     world[A].otherwise = world[B].otherwise = HEAD
     watched(world, after=1)
@@ -246,36 +246,34 @@ def test_watch_that_gives_up_reports_the_last_code() -> None:
     assert raised.value.code == "no_leader"
 
 
-def test_resync_lists_all_keys_and_then_continues_with_changes() -> None:
+def test_resync_lists_all_keys_as_of_one_index_and_then_continues() -> None:
     """
-    With ``resync``, a gap produces an event of its own, then all keys page by page,
-    then the changes since. The watch starts before the first page is read, and no key
-    reverts to a value older than its page. The watch's index advances to the listing's
-    index only when the whole listing has been consumed.
+    With ``resync``, a gap produces an event of its own, then all keys, then the changes
+    since. The changes made between the pages are part of the listing. The watch's index
+    advances to the listing's index only when the whole listing has been consumed.
     """
     world = World(A)
 
-    def answer(asked: Any) -> Any:
-        if asked.target.startswith("/watch"):
-            return (
-                FakeResponse(410, {"error": "gone"})
-                if "after=3" in asked.target
-                else HEAD
-            )
-        assert "level=linearizable" in asked.target
-        first = "after=" not in asked.target
-        key = "p/a" if first else "p/b"
+    def page(index: int, key: str, *, more: bool) -> FakeResponse:
         item = {"key": key, "value": "1", "index": 7}
-        return FakeResponse(
-            200, {"index": 50 if first else 52, "keys": [item], "more": first}
-        )
+        return FakeResponse(200, {"index": index, "keys": [item], "more": more})
 
-    world[A].otherwise = answer
+    between_pages = event("set", "p/a", "2", 51, last=False)
+    between_pages += event("set", "p/c", "gone", 51) + event("delete", "p/c", None, 52)
+    world[A].script.extend(
+        [
+            FakeResponse(410, {"error": "gone"}),
+            HEAD + chunk(b"id: 49\n\n" + event("set", "p/a", "0", 50).encode()),
+            page(50, "p/a", more=True),
+            page(52, "p/b", more=False),
+            HEAD + chunk(between_pages.encode()),
+        ]
+    )
     watch = world.client.watch("p/", after=3, resync=True)
     for expected, index in (
-        (Event("resync", "", None, 50), 3),
-        (Event("set", "p/a", "1", 7), 3),
-        (Event("set", "p/b", "1", 7), 50),
+        (Event("resync", "", None, 52), 3),
+        (Event("set", "p/a", "2", 51), 3),
+        (Event("set", "p/b", "1", 7), 52),
     ):
         assert world.result_of(watch.__anext__()) == expected
         assert watch.index == index
@@ -283,13 +281,10 @@ def test_resync_lists_all_keys_and_then_continues_with_changes() -> None:
         "/watch?prefix=p%2F",
         "/key?prefix=p%2F&limit=1000&level=linearizable",
         "/key?prefix=p%2F&after=p%2Fa&limit=1000&level=linearizable",
+        "/watch?prefix=p%2F&after=50",
     ]
-    later = "id: 49\n\n" + event("set", "p/a", "0", 50)
-    later += event("set", "p/a", "2", 51) + event("set", "p/c", "gone", 51)
-    later += event("delete", "p/c", None, 52) + event("set", "p/c", "3", 53)
-    world[A].open[0].say(chunk(later.encode()))
-    for key, value, index in (("p/a", "2", 51), ("p/c", "3", 53)):
-        assert world.result_of(watch.__anext__()) == Event("set", key, value, index)
+    tell(world[A], event("set", "p/c", "3", 53))
+    assert world.result_of(watch.__anext__()) == Event("set", "p/c", "3", 53)
 
 
 def test_resync_keeps_retrying_until_a_leader_is_available() -> None:
@@ -311,9 +306,7 @@ def test_resync_keeps_retrying_until_a_leader_is_available() -> None:
         )
 
     world[A].otherwise = answer
-    # The watch has connected once; only then does it retry without limit.
     watch = world.client.watch("p/", after=3, resync=True)
-    watch._reconnect_timeout = None
     waiting = watch.__anext__()
     world.pass_time(30.0)
     assert not waiting.called
@@ -379,11 +372,11 @@ def test_slow_watch_consumer_applies_backpressure() -> None:
     for index in range(1, 101):
         tell(world[A], event("set", "p/a", f"{index} {'x' * 20_000}", index))
         world.pass_time()
-    assert watch._body._is_paused
+    assert watch._feed._stream._body._is_paused
     # A real connection would pause here. The in-memory one does not, so all arrive.
     for index in range(1, 101):
         assert world.result_of(watch.__anext__()).index == index
-    assert not watch._body._is_paused
+    assert not watch._feed._stream._body._is_paused
 
 
 def test_node_without_watch_support_is_not_retried_forever() -> None:

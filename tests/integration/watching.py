@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 #: would have to retry.
 _AT_ONCE = 40
 
+#: Asks for heartbeats, as the Python client does.
+_REQUEST = b"GET /watch?prefix=%b HTTP/1.1\r\nHost: x\r\nHraftd-Heartbeat: true\r\n\r\n"
+
 
 class WatcherPool:
     """Many watchers, which only check that something has arrived."""
@@ -42,9 +45,7 @@ class WatcherPool:
         for number in range(count):
             one = socket.create_connection(("127.0.0.1", port), DEADLINE)
             path = prefix.format(number)
-            one.sendall(
-                f"GET /watch?prefix={path} HTTP/1.1\r\nHost: x\r\n\r\n".encode()
-            )
+            one.sendall(_REQUEST % path.encode())
             one.setblocking(False)
             self._sockets.append(one)
             self._selector.register(one, selectors.EVENT_READ)
@@ -128,7 +129,7 @@ def _measure(node: Node, count: int) -> None:
     for seconds, cpu in (_writes(node, 2000), _writes(node, 2000)):
         print(f"a write of another key: {seconds * 1e3:.2f} ms, {cpu * 1e3:.2f} of CPU")
     cpu, began = _cpu(node), time.monotonic()
-    for _ in range(2):
+    for _ in range(10):
         crowd.await_all(b"id: ")
     passed = time.monotonic() - began
     print(f"idle: {(_cpu(node) - cpu) / passed:.1%} of a CPU")

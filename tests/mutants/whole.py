@@ -104,8 +104,8 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a watch fails at the first node that has discarded its changes",
-        "client.watching",
-        "self._record_compaction(error, reasons)",
+        "client.feed",
+        "self._begin_search(error, request.address)",
         "raise",
         only="lagging nodes",
     ),
@@ -115,6 +115,26 @@ WHOLE_MUTANTS = (
         "                self._taken = self._reached\n",
         "                pass\n",
         only="lagging nodes",
+    ),
+    _bug(
+        "a mirror shows its pages without the changes made between them",
+        "client.listing",
+        "while not feed.has_reached(indexes[-1]):",
+        "while False:",
+    ),
+    _bug(
+        "a watch waits 40 seconds for a frozen node",
+        "client.event_stream",
+        "seconds = max(STALE_SECONDS - self._staleness, 0)",
+        "pass",
+        only="one bad node",
+    ),
+    _bug(
+        "a node that is cut off from its cluster claims to be current",
+        "web.heartbeats",
+        "return self._server.staleness",
+        "return 0.0",
+        only="one bad node",
     ),
     _bug(
         "a repeated remote call runs again",

@@ -521,7 +521,7 @@ class KeepaliveTests(Watched):
     def test_watcher_that_disconnects_with_events_queued_is_sent_nothing(self) -> None:
         stream = self.watch()
         self.node.store.apply(100, encode_command(Set((("a", "1"),))))
-        self.watchers._find_changes()
+        self.watchers.find_changes()
         stream.lose()
         self.history.forget()
         self.settle()

@@ -155,7 +155,7 @@ async def export_keys(client: Client, options: Namespace, screen: Screen) -> int
 
     prefix = options.prefix
     try:
-        values = await read_prefix(client, prefix, options.reactor, options.timeout)
+        values = await read_prefix(client, prefix)
     except Compacted:
         reason = "too many keys changed during the export; try again"
         raise CommandError(UNAVAILABLE, reason) from None

@@ -97,7 +97,8 @@ def _anything(plan: Plan, _: Random) -> Plan:
 
 def _one_bad_node(plan: Plan, rng: Random) -> Plan:
     """Let one fault strike a settled cluster, and last until the end."""
-    kind = rng.choice(("pause", "pause", "firewall", "firewall", "power cut", *KINDS))
+    likely = "pause", "pause", "firewall", "firewall", "power cut", "partition"
+    kind = rng.choice((*likely, *KINDS))
     faults = FaultPlan(
         (kind,), rate=2.0, triggers=(), durations=(inf,), not_before=4.0, limit=1
     )
@@ -106,7 +107,7 @@ def _one_bad_node(plan: Plan, rng: Random) -> Plan:
         size=max(plan.size, 3),
         faults=faults,
         actions=(),
-        tasks=_with_tasks(plan, _some(rng, ("http", "locks", "crowds"), 0.5)),
+        tasks=_with_tasks(plan, _some(rng, ("http", "locks", "crowds", "mirror"), 0.5)),
         user_pause=min(plan.user_pause, 1.0),
     )
 

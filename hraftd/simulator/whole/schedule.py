@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import gc
 import os
+from math import inf
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -28,6 +29,7 @@ from hraftd.simulator.failures import command_line, explain
 from hraftd.simulator.trace import Transcript
 from hraftd.simulator.whole.checks.promises import Promise, Verdict
 from hraftd.simulator.whole.checks.timeline import State
+from hraftd.simulator.whole.checks.watches import CURRENT_SECONDS
 from hraftd.simulator.whole.checks.writes import check_writes
 from hraftd.simulator.whole.cluster import Cluster
 from hraftd.simulator.whole.faults import STOP_SECONDS, Faults
@@ -61,8 +63,11 @@ if TYPE_CHECKING:
 SECONDS = 12.0
 
 #: Seconds that each stage may take after the faults have ended. The longest wait is for
-#: a watch to notice that its node has lost power.
+#: a watch of etcd's API to notice that its node has lost power.
 _TIMEOUT = 60.0
+
+#: Seconds between two checks that watches and mirrors are current.
+_READERS_INTERVAL = 0.5
 
 #: Seconds of virtual time between two runs of the garbage collector.
 _COLLECTION_INTERVAL = 30.0
@@ -239,6 +244,7 @@ class WholeSchedule:
         office.start("ops", operator.run(plan.actions, plan.operator_pause))
         faults = Faults(cluster, self._rng("faults"), plan.faults)
         faults.start()
+        self._check_readers()
         self._advance(self.seconds)
         self.transcript.say("*", "all faults end")
         faults.heal()
@@ -291,10 +297,20 @@ class WholeSchedule:
         self._wait_for_tasks(self._users)
         self._wait(Promise.EXPIRY, self._unexpired_key)
         self._wait(Promise.REPLICAS, self._lagging_replica)
-        lags = [lag for user in self._users for lag in user.lags.values()]
-        self._wait(
-            Promise.WATCHES, lambda: next(filter(None, (f() for f in lags)), None)
-        )
+        self._wait(Promise.WATCHES, lambda: self._lagging_reader(inf))
+
+    def _lagging_reader(self, time: float) -> str | None:
+        """Describe a watch or mirror that lacks a change that was made by ``time``."""
+        lags = (lag(time) for user in self._users for lag in user.lags.values())
+        return next(filter(None, lags), None)
+
+    def _check_readers(self) -> None:
+        """Check regularly that watches and mirrors are current if they have to be."""
+        if self.cluster.availability.has_been_calm(CURRENT_SECONDS):
+            self.transcript.seen["Judged for being current"] += 1
+            if details := self._lagging_reader(self.world.now - CURRENT_SECONDS):
+                self._verdict.fail(Promise.CURRENT, f"after five seconds, {details}")
+        self.world.after(_READERS_INTERVAL, None, self._check_readers)
 
     async def _write_once_more(self, user: User) -> None:
         start = user.history.start()
@@ -324,6 +340,7 @@ class WholeSchedule:
         """Close the clients and stop the nodes, which must leave nothing behind."""
         cluster = self.cluster
         for user in users:
+            user.lags.clear()
             user.start(user.name, user.close())
         self._wait_for_tasks(users)
 

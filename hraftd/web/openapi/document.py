@@ -218,6 +218,12 @@ _PARAMETERS = {
         "The id of the cluster that issued the index.",
         _STRING,
     ),
+    "heartbeat": _parameter(
+        "header",
+        "Hraftd-Heartbeat",
+        "``true`` asks for a ``heartbeat`` event every two seconds.",
+        _STRING,
+    ),
     "force": _parameter(
         "query",
         "force",
@@ -452,7 +458,10 @@ _PATHS: Json = {
             operation_id="watch",
             summary="Stream key changes as events",
             response={
-                "headers": {"Hraftd-Cluster": {"schema": _STRING}},
+                "headers": {
+                    "Hraftd-Cluster": {"schema": _STRING},
+                    "Hraftd-Heartbeat": {"schema": _STRING},
+                },
                 **_raw(
                     "Server-sent events: ``set``, ``delete`` and ``expire``, with "
                     "JSON data. The response ends only with the connection, or "
@@ -461,7 +470,7 @@ _PATHS: Json = {
                 ),
             },
             errors=(410, 503),
-            parameters=("prefix", "after", "last_event_id", "cluster"),
+            parameters=("prefix", "after", "last_event_id", "cluster", "heartbeat"),
         ),
     },
     "/status": {

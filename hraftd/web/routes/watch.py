@@ -17,6 +17,7 @@ from hraftd.gateway.reads import Consistency, check_caught_up, not_a_member
 from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal, invalid
 from hraftd.web.app import new_app
+from hraftd.web.heartbeats import HeartbeatWatcher
 from hraftd.web.parsing.target import query, quote_briefly, size_of
 from hraftd.web.responses import begin_events
 from hraftd.web.watchers import MISSED, Watcher
@@ -26,8 +27,8 @@ if TYPE_CHECKING:
 
     from hraftd.gateway.client_requests import Gateway
     from hraftd.server.raft_server import RaftServer
+    from hraftd.web.heartbeats import Heartbeats
     from hraftd.web.request import Request
-    from hraftd.web.watchers import Watchers
 
 #: An index has 64 bits, but no log will come close to this many entries.
 _MAX_INDEX = 10**18
@@ -35,6 +36,10 @@ _MAX_INDEX = 10**18
 #: Identifies the cluster in each response. A client sends it back when it resumes,
 #: because the same index may exist in another cluster.
 _CLUSTER = b"Hraftd-Cluster"
+
+#: Asks for heartbeats, and promises them in the response. It is not a query parameter,
+#: because older nodes reject the parameters that they do not know.
+_HEARTBEAT = b"Hraftd-Heartbeat"
 
 #: The error for an index that belongs to another cluster or was never issued.
 _UNKNOWN_INDEX = "that index is unknown to this cluster; list the keys again"
@@ -46,17 +51,18 @@ class WatchAPI:
     app = new_app()
 
     def __init__(
-        self, client_requests: Gateway, server: RaftServer, watchers: Watchers
+        self, client_requests: Gateway, server: RaftServer, heartbeats: Heartbeats
     ) -> None:
         """
         Set up the route, which serves watches from this node's change history.
 
-        :param watchers: all watchers on this node.
+        :param heartbeats: schedules the heartbeats of this node's watchers.
         """
         self._limits = client_requests.limits
         self._until_fresh = client_requests.until_fresh
         self._server = server
-        self.watchers = watchers
+        self._heartbeats = heartbeats
+        self.watchers = heartbeats.watchers
 
     @app.route("/watch", methods=["GET"])
     def watch(self, request: Request) -> Deferred[bytes] | bytes:
@@ -97,6 +103,9 @@ class WatchAPI:
         request.responseHeaders.setRawHeaders(_CLUSTER, [self._cluster])
         if request.method == b"HEAD":
             return b""
+        if request.getHeader(_HEARTBEAT) == b"true":
+            request.responseHeaders.setRawHeaders(_HEARTBEAT, [b"true"])
+            return HeartbeatWatcher(self._heartbeats, request, prefix, after).over
         return Watcher(self.watchers, request, prefix, after).over
 
     @property

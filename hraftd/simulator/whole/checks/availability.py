@@ -85,6 +85,22 @@ class Availability:
         self._periods.append(period)
         self._delays.clear()
 
+    def has_been_calm(self, seconds: float) -> bool:
+        """
+        Return whether no fault has begun or ended for ``seconds``.
+
+        A majority must also have been healthy, and nothing slow, since ``SETTLING``
+        seconds before that.
+        """
+        since = self._world.now - seconds
+        periods = self._periods_since(since - SETTLING)
+        is_healthy = all(one.is_healthy and not one.is_slow for one in periods)
+        return is_healthy and self.current.began <= since
+
+    def _periods_since(self, time: float) -> list[Period]:
+        later = bisect_right(self._periods, time, key=attrgetter("began"))
+        return self._periods[max(later - 1, 0) :]
+
     def judge(self, call: Call) -> bool:
         """Check a call that has just ended; return whether it had to succeed."""
         took = self._world.now - call.began
@@ -96,9 +112,7 @@ class Availability:
         gave_up = call.timeout is not None and took < call.timeout - _TOLERANCE
         if gave_up and str(call.error).startswith("timed out"):
             self._verdict.fail(Promise.AVAILABLE, f"{details}, before its timeout")
-        settled = call.began - SETTLING
-        first = bisect_right(self._periods, settled, key=attrgetter("began")) - 1
-        periods = self._periods[first:]
+        periods = self._periods_since(call.began - SETTLING)
         if not all(one.is_healthy and call.host not in one.impaired for one in periods):
             return False
         is_slow = any(period.is_slow for period in periods)

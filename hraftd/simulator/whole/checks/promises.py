@@ -25,6 +25,7 @@ class Promise(Enum):
     REPLICAS = "replicas agree"
     LOCKS = "a lock has one holder"
     WATCHES = "watches and mirrors miss and repeat nothing"
+    CURRENT = "watches and mirrors are current, or say that they are not"
     REPLICATED = "a replicated class runs each call once"
     AVAILABLE = "with a healthy majority, every call succeeds in time"
     ONE_DELAY = "a bad node costs a client one delay"

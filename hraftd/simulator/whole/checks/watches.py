@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
@@ -12,6 +13,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from hraftd.simulator.whole.checks.timeline import Timeline
+
+#: The manual's bound on how far a watch or a mirror is behind, in seconds.
+CURRENT_SECONDS = 5.0
 
 
 @frozen
@@ -36,12 +40,15 @@ class Watched:
     changes: list[Change] = field(factory=list)
     #: Whether the watch is still meant to receive changes.
     is_open: bool = True
+    #: Since when its user has been waiting for them without a break. It stays infinite
+    #: for a watch of etcd's API, which has no heartbeats and so no bound on its lag.
+    resumed_at: float = inf
 
-    def _expected(self) -> tuple[list[Change], bool]:
-        """Return the changes up to the next restore, and whether there is one."""
+    def _expected(self, time: float = inf) -> tuple[list[Change], bool]:
+        """Return the changes until a time or a restore, and whether there is one."""
         expected: list[Change] = []
         for before, step in self.timeline.transitions():
-            if step.index <= self.after:
+            if step.index <= self.after or step.time > time:
                 continue
             if step.cause is Cause.RESTORE:
                 return expected, True
@@ -65,11 +72,11 @@ class Watched:
             remaining.remove(change)
         return None
 
-    def lag(self, current: Timeline) -> str | None:
-        """Return what an open watch has yet to report, if anything."""
-        if not self.is_open:
+    def lag(self, current: Timeline, time: float) -> str | None:
+        """Return what an open watch has yet to report of the changes up to a time."""
+        if not self.is_open or self.resumed_at > time:
             return None
-        expected, is_restored = self._expected()
+        expected, is_restored = self._expected(time)
         if is_restored or self.timeline is not current:
             return f"{self.who} has not noticed that writes were undone"
         if len(self.changes) < len(expected):
@@ -78,11 +85,14 @@ class Watched:
 
 
 def has_existed(
-    contents: Mapping[str, str], prefix: str, timelines: Iterable[Timeline]
+    contents: Mapping[str, str],
+    prefix: str,
+    timelines: Iterable[Timeline],
+    since: float = -inf,
 ) -> bool:
-    """Return whether the keys with a prefix ever had exactly these values."""
+    """Return whether the keys with a prefix have had these values since a time."""
     return any(
         step.state.values(prefix) == contents
         for timeline in timelines
-        for step in reversed(timeline.steps)
+        for step in reversed(timeline.since(since))
     )

@@ -257,7 +257,7 @@ async def watch_etcd(user: User, who: str) -> None:
         if listing is None or timeline is not user.history.timeline:
             continue
         watched = Watched(who, timeline, ETCD, int(listing["header"]["revision"]))
-        user.lags[who] = lambda: watched.lag(user.history.timeline)  # noqa: B023
+        user.lags[who] = lambda time: watched.lag(user.history.timeline, time)  # noqa: B023
         try:
             await _Watch(user, watched).run()
         finally:

@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
@@ -78,7 +79,8 @@ class Guests:
         self._refused: set[str] = set()
         self._services: dict[RunningNode, ReplicatedService[Guestbook]] = {}
         user.cluster.listeners.append(self._host)
-        user.lags["guestbook"] = self._lag
+        # Members only have to catch up in the end.
+        user.lags["guestbook"] = lambda time: self._lag() if time == inf else None
         user.start(f"{user.name}.remote", self._use_remotely(f"{user.name}.remote"))
 
     def _host(self, moment: Moment, machine: Machine) -> None:

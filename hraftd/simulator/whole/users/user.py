@@ -43,7 +43,8 @@ class User:
     :ivar impatience: the share of its calls that it gives up after a moment.
     :ivar is_done: whether the tasks should end.
     :ivar tasks: the names of the tasks that have not ended, other than background ones.
-    :ivar lags: for each watch and mirror, a function that returns what it still lacks.
+    :ivar lags: for each watch and mirror, a function that returns what it still lacks
+        of the changes that were made up to a given time, which may be infinite.
     """
 
     def __init__(self, cluster: Cluster, name: str, rng: Random) -> None:
@@ -54,7 +55,7 @@ class User:
         self.pause, self.impatience = 1.0, 0.0
         self.is_bursty = self.is_done = False
         self.tasks: dict[str, None] = {}
-        self.lags: dict[str, Callable[[], str | None]] = {}
+        self.lags: dict[str, Callable[[float], str | None]] = {}
         self._background: list[Deferred[None]] = []
         self._pauses: dict[Deferred[None], None] = {}
         endpoints = rng.sample(cluster.endpoints, cluster.size)
@@ -64,6 +65,7 @@ class User:
         reactor: Any = self.reactor
         own_rng = Random(rng.getrandbits(64))
         self.client = Client(endpoints, reactor=reactor, timeout=TIMEOUT, rng=own_rng)
+        self.client._session.page_keys = own_rng.choice((1000, 2))
 
     @property
     def now(self) -> float:

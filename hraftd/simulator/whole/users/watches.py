@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
-
-from twisted.internet.defer import Deferred
 
 from hraftd.client.errors import Compacted, HraftdError
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import OWN
-from hraftd.simulator.whole.checks.watches import Change, Watched, has_existed
+from hraftd.simulator.whole.checks.watches import (
+    CURRENT_SECONDS,
+    Change,
+    Watched,
+    has_existed,
+)
 from hraftd.simulator.whole.users.actions import SUBTREE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from hraftd.client.mirrors import Mirror
     from hraftd.client.watching import Watch
     from hraftd.simulator.whole.checks.history import Start
     from hraftd.simulator.whole.users.user import User
+
+#: Seconds that news may spend on slow links: from the leader to a node, and from there
+#: to a mirror. Neither can know how old the news is when it arrives.
+_SLACK = 0.7
 
 
 async def watch_keys(user: User, who: str) -> None:
@@ -37,13 +47,25 @@ async def watch_keys(user: User, who: str) -> None:
             await watch.close()
             continue
         watched = Watched(who, start.timeline, prefix, start.timeline.latest.index)
-        user.lags[who] = lambda: watched.lag(history.timeline)  # noqa: B023
+        watched.resumed_at = user.now
+        user.lags[who] = partial(_lag, user, watched)
         try:
             await _follow(user, watch, watched, start)
         finally:
             watched.is_open = False
             if (mistake := watched.mistake()) is not None:
                 user.verdict.fail(Promise.WATCHES, mistake)
+
+
+def _lag(user: User, watched: Watched, time: float) -> str | None:
+    """Return what a watch lacks. A search for discarded changes has no deadline."""
+    reached = watched.changes[-1].index - 1 if watched.changes else watched.after
+    for member in user.cluster.members:
+        if time < inf and member.running is not None and member.running.node.running:
+            requests = member.running.node.requests
+            if requests.history.complete_after(requests.applied_index) > reached:
+                return None
+    return watched.lag(user.history.timeline, time)
 
 
 async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> None:
@@ -70,7 +92,9 @@ async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> N
                     return
                 # The changes of an entry that was not yielded completely come again.
                 watched.changes = [one for one in watched.changes if one.index <= index]
-                await user.sleep(rng.choice((0.0, 0.5, 2.0)))
+                pause = rng.choice((0.0, 0.5, 2.0))
+                watched.resumed_at = user.now + pause
+                await user.sleep(pause)
                 watch = user.client.watch(watched.prefix, after=index, cluster=cluster)
     except Compacted as error:
         user.say(watched.who, f"the watch fails after {watch.index}: {error}")
@@ -106,8 +130,8 @@ async def mirror_keys(user: User, who: str) -> None:
             details = f"{who} shows {dict(contents)!r:.300}, which never existed"
             user.verdict.fail(Promise.WATCHES, details)
 
-    def lag() -> str | None:
-        is_current = dict(mirror) == history.timeline.latest.state.values(prefix)
+    def lag(time: float) -> str | None:
+        is_current = has_existed(dict(mirror), prefix, [history.timeline], time)
         return None if is_current else f"{who} shows {dict(mirror)!r:.300}"
 
     while True:
@@ -118,6 +142,22 @@ async def mirror_keys(user: User, who: str) -> None:
         except HraftdError:
             await user.continues()
         else:
+            changed(mirror)
             user.lags[who] = lag
-            # The mirror runs until the client is closed.
-            await Deferred()
+            await _judge_claims(user, who, mirror, prefix)
+
+
+async def _judge_claims(user: User, who: str, mirror: Mirror, prefix: str) -> None:
+    """Check what a mirror says about being current, until the client is closed."""
+    history, started_at = user.history, user.now
+    while True:
+        await user.sleep(user.rng.uniform(0, 1))
+        since = user.now - CURRENT_SECONDS
+        is_calm = user.cluster.availability.has_been_calm(CURRENT_SECONDS)
+        if not mirror.is_current:
+            user.cluster.transcript.seen["A mirror was not current"] += 1
+            if is_calm and started_at < since:
+                user.verdict.fail(Promise.CURRENT, f"{who} says that it is not current")
+        elif not has_existed(dict(mirror), prefix, history.timelines, since - _SLACK):
+            details = f"{who} claims that {dict(mirror)!r:.300} is current"
+            user.verdict.fail(Promise.CURRENT, details)

@@ -1,0 +1,246 @@
+"""A reader sees only states that existed, and a mirror knows whether it is current."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+
+from hraftd.cli.config_files.consistent_read import read_prefix
+from hraftd.client import Closed, Unavailable
+from hraftd.kv.commands import Delete, Set
+from hraftd.web.routes import watch as watch_route
+from hraftd.web.watchers import Watcher
+from tests.client import HEAD, A, B, FakeResponse, World, chunk
+from tests.client.test_mirror_convergence import KEYS, Chaos, MirroredCluster
+from tests.client.test_watching import event, tell, watched
+from tests.seeds import SEED
+
+#: The manual's bound, in seconds.
+BOUND = 5
+
+
+@pytest.fixture(params=["0.6", "0.4", "0.1"])
+def _nodes_of_each_age(request, monkeypatch) -> None:
+    """Make nodes report progress as rarely as a release did."""
+    if request.param != "0.6":
+        monkeypatch.setattr(watch_route, "_HEARTBEAT", b"Unknown")
+    if request.param == "0.1":
+        monkeypatch.setattr(Watcher, "announces_catching_up", False)
+
+
+class ModelledCluster(MirroredCluster):
+    """Writes between any two pages, and keeps every state in a plain list."""
+
+    def __init__(self, rng: Random) -> None:
+        super().__init__()
+        self.rng = rng
+        self.states: list[dict[str, str]] = [{}]
+        self.client._session.page_keys = rng.randint(1, 3)
+        list_keys = self.client.list
+
+        def list_after_writes(*arguments, **options):
+            for _ in range(rng.randrange(3)):
+                self.write_at_random()
+            if rng.random() < 0.1:
+                Chaos(self, rng).end_streams()
+            return list_keys(*arguments, **options)
+
+        self.client.list = list_after_writes
+
+    def write_at_random(self) -> None:
+        rng, state = self.rng, self.states[-1].copy()
+        keys = rng.sample(KEYS, rng.randint(1, 4))
+        match rng.choice(("set", "set", "delete", "elsewhere")):
+            case "set":
+                values = dict.fromkeys(keys, str(len(self.states)))
+                self.write(Set(tuple(values.items())))
+                state |= values
+            case "delete":
+                self.write(Delete(keys[0]))
+                state.pop(keys[0], None)
+            case "elsewhere":
+                self.write(Set((("other", ""),)))
+        self.states.append(state)
+        self.group.turn()
+
+    def result_of(self, work, seconds: float = 20):
+        results = []
+        pending = work if isinstance(work, Deferred) else Deferred.fromCoroutine(work)
+        pending.addBoth(results.append)
+        for _ in range(round(seconds / 0.05)):
+            self.pass_time(0.05)
+            if results:
+                break
+        [result] = results
+        if hasattr(result, "raiseException"):
+            result.raiseException()
+        return result
+
+
+@pytest.mark.usefixtures("_nodes_of_each_age")
+def test_export_reads_a_state_that_existed_while_it_ran() -> None:
+    world = ModelledCluster(Random(SEED))
+    for _ in range(15):
+        first = len(world.states) - 1
+        assert world.result_of(read_prefix(world.client, "p/")) in world.states[first:]
+
+
+@pytest.mark.usefixtures("_nodes_of_each_age")
+def test_mirror_moves_forward_through_states_that_existed() -> None:
+    """It does so from its start, and when it reloads."""
+    world = ModelledCluster(Random(SEED))
+    shown = []
+    for _ in range(6):
+        position = len(world.states) - 1
+        mirror = world.client.mirror("p/", on_change=lambda it: shown.append(dict(it)))
+        mirror.start().addCallback(mirror.on_change)
+        world.result_of(mirror.start())
+        for _ in range(3):
+            world.write_at_random()
+            Chaos(world, world.rng).lose_history()
+            world.pass_time(0.5)
+        mirror.close()
+        assert shown
+        for state in shown:
+            position = world.states.index(state, position)
+        shown.clear()
+
+
+@pytest.mark.parametrize("key", ["p/watched", "elsewhere"])
+@pytest.mark.usefixtures("_nodes_of_each_age")
+def test_mirror_reaches_the_index_of_a_write(key: str, request) -> None:
+    world = ModelledCluster(Random(SEED))
+    mirror = world.result_of(world.client.mirror("p/").start())
+    is_announced = "0.1" not in request.node.name or key == "p/watched"
+    for value in "123":
+        index = world.result_of(world.client.set(key, value))
+        world.result_of(mirror.wait_for(index, timeout=1 if is_announced else 18))
+        assert mirror.get("p/watched") == (value if key == "p/watched" else None)
+
+
+WITH_HEARTBEATS = HEAD.replace(b"\r\n\r\n", b"\r\nHraftd-Heartbeat: true\r\n\r\n")
+
+
+def heartbeat(index: int | None, staleness: object = 0) -> str:
+    id_line = "" if index is None else f"id: {index}\n"
+    return f'event: heartbeat\n{id_line}data: {{"staleness": {staleness}}}\n\n'
+
+
+def started_mirror(world: World, head: bytes = WITH_HEARTBEATS):
+    listing = FakeResponse(200, {"index": 1, "keys": [], "more": False})
+    world[A].otherwise = lambda asked: head if "/watch" in asked.target else listing
+    return world.result_of(world.client.mirror("p/").start())
+
+
+def test_wait_ends_only_when_the_change_is_visible() -> None:
+    world = World(A)
+    mirror = started_mirror(world)
+    waiting = mirror.wait_for(3).addCallback(lambda _: dict(mirror))
+    tell(world[A], event("set", "p/a", "early", 2))
+    world.pass_time(0.05)
+    tell(world[A], event("set", "p/a", "mine", 3))
+    assert world.result_of(waiting) == {"p/a": "mine"}
+
+
+def test_wait_ends_on_its_timeout_a_cancellation_or_the_end_of_the_mirror() -> None:
+    world = World(A)
+    with pytest.raises(RuntimeError, match="not been started"):
+        world.result_of(world.client.mirror().wait_for(1))
+    mirror = started_mirror(world)
+    with pytest.raises(ValueError, match="valid index"):
+        mirror.wait_for("1")
+    with pytest.raises(Unavailable, match="reached index 1, not 9"):
+        world.result_of(mirror.wait_for(9, timeout=2), 2.1)
+    cancelled, closed = mirror.wait_for(9), mirror.wait_for(9)
+    cancelled.cancel()
+    with pytest.raises(CancelledError):
+        world.result_of(cancelled)
+    world.client.close()
+    with pytest.raises(Closed):
+        world.result_of(closed)
+    assert not world.clock.getDelayedCalls()
+
+
+def test_mirror_says_when_it_is_not_current() -> None:
+    world = World(A)
+    assert not world.client.mirror().is_current
+    mirror = started_mirror(world)
+    assert mirror.is_current
+    world.pass_time(BOUND + 0.1)
+    assert not mirror.is_current
+    for unconvincing in (heartbeat(None), heartbeat(1, BOUND), heartbeat(1, "null")):
+        tell(world[A], unconvincing)
+        world.pass_time(1)
+        assert not mirror.is_current
+    tell(world[A], heartbeat(1))
+    world.pass_time()
+    assert mirror.is_current
+    mirror.close()
+    assert not mirror.is_current
+
+
+def test_mirror_at_an_older_node_is_current_only_while_it_is_connected() -> None:
+    world = World(A)
+    mirror = started_mirror(world, HEAD + chunk(b"id: 1\n\n"))
+    world.pass_time(2 * BOUND)
+    assert mirror.is_current
+    del world.network.sites[A]
+    world[A].open[0].say("lost")
+    world.pass_time()
+    assert not mirror.is_current
+
+
+def test_heartbeats_that_waited_for_a_slow_callback_do_not_count_as_news() -> None:
+    world = World(A)
+    mirror = started_mirror(world)
+    slow = Deferred()
+    mirror.on_change = lambda _: slow
+    tell(world[A], event("set", "p/a", "1", 2))
+    world.pass_time(1)
+    tell(world[A], heartbeat(2))
+    world.pass_time(2 * BOUND)
+    slow.callback(None)
+    assert not mirror.is_current
+
+
+@pytest.mark.parametrize("index", [1, None], ids=["idle", "with a backlog"])
+def test_watch_stays_with_a_node_that_sends_heartbeats(index: int | None) -> None:
+    world = World(A, B)
+    world[A].otherwise = WITH_HEARTBEATS
+    _, seen = watched(world, after=1)
+    for _ in range(10):
+        tell(world[A], heartbeat(index, staleness=1))
+        world.pass_time(2)
+    assert (len(world.asked), seen) == (1, [])
+
+
+def test_watch_backs_off_while_every_node_is_stale_but_gets_their_changes() -> None:
+    world = World(A, B)
+    indexes = iter(range(2, 1000))
+
+    def respond(_) -> bytes:
+        index = next(indexes)
+        text = event("set", "p/a", "", index) + heartbeat(index, staleness=60)
+        return WITH_HEARTBEATS + chunk(text.encode())
+
+    world[A].otherwise = world[B].otherwise = respond
+    _, seen = watched(world, after=1)
+    seconds = 20
+    world.pass_time(seconds)
+    assert len(seen) == len(world.asked)
+    assert seconds / 2 < len(world.asked) < 2 * seconds
+
+
+def test_suspended_program_reads_what_has_arrived_before_it_blames_the_node() -> None:
+    world = World(A, B)
+    world[A].otherwise = WITH_HEARTBEATS
+    watched(world, after=1)
+    tell(world[A], heartbeat(1))
+    # Timers run before the reactor polls its sockets.
+    world.clock.advance(10 * BOUND)
+    world.pass_time(1)
+    assert len(world.asked) == 1
+    world.pass_time(BOUND)
+    assert world[B].asked
