@@ -23,12 +23,16 @@ RELEASED = {
     "0.2.0": "f303423",
     "0.3.0": "46a1b17",
     "0.4.0": "7a99749",
+    "0.5.0": "df311aaa",
 }
 
 #: The releases that predate wire version 4, which added batches, changes of a TTL,
 #: deletion by prefix, etcd commands and replicated classes. Then all later releases.
 BEFORE_WIRE_4 = "0.1.0", "0.2.0", "0.3.0"
 SINCE_WIRE_4 = tuple(version for version in RELEASED if version not in BEFORE_WIRE_4)
+
+#: The releases that have no error codes, and do not put ``--expect`` in a cluster's id.
+BEFORE_0_5 = *BEFORE_WIRE_4, "0.4.0"
 
 #: Runs the command that follows with the hraftd package next to this script. ``twistd``
 #: would otherwise use the installed plugin.

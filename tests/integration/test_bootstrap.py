@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from tests.integration.releases import upgrade
+from tests.integration.releases import BEFORE_0_5, upgrade
 from tests.integration.test_recovery import members_file, recovered
 from tests.nodes import ask_leader, leader_among, write
 from tests.ports import free_port
@@ -154,7 +154,8 @@ def test_old_and_new_nodes_form_a_cluster_that_can_shrink_and_be_upgraded(
             node.prefix = (sys.executable, str(released))
         node.start()
     until_voters(nodes)
-    assert a.status()["cluster"].endswith("-expect3") == (a.id not in old_ids)
+    omits_size = a.id in old_ids and released.parent.name in BEFORE_0_5
+    assert a.status()["cluster"].endswith("-expect3") != omits_size
     leader_among(nodes)
     # Otherwise it would join again as soon as it is removed.
     c.kill()

@@ -9,7 +9,7 @@ import pytest
 
 from hraftd.client.blocking import Client
 from hraftd.client.errors import Refused
-from tests.integration.releases import transfer_leadership_to, upgrade
+from tests.integration.releases import BEFORE_0_5, transfer_leadership_to, upgrade
 from tests.processes import DEADLINE, until
 
 if TYPE_CHECKING:
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from tests.nodes import Processes
 
 
+@pytest.mark.parametrize("released", BEFORE_0_5, indirect=True)
 def test_new_follower_adds_codes_to_the_errors_of_an_old_leader(
     processes: Processes, released: Path
 ) -> None:

@@ -1,7 +1,7 @@
 """
-The replicated class whose journal is stored in ``formats.zip``.
+The replicated classes whose journals are in ``formats.zip`` and ``clusters.zip``.
 
-Stored calls are replayed with this code, so its fields and commands must not change.
+Stored calls are replayed with this code, so the fields and commands must not change.
 """
 
 from dataclasses import dataclass, field
@@ -46,3 +46,8 @@ class Inventory:
         first = len(self.serials)
         self.serials += range(first, first + count)
         return self.serials[-1]
+
+
+@dataclass
+class RemoteInventory(Inventory):
+    hraftd_remote = True

@@ -15,9 +15,9 @@ the only member of its cluster. The archive holds:
     The same directory later. The effects of those commands are in a snapshot of format
     4, which is also the backup, and the log after it has more of them.
 ``recovered/``, ``recovered.backup``
-    The same directory after a second voter was lost and ``hraftd recover`` was run, so
-    that its indexes have 16 digits. Its log has those commands again, and the backup
-    includes them.
+    The same directory after a second voter was lost and ``hraftd recover`` was run,
+    which raises its indexes and, from 0.5.0 on, changes its id. Its log has those
+    commands again, and the backup includes them.
 ``journal/``, ``journal.backup``
     The data directory of a member that replicates ``inventory.Inventory``. Its snapshot
     of format 5, which is also the backup, has a checkpoint and later entries. The log
@@ -192,7 +192,8 @@ def contents(node, retries=()):
     Return what clients see in a node.
 
     That is the ``keys`` as they are listed, the ``etcd`` keys as etcd's API returns
-    them, the last ``index``, the ``term``, and the ``retries`` with their responses.
+    them, the last ``index``, the ``term``, the ``retries`` with their responses, and
+    from 0.5.0 on the id of the ``cluster``.
     """
     page = ask(node, "GET", "/key?limit=1000").content
     assert not page["more"]
@@ -203,6 +204,7 @@ def contents(node, retries=()):
         "index": page["index"],
         "term": node.status()["term"],
         "retries": list(retries),
+        "cluster": node.status()["cluster"],
     }
 
 
@@ -279,13 +281,13 @@ def call_all_commands(member, name):
     member.call(Inventory.issue)
 
 
-def make_journal(folder):
+def make_journal(scratch, folder):
     """Make the directory and the backup with a journal; return their contents."""
     # This node is never started. It only sends requests to the member's port.
-    node = Node(folder, "node0")
+    node = Node(scratch / "member", "node0")
     addresses = {"haddr": node.http, "raddr": node.raft}
     with Member(
-        Inventory, id=node.id, data=folder / "journal", snapshot_trailing=1, **addresses
+        Inventory, id=node.id, data=node.data_dir, snapshot_trailing=1, **addresses
     ) as member:
 
         def backup():
@@ -308,7 +310,10 @@ def make_journal(folder):
         (folder / "journal.backup").write_bytes(backup())
         expected = {"journal.backup": seen()}
         call_all_commands(member, "in the log")
-        return expected | {"journal": seen()}
+        expected["journal"] = seen()
+        # From 0.5.0 on, a member that stops cleanly takes another checkpoint.
+        shutil.copytree(node.data_dir, folder / "journal")
+    return expected
 
 
 def main():
@@ -321,7 +326,7 @@ def main():
             expected = make_keys(processes, folder)
         finally:
             processes.end()
-        expected |= make_journal(folder)
+        expected |= make_journal(Path(scratch), folder)
         (folder / "expected.json").write_text(json.dumps(expected), "utf-8")
         shutil.make_archive(str(Path(version, "formats")), "zip", folder)
 

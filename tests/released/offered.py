@@ -37,7 +37,10 @@ _VALUE = re.compile(
 )
 
 #: The pages for application programmers. Other pages also name internals.
-_FOR_PROGRAMS = ("client*.rst", "embedding.rst", "recipes.rst", "simulator.rst")
+_FOR_PROGRAMS = (
+    *("client*.rst", "embedding.rst", "recipes.rst", "remote-calls.rst"),
+    *("replicated-classes.rst", "simulator.rst"),
+)
 
 #: Classes for which the manual refers to the members of another class.
 _SAME_MEMBERS = {

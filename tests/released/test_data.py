@@ -35,6 +35,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ARCHIVES = sorted(Path(__file__).parent.glob("*/data.zip"))
+PROGRAMS = sorted(
+    file.parent.name for file in Path(__file__).parent.glob("*/program.py")
+)
 
 
 @pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
@@ -139,7 +142,9 @@ def test_replaying_snapshot_and_log_gives_the_original_state(data: Path) -> None
         command = BackupChunk(name, number, piece)
         result = store.apply(index + 1 + number, encode_command(command))
     assert result == {"keys": 1101}
-    assert store.get("first") == Versioned("1", 16)
+    # From 0.5.0 on, the name of every restore ends in an offset for the indexes.
+    offset = int(name.partition("+")[2] or 0)
+    assert store.get("first") == Versioned("1", 16 + offset)
 
 
 @pytest.fixture
@@ -200,7 +205,7 @@ def test_released_backup_can_be_restored(node: Node, data: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("version", PROGRAMS)
 def test_program_written_for_a_release_still_works(
     version: str, tmp_path: Path
 ) -> None:

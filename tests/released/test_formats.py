@@ -182,11 +182,21 @@ def test_journal_has_a_checkpoint_and_later_entries(data: Path, name: str) -> No
     assert b"after the checkpoint" in entries
 
 
-def test_recovered_cluster_has_indexes_of_16_digits(data: Path) -> None:
+@pytest.mark.parametrize(
+    ("data", "before", "after", "id_parts"),
+    [(ARCHIVES[0], 10, 16, 1), (ARCHIVES[1], 13, 13, 5)],
+    ids=["0.4.0", "0.5.0"],
+    indirect=["data"],
+)
+def test_recovered_cluster_has_the_indexes_and_the_id_of_its_release(
+    data: Path, before: int, after: int, id_parts: int
+) -> None:
+    """``before`` and ``after`` count the digits of an index around the recovery."""
     store = replay(data / "recovered")
-    assert len(str(store.get("third/kept").index)) == 16
-    assert len(str(store.get("second/kept").index)) == 10
+    assert len(str(store.get("second/kept").index)) == before
+    assert len(str(store.get("third/kept").index)) == after
     stored = reload(data / "recovered")
+    assert len(stored.cluster_id.split(".")) == id_parts
     assert len(str(stored.hard_state.current_term)) == 13
     assert [server.id for server in stored.snapshot.configuration.servers] == ["node0"]
 
@@ -272,9 +282,12 @@ def assert_serves(node: Node, seen: dict[str, Any]) -> None:
 def test_node_serves_released_data_and_recognises_retried_requests(
     node: Node, data: Path, name: str
 ) -> None:
+    seen = expected(data / name)
     (data / name).rename(node.data_dir)
     start(node)
-    assert_serves(node, expected(data / name))
+    assert_serves(node, seen)
+    if "cluster" in seen:
+        assert node.status()["cluster"] == seen["cluster"]
 
 
 @pytest.mark.slow
@@ -319,12 +332,10 @@ def test_released_backup_is_restored_into_a_new_cluster_with_higher_indexes(
     assert_same_keys(without_etcd(keys_of(node)), restored, "value", "index")
 
 
-def member_at(node: Node) -> Member[Inventory]:
+def member_at(node: Node, cls: type[Inventory] = Inventory) -> Member[Inventory]:
     """Return a member with the directory and addresses of a stopped node."""
     addresses = {"haddr": node.http, "raddr": node.raft}
-    return Member(
-        Inventory, id=node.id, data=node.data_dir, timeout=DEADLINE, **addresses
-    )
+    return Member(cls, id=node.id, data=node.data_dir, timeout=DEADLINE, **addresses)
 
 
 def assert_replicates(

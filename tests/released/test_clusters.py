@@ -1,0 +1,133 @@
+"""
+Clusters that were formed with ``--expect``, and replicated classes with remote calls,
+that released versions have stored must always stay usable.
+
+``make_clusters.py`` says how the data was made, and what is in it.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+import pytest
+
+from tests.disks import reload
+from tests.processes import DEADLINE
+from tests.released.inventory import RemoteInventory
+from tests.released.test_formats import (
+    chunks_of,
+    commands_of,
+    expected,
+    load,
+    member_at,
+    node,
+    replay,
+    start,
+)
+
+if TYPE_CHECKING:
+    from hraftd.replicated import Member
+    from tests.nodes import Node
+
+__all__ = ["node"]
+
+ARCHIVES = sorted(Path(__file__).parent.glob("*/clusters.zip"))
+
+
+@pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
+def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """Return a folder with all the data that a version left."""
+    shutil.unpack_archive(request.param, tmp_path / "data")
+    return tmp_path / "data"
+
+
+# What the archives contain.
+
+
+def test_formed_cluster_has_its_size_in_its_id_and_no_data(data: Path) -> None:
+    stored = reload(data / "formed")
+    assert stored.cluster_id.endswith("-expect3")
+    assert stored.snapshot is None
+    assert commands_of(data / "formed") == {}
+
+
+@pytest.mark.parametrize("name", ["remote", "remote.backup"])
+def test_journal_has_remote_calls_in_format_2_and_a_manifest(
+    data: Path, name: str
+) -> None:
+    journal = load(chunks_of(data / name)).journal
+    # The first byte of a chunk says whether more chunks follow.
+    assert journal.checkpoint[0][1] == 2
+    checkpoint = b"".join(journal.checkpoint)
+    assert b"manifest 1 " in checkpoint
+    assert b"in the checkpoint" in checkpoint
+    remote = b"".join(entry for entry in journal.entries if entry[0] == 2)
+    assert b"in the checkpoint" not in remote
+    assert b"after the checkpoint" in remote
+
+
+def test_log_has_remote_calls_that_no_checkpoint_covers(data: Path) -> None:
+    assert b"in the log" in b"".join(commands_of(data / "remote").values())
+    assert b"in the log" not in b"".join(replay(data / "remote").journal.checkpoint)
+
+
+# How the current code reads them.
+
+
+@pytest.mark.slow
+def test_cluster_that_has_formed_and_shrunk_accepts_writes(
+    node: Node, data: Path
+) -> None:
+    (data / "formed").rename(node.data_dir)
+    start(node)
+    assert node.status()["cluster"] == expected(data / "formed")["cluster"]
+    assert node.set(new="1").status == 200
+
+
+def call(node: Node, path: str, body: str, token: str) -> tuple[int, Any]:
+    with closing(HTTPConnection("127.0.0.1", node.http_port, DEADLINE)) as connection:
+        connection.request("POST", path, body, {"Idempotency-Key": token})
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())
+
+
+def assert_recognises_calls(
+    member: Member[RemoteInventory], node: Node, seen: dict[str, Any]
+) -> None:
+    """Check that retries get their first responses, and that only a new call runs."""
+    assert json.loads(member.read(msgspec.json.encode)) == seen["object"]
+    for path, body, token, status, first in seen["calls"]:
+        status_now, content = call(node, path, body, token)
+        assert status_now == status
+        # A later release may add fields.
+        assert {field: content[field] for field in first} == first
+    assert json.loads(member.read(msgspec.json.encode)) == seen["object"]
+    serial = len(seen["object"]["serials"])
+    assert call(node, "/call/issue", "", "new") == (200, {"result": serial})
+
+
+@pytest.mark.slow
+def test_member_recognises_retried_remote_calls_from_a_released_journal(
+    node: Node, data: Path
+) -> None:
+    (data / "remote").rename(node.data_dir)
+    with member_at(node, RemoteInventory) as member:
+        assert_recognises_calls(member, node, expected(data / "remote"))
+
+
+@pytest.mark.slow
+def test_member_recognises_retried_remote_calls_from_a_released_backup(
+    node: Node, data: Path
+) -> None:
+    backup = data / "remote.backup"
+    with member_at(node, RemoteInventory) as member:
+        member.call(RemoteInventory.issue)
+        answer = node.ask("POST", "/restore", backup.read_bytes())
+        assert answer.status == 200, answer
+        assert_recognises_calls(member, node, expected(backup))
