@@ -146,9 +146,6 @@ class Call(Generic[_T]):
     is_renewal: bool = False
     #: Makes one attempt in place of ``Connections.exchange``, to open a stream.
     exchange: Exchange | None = None
-    #: Returns a form of the request that is safe to send after :data:`REPEATED_FOR`,
-    #: given the seconds since the earliest attempt that may have taken effect.
-    late_retry: Callable[[float], Request] | None = None
 
 
 @define
@@ -200,7 +197,6 @@ class RetryingRequest(Generic[_T]):
         self._request = call.request
         self._read_reply = call.read_reply
         self._is_renewal = call.is_renewal
-        self._late_retry = call.late_retry
         self._exchange = call.exchange or session.connections.exchange
         self._waiter = waiter
         self._is_retry = False
@@ -370,9 +366,7 @@ class RetryingRequest(Generic[_T]):
         if self._unknown_since is not None and (
             began - self._unknown_since > REPEATED_FOR
         ):
-            if self._late_retry is None:
-                self._give_up("stopped retrying")
-            request = self._late_retry(began - self._unknown_since)
+            self._give_up("stopped retrying")
         share = head_timeout = left
         if request.is_idempotent and (
             others_left or self._head_timeout < _MAX_HEAD_TIMEOUT
@@ -392,8 +386,7 @@ class RetryingRequest(Generic[_T]):
         try:
             reply = await self._exchange(address, sent, timeout, self._waiter)
         except (NotSent, ResponseLost) as error:
-            if not error.is_own_delay:
-                session.has_failed(address, error)
+            session.has_failed(address, error)
             self._unreached[address] = error
             reason = str(error)
             if error.is_late:

@@ -23,15 +23,12 @@ class _NoReply(Exception):
     A request received no usable response. The error message says why.
 
     :ivar is_late: whether the request failed only because it timed out.
-    :ivar is_own_delay: whether it timed out because the client itself used up the time,
-        so that the failure says nothing about the node.
     :ivar is_not_a_node: whether there appears to be no node at this address: nothing is
         listening there, or the server does not speak HTTP.
     :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.
     """
 
     is_late = False
-    is_own_delay = False
     is_not_a_node = False
     is_untrusted = False
 
