@@ -261,6 +261,9 @@ class Watch:
         await feed.open()
         began = self._session.seconds()
         events = await list_consistently(feed, self._page)
+        # The listing may have closed the stream, which has to collect the next changes
+        # while the application consumes the keys.
+        await feed.open()
         index = feed.cursor.index
         assert index is not None
         self.lists_first = False
