@@ -13,6 +13,7 @@ from attrs import frozen
 from hyperlink import URL
 from treq.client import HTTPClient
 from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.components import proxyForInterface
 from twisted.web.client import (
     Agent,
@@ -24,10 +25,11 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgentEndpointFactory, IResponse
 from zope.interface import implementer
 
-from hraftd.client.connector import CONNECT_SECONDS, HANDSHAKE_SECONDS
+from hraftd.client.connector import HANDSHAKE_SECONDS, NodeEndpoint
+from hraftd.client.node_timer import NodeClock
 from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
+from hraftd.client.suspects import Peer
 from hraftd.client.transport_errors import NoResponse, NotHttp
-from hraftd.common.addresses import Host
 
 try:
     from twisted.web._newclient import ParseError
@@ -39,20 +41,16 @@ except ImportError:
 
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from weakref import WeakKeyDictionary
 
     from twisted.internet.defer import Deferred
-    from twisted.internet.interfaces import (
-        IProtocol,
-        IReactorTime,
-        IStreamClientEndpoint,
-    )
+    from twisted.internet.interfaces import IProtocol, IReactorTime
     from twisted.web.client import URI
     from twisted.web.iweb import IAgent, IBodyProducer
 
     from hraftd.client.bodies import ResponseBody
     from hraftd.client.request import Request
-    from hraftd.client.suspects import Peer
     from hraftd.security.access import Access, Latest
 
 
@@ -61,6 +59,7 @@ def new_agent(
     pool: HTTPConnectionPool | PoolView | None = None,
     access: Latest | None = None,
     peer: Peer | None = None,
+    on_step: Callable[[], None] = lambda: None,
 ) -> IAgent:
     """
     Return an agent for requests to nodes.
@@ -69,8 +68,9 @@ def new_agent(
         connection.
     :param access: the TLS settings and credentials for a secure cluster.
     :param peer: chooses the IP address, if the agent is for a single request.
+    :param on_step: called whenever the client has its next message for the node.
     """
-    endpoints = _Endpoints(reactor, access, peer)
+    endpoints = _Endpoints(reactor, access, peer, on_step)
     agent: IAgent = Agent.usingEndpointFactory(reactor, endpoints, pool)
     return agent
 
@@ -175,18 +175,36 @@ class _Endpoints:
     reactor: IReactorTime
     access: Latest | None
     peer: Peer | None
+    on_step: Callable[[], None]
 
     def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
         host = uri.host.decode("ascii")
-        endpoint: IStreamClientEndpoint
-        endpoint = Host(self.reactor, host, uri.port, CONNECT_SECONDS, self.peer)
-        if self.access is not None:
-            from hraftd.security.access import SecureEndpoint
+        peer = self.peer or Peer()
+        endpoint = NodeEndpoint(self.reactor, host, uri.port, peer, self.on_step)
+        if self.access is None:
+            return endpoint
+        return _SecureNodeEndpoint(endpoint, self.access)
 
-            endpoint = SecureEndpoint(
-                self.access, endpoint, host, self.reactor, HANDSHAKE_SECONDS
-            )
-        return endpoint
+
+@implementer(IStreamClientEndpoint)
+@frozen
+class _SecureNodeEndpoint:
+    """Adds TLS to a node's endpoint. The end of the handshake is one more step."""
+
+    tcp: NodeEndpoint
+    access: Latest
+
+    def connect(self, protocolFactory: Any) -> Deferred[IProtocol]:
+        from hraftd.security.access import SecureEndpoint
+
+        def connected(protocol: IProtocol) -> IProtocol:
+            tcp.on_step()
+            return protocol
+
+        tcp = self.tcp
+        clock: Any = NodeClock(tcp.reactor)
+        secure = SecureEndpoint(self.access, tcp, tcp.name, clock, HANDSHAKE_SECONDS)
+        return secure.connect(protocolFactory).addCallback(connected)
 
 
 @frozen

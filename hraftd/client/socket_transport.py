@@ -16,6 +16,7 @@ from twisted.internet.error import ConnectionClosed
 from twisted.python.failure import Failure
 
 from hraftd.client.http1 import ResponseParser, encode_request
+from hraftd.client.node_timer import NodeTimer
 from hraftd.client.pool import ConnectionPool
 from hraftd.client.responses import InvalidResponse, Reply
 from hraftd.client.transport_errors import (
@@ -26,18 +27,16 @@ from hraftd.client.transport_errors import (
     ResponseLost,
     TruncatedResponse,
     classify,
-    timed_out,
 )
 from hraftd.clock import steady_seconds
-from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-    from typing import Any
+    from collections.abc import Callable
 
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.client.attempt_timeout import AttemptTimeout
+    from hraftd.client.connector import Connector
     from hraftd.client.http1 import Response
     from hraftd.client.request import Request
     from hraftd.client.sockets import Connection
@@ -48,6 +47,9 @@ if TYPE_CHECKING:
 #: What can go wrong once a request is under way. Any other error belongs to the caller:
 #: its cancellation, or an exception from one of its signal handlers.
 _FAILURES = (NoResponse, TruncatedResponse, InvalidResponse, SSLError, ConnectionClosed)
+
+#: A wait that overruns by this many seconds was held up by the client itself.
+_LATE_SECONDS = 0.1
 
 
 class SocketTransport:
@@ -60,7 +62,7 @@ class SocketTransport:
     def __init__(
         self,
         reactor: IReactorTime,
-        connect: Callable[[str, Peer], Coroutine[Any, Any, Connection]],
+        connector: Connector,
         new_peer: Callable[[str], Peer],
         access: Latest | None,
         max_answer_bytes: int,
@@ -68,13 +70,12 @@ class SocketTransport:
         """
         Initialize with no open connections.
 
-        :param connect: opens a connection to an address, in the reactor's thread.
         :param new_peer: returns the peer for a new connection to an address.
         :param access: the TLS settings and credentials for a secure cluster.
         """
         self._reactor = reactor
         self._seconds = steady_seconds(reactor)
-        self._connect = connect
+        self._connector = connector
         self._new_peer = new_peer
         self._access = access
         self._max_answer_bytes = max_answer_bytes
@@ -94,14 +95,14 @@ class SocketTransport:
         peer = self._new_peer(address) if connection is None else connection.peer
         try:
             if connection is None:
-                opening = partial(self._open, host, peer, request, timeout.seconds)
+                opening = partial(self._open, host, peer, request, began, timeout)
                 connection = await waiter.run_in_reactor(opening)
                 connection.peer = peer
             response = await self._request(connection, request, began, timeout, waiter)
         except BaseException as error:
             if connection is not None:
                 connection.close()
-            if isinstance(error, NotSent | ResponseLost):
+            if isinstance(error, NotSent | ResponseLost) and not error.is_own_delay:
                 peer.record_failure()
             raise
         peer.record_response(response.status)
@@ -112,7 +113,12 @@ class SocketTransport:
         return Reply.read(response.status, response.headers, response.body)
 
     def _open(
-        self, address: str, peer: Peer, request: Request, seconds: float
+        self,
+        address: str,
+        peer: Peer,
+        request: Request,
+        began: float,
+        timeout: AttemptTimeout,
     ) -> Deferred[Connection]:
         """
         Open a connection for a request.
@@ -126,12 +132,11 @@ class SocketTransport:
             assert failure.value is not None
             return Failure(classify(failure.value, is_unsent=is_unsent))
 
-        def on_timeout() -> Failure:
-            return Failure(timed_out(seconds, is_unsent=is_unsent))
-
-        opening = Deferred.fromCoroutine(self._connect(address, peer))
-        opening.addErrback(failed)
-        return with_timeout(self._reactor, seconds, opening, on_timeout)
+        timer = NodeTimer(self._reactor, began)
+        timer.start(timeout)
+        connecting = self._connector.connect(address, peer, timer.record_step)
+        opening = Deferred.fromCoroutine(connecting).addErrback(failed)
+        return timer.guard(opening, partial(timeout.error, is_unsent=is_unsent))
 
     async def _request(
         self,
@@ -147,26 +152,27 @@ class SocketTransport:
         :param began: the time from which ``timeout`` is measured.
         """
         elapsed = self._seconds() - began
-        if elapsed >= timeout.share:
-            raise timed_out(timeout.share, is_unsent=request.is_mutating)
-        if elapsed >= timeout.seconds:
-            # The connection was opened in time, but the caller's event loop was
-            # blocked. That says nothing about the node, so its time starts again.
+        if elapsed >= timeout.limit:
             timeout.restart(elapsed)
+            raise timeout.error(is_unsent=request.is_mutating)
         parser = ResponseParser(self._max_answer_bytes)
         try:
             self._write(connection, request)
+            timeout.restart(self._seconds() - began)
             while True:
                 seconds = timeout.seconds
                 try:
                     data = await connection.receive(waiter, began + seconds)
                 except DeadlinePassed:
+                    if self._seconds() - began > seconds + _LATE_SECONDS:
+                        # An upload may have been waiting for the client.
+                        connection.flush()
                     size = len(request.body or b"")
                     sent = size - connection.unsent_bytes
                     timeout.record_upload(connection.sent_at - began, sent, size)
                     if timeout.seconds > seconds:
                         continue
-                    raise timed_out(seconds, is_unsent=False) from None
+                    raise timeout.error(is_unsent=False) from None
                 if (response := parser.feed(data)) is not None:
                     return response
                 if parser.has_head:
@@ -181,10 +187,11 @@ class SocketTransport:
 
     def _write(self, connection: Connection, request: Request) -> None:
         """
-        Queue a request for sending.
+        Begin to send a request.
 
         This is a separate, synchronous function so that the password is not kept in the
         local variables of a suspended coroutine.
         """
         authorization = None if self._access is None else self._access().authorization
         connection.write(encode_request(request, connection.host, authorization))
+        connection.flush()

@@ -41,15 +41,24 @@ class TlsConnection(Connection):
             self._incoming, self._outgoing, server_hostname=server_name
         )
 
-    async def handshake(self, waiter: Waiter, deadline: float) -> None:
+    async def handshake(
+        self, waiter: Waiter, seconds: float, on_step: Callable[[], None]
+    ) -> None:
         """
         Perform the TLS handshake, verifying the node's certificate.
 
+        :param seconds: how long the node may take to answer each message.
+        :param on_step: called whenever the client has sent a message.
         :raises ssl.SSLError: if the node is not trusted, or does not speak TLS.
         :raises DeadlinePassed: if it takes too long.
         """
         has_replied = False
         while not self._advance_handshake():
+            # The first pass always has a message to send.
+            if self._outgoing.pending:
+                self.flush()
+                deadline = self._seconds() + seconds
+                on_step()
             records = await self._exchange_records(waiter, deadline)
             if not records:
                 raise ClosedByServer
@@ -65,8 +74,7 @@ class TlsConnection(Connection):
             return False
         except ssl.SSLError:
             # Send the alert, so that the node can log why it was refused.
-            super().write(self._outgoing.read())
-            self._send()
+            self.flush()
             raise
         return True
 
@@ -81,6 +89,11 @@ class TlsConnection(Connection):
         rest = memoryview(data)
         while rest:
             rest = rest[self._tls.write(rest) :]
+
+    def flush(self) -> None:
+        """See :meth:`Connection.flush`."""
+        super().write(self._outgoing.read())
+        self._send()
 
     async def receive(self, waiter: Waiter, deadline: float) -> bytes:
         """
