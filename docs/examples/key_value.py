@@ -37,7 +37,9 @@ class Store:
 
 
 class Handler(BaseHTTPRequestHandler):
-    def route(self, member):
+    member: Member[Store]
+
+    def route(self, member: Member[Store]):
         match self.command, [unquote(part) for part in self.path.split("/")[1:]]:
             case "POST", ["key"]:
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -53,7 +55,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def respond(self):
         try:
-            status, content = self.route(self.server.member)
+            status, content = self.route(self.member)
         except (msgspec.DecodeError, ValueError) as error:
             status, content = 400, {"error": str(error)}
         except Failed as error:
@@ -74,7 +76,7 @@ def main(haddr, maddr, **options):
         Member(Store, haddr=maddr, **options) as member,
         ThreadingHTTPServer((host, int(port)), Handler) as server,
     ):
-        server.member = member
+        Handler.member = member
         server.serve_forever()
 
 

@@ -16,11 +16,13 @@ if TYPE_CHECKING:
 PROGRAM = """
 from typing import assert_type
 
-from hraftd.client import Elected, Event, Found, Item, aio, blocking
+from hraftd.client import Client, Elected, Event, Found, Item, aio, blocking
 
 
 def wait(client: blocking.Client) -> None:
     assert_type(client.get("a"), Found | None)
+    assert_type(client.value("a"), str | None)
+    assert_type(client.value("a", "b"), str)
     assert_type(client.set("a", "1", ttl=5), int)
     assert_type(list(client.items()), list[Item])
     assert_type(next(client.watch()), Event)
@@ -39,6 +41,7 @@ def wait(client: blocking.Client) -> None:
 
 async def loop(client: aio.Client) -> None:
     assert_type(await client.get("a"), Found | None)
+    assert_type(await client.value("a", default="b", level="weak"), str)
     async for event in client.watch():
         assert_type(event, Event)
     async with client.mirror("a/") as keys:
@@ -46,6 +49,11 @@ async def loop(client: aio.Client) -> None:
     async for leader in client.election("a", "b", 10).observe():
         assert_type(leader, Elected)
     await client.get("a", levle="none")  # type: ignore[call-arg]
+
+
+async def react(client: Client) -> None:
+    assert_type(await client.value("a", None), str | None)
+    assert_type(await client.value("a", default="b"), str)
 """
 
 
