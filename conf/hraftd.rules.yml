@@ -149,6 +149,13 @@ groups:
         annotations:
           summary: "{{ $value }} writes wait at {{ $labels.instance }}; at 10,000 it declines"
 
+      - alert: HraftdResponsesWait
+        expr: hraftd_output_waiting > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Large responses wait at {{ $labels.instance }}; clients read too slowly"
+
       - alert: HraftdRequestsFail
         expr: |
           sum by (instance) (rate(hraftd_http_requests_total{status=~"5..", route!="/readyz"}[5m]))

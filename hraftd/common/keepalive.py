@@ -1,4 +1,4 @@
-"""Turns on TCP keepalive, which detects a peer that has vanished without a word."""
+"""TCP options that help to detect a peer that has vanished or stopped reading."""
 
 from __future__ import annotations
 
@@ -38,3 +38,17 @@ def enable_keepalive(
             # the reactor reports as usual.
             with suppress(OSError):
                 tcp.setsockopt(level, option, value)
+
+
+def limit_kernel_queue(transport: object, size: int) -> None:
+    """
+    Let the kernel accept only about ``size`` bytes that it cannot send yet.
+
+    By default it takes megabytes for a peer that does not read, and reports progress
+    only after a third of them has gone. Not every system has this option.
+    """
+    option = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+    if option is not None and ISystemHandle.providedBy(transport):
+        tcp: Any = transport.getHandle()
+        with suppress(OSError):
+            tcp.setsockopt(socket.IPPROTO_TCP, option, size)

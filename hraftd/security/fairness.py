@@ -122,3 +122,8 @@ def abort_connection(transport: Any) -> None:
     connection = getattr(transport, "transport", transport)
     if isinstance(connection, Connection):
         connection.connectionLost(Failure(ConnectionAborted()))
+
+
+def half_close(transport: Any) -> None:
+    """Close the sending direction, or the whole connection if that is not possible."""
+    getattr(transport, "loseWriteConnection", transport.loseConnection)()

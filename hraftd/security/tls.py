@@ -24,6 +24,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.interfaces import (
     IConsumer,
+    IHalfCloseableProtocol,
     IPushProducer,
     ISSLTransport,
     IStreamClientEndpoint,
@@ -34,6 +35,7 @@ from twisted.python.failure import Failure
 from zope.interface import alsoProvides, implementer
 
 from hraftd.common.reactor_patches import defer_until_polled, write_directly
+from hraftd.security.fairness import half_close
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -148,7 +150,11 @@ class TlsLayer(protocol.Protocol):
         self._is_producing = False
         #: Whether TLS has been shut down, after which nothing more is sent.
         self._is_shut_down = False
+        #: Whether one direction is closed, after which input is discarded.
+        self._is_half_closed = False
         self.above = above
+        if IHalfCloseableProtocol.providedBy(above):
+            alsoProvides(self, IHalfCloseableProtocol)
         self._server_name = server_name
         self._owner = owner
         self._accepts_plain = accepts_plain
@@ -187,6 +193,8 @@ class TlsLayer(protocol.Protocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Decrypt incoming data, and pass complete records to the protocol."""
+        if self._is_half_closed:
+            return
         self._received.write(data)
         if self._is_ready:
             self._read_records()
@@ -207,7 +215,7 @@ class TlsLayer(protocol.Protocol):
 
     def _read_records(self) -> None:
         """Decrypt all records that are complete, and pass them on."""
-        while self.connected and not self.disconnecting:
+        while self.connected and not (self.disconnecting or self._is_half_closed):
             try:
                 text = self._records.read(_RECORD_BYTES)
             except ssl.SSLWantReadError:
@@ -216,6 +224,9 @@ class TlsLayer(protocol.Protocol):
                 return
             except ssl.SSLError as error:
                 self._end(error)
+                return
+            if not text and IHalfCloseableProtocol.providedBy(self):
+                self.readConnectionLost()
                 return
             if not text:
                 # The peer has finished sending, and may be waiting for our
@@ -226,6 +237,15 @@ class TlsLayer(protocol.Protocol):
             self.above.dataReceived(text)
             if len(text) < _RECORD_BYTES and not self._received.pending:
                 return
+
+    def readConnectionLost(self) -> None:
+        """Tell a protocol that supports half-close that the peer has finished."""
+        self._is_half_closed = True
+        self.above.readConnectionLost()
+
+    def writeConnectionLost(self) -> None:
+        """Tell a protocol that supports half-close that all output has been sent."""
+        self.above.writeConnectionLost()
 
     def connectionLost(self, reason: Failure = protocol.connectionDone) -> None:
         """
@@ -292,7 +312,7 @@ class TlsLayer(protocol.Protocol):
             return
         self._report("the client connected without TLS")
         self.transport.write(self._answer_to_plain)
-        self.transport.loseConnection()
+        self.loseWriteConnection()
 
     def _do_handshake(self) -> bool:
         """Continue the handshake, and return whether it is complete."""
@@ -442,8 +462,17 @@ class TlsLayer(protocol.Protocol):
         self.transport.abortConnection()
 
     def loseWriteConnection(self) -> None:
-        """Close the connection, because this layer does not support half-close."""
-        self.loseConnection()
+        """
+        Stop sending, and discard all further input.
+
+        If the protocol does not support half-close, this closes the connection.
+        """
+        if not IHalfCloseableProtocol.providedBy(self):
+            self.loseConnection()
+            return
+        self._is_half_closed = True
+        self._send_close_notify()
+        half_close(self.transport)
 
     def getHandle(self) -> Any:
         return self.transport.getHandle()

@@ -94,6 +94,8 @@ class Socket(StringTransport):
     def __init__(self) -> None:
         super().__init__()
         self.answers: list[Answer] = []
+        #: The start of a large response, which the node sends in pieces.
+        self.partial = b""
 
     @property
     def is_full(self) -> bool:
@@ -109,7 +111,14 @@ class Socket(StringTransport):
 
     def drain(self) -> None:
         was_full = self.is_full
-        self.answers += received(self.value())
+        data, self.partial = self.partial + self.value(), b""
+        answers = list(received(data))
+        if answers and len(answers[-1].body) < int(
+            answers[-1].headers["Content-Length"]
+        ):
+            self.partial = data
+        else:
+            self.answers += answers
         self.clear()
         if was_full and self.producer is not None:
             self.producer.resumeProducing()
@@ -166,7 +175,8 @@ class Pipeline:
     @property
     def read_ahead(self) -> int:
         """How many bytes the node has read beyond its first unanswered request."""
-        answered = len(self.socket.answers) + self.socket.value().count(b"HTTP/1.1 ")
+        written = self.socket.partial + self.socket.value()
+        answered = len(self.socket.answers) + written.count(b"HTTP/1.1 ")
         begun = self.script.exchanges[: answered + 1]
         return self._sent - sum(len(each.request) for each in begun)
 

@@ -348,12 +348,12 @@ class SlowTests(Watched):
         written: list[int] = []
         transport = stream.transport
 
-        def write_sequence(data: list[bytes]) -> None:
-            transport.write(b"".join(data))
+        def write(data: bytes) -> None:
+            transport.io.write(data)
             written.append(len(data))
             stream.pause()
 
-        transport.writeSequence = write_sequence
+        transport.write = write
         return written
 
     def test_slow_client_uses_no_memory_beyond_the_shared_history(self) -> None:

@@ -23,6 +23,7 @@ from hraftd.errors import SnapshotImpossible
 from hraftd.gateway.backup_file import BackupDamaged, BackupReader
 from hraftd.interfaces import StorageError
 from hraftd.kv.results import ChunkStaged
+from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.server.refusals import Refusal, invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
@@ -116,8 +117,12 @@ class _Download:
             self.pauseProducing()
         try:
             self._request.write(backup.header.encode())
-            while data := await backup.read():
+            while True:
+                await self._channel.output.reserve(CHUNK_BYTES)
+                if not (data := await backup.read()):
+                    break
                 self._request.write(data)
+                del data
                 if self._is_paused:
                     self._drained = Deferred()
                     await self._drained

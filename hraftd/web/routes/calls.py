@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from hraftd.common.parsing import quote_briefly
+from hraftd.gateway.pending import Pending
 from hraftd.server.error_codes import ErrorCode
 from hraftd.web.app import new_app
+from hraftd.web.output import SMALL_BYTES
 from hraftd.web.parsing.headers import no_preconditions, parse_idempotency_key
 from hraftd.web.parsing.target import on_follower, parameters_in
 from hraftd.web.responses import PendingResponse, Refusal, json_answer
@@ -49,7 +51,7 @@ class CallAPI:
         """Run a query, with the arguments in the body. It is linearizable."""
         request.only_reads = True
         callee = self._find(request, _QUERY_PARAMETERS)
-        pending = callee.query(unquote(segment), request.body)
+        pending = Pending.run(_query(request, callee, unquote(segment)))
         return PendingResponse(pending, _render)
 
     def _find(self, request: Request, known: tuple[str, ...]) -> Callee:
@@ -71,6 +73,18 @@ def _expected_class(query: bytes, known: tuple[str, ...]) -> str | None:
     parameters = parameters_in(query, known)
     on_follower(parameters)
     return parameters.get("class")
+
+
+async def _query(request: Request, callee: Callee, name: str) -> bytes:
+    """Run a query; if there is no room for its result, run it again once there is."""
+    channel = request.channel
+    result = await callee.query(name, request.body).as_deferred()
+    size = len(result)
+    if size <= SMALL_BYTES or not channel.site.output_budget.is_full:
+        return result
+    del result
+    await channel.output.reserve(size)
+    return await callee.query(name, request.body).as_deferred()
 
 
 def _render(request: Request, result: bytes) -> bytes:

@@ -1,0 +1,305 @@
+"""
+One memory budget for the unsent output of all client connections.
+
+Each connection writes through an :class:`Output`, whatever its protocol. The rules are:
+
+1. Every byte that a socket has refused counts towards the :class:`OutputBudget`.
+2. Code that is about to build a large response first reserves room for it, and waits
+   while the budget is full. Small responses never wait.
+3. While the budget is full, stalled connections are closed, starting with the one that
+   has made no progress for longest. A connection that makes progress is left alone.
+4. The last quarter of the budget is for output that did not wait. If that runs out too,
+   and no connection has stalled, the connection that exceeds the limit is closed.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections import deque
+from itertools import count
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from twisted.internet.defer import Deferred, succeed
+
+from hraftd.common.keepalive import limit_kernel_queue
+from hraftd.common.reactor_patches import unsent_bytes, write_directly
+from hraftd.security.fairness import TimeSlicer
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+#: The limit for all unsent output of a node, in bytes.
+OUTPUT_BYTES = 256 * 1024 * 1024
+
+#: A response up to this size is small. Larger ones are sent in pieces of this size, so
+#: that progress is visible and TLS never holds a second copy of a whole response.
+SMALL_BYTES = 64 * 1024
+
+#: A connection has stalled if it has made no progress for this many ticks. Counting
+#: ticks instead of seconds keeps a busy node from blaming clients for its own delays.
+STALLED_TICKS = 8
+TICK_SECONDS = 0.25
+
+#: A place in the queue for room: the rank, a serial number, the connection, the size
+#: that it needs, and the Deferred to fire.
+_Waiter: TypeAlias = "tuple[float, int, Output, int, Deferred[None]]"
+
+
+class OutputBudget:
+    """
+    Shares a limited amount of memory among the outputs of a node's connections.
+
+    :ivar used: the bytes that are unsent or reserved.
+    :ivar dropped: how many connections were closed to stay within the limit.
+    """
+
+    def __init__(self, clock: IReactorTime, limit: int = OUTPUT_BYTES) -> None:
+        self._clock = clock
+        self.limit = limit
+        self.used = self.dropped = 0
+        #: The connections whose sockets are full, with the tick of their last progress,
+        #: oldest first.
+        self._blocked: dict[Output, int] = {}
+        self._ticks = 0
+        self._timer: IDelayedCall | None = None
+        #: Sorted by rank, as in fair queueing: a response may overtake larger ones, but
+        #: not forever, because each grant raises the rank of later arrivals.
+        self._waiters: list[_Waiter] = []
+        self._base_rank = 0.0
+        self._serials = count()
+        #: Building large responses is slow, and must not delay heartbeats.
+        self._time_slicer = TimeSlicer(clock)
+        self._is_grant_scheduled = False
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the share for large responses is used up."""
+        return self.used >= self.limit * 3 // 4
+
+    @property
+    def waiting(self) -> int:
+        """The number of responses that are waiting for room."""
+        return len(self._waiters)
+
+    def add(self, size: int) -> None:
+        """Count more bytes as used, or fewer if ``size`` is negative."""
+        self.used += size
+        if size < 0:
+            self._schedule_grant()
+
+    def make_room(self, output: Output, size: int) -> None:
+        """Close connections if necessary, so that ``output`` can add ``size`` bytes."""
+        self._drop_stalled(self.limit - size)
+        if self.used + size > self.limit:
+            self._drop(output)
+
+    # Progress.
+
+    def blocked(self, output: Output) -> None:
+        """Record that a connection's socket is full."""
+        self._blocked.setdefault(output, self._ticks)
+        if self._timer is None:
+            self._timer = self._clock.callLater(TICK_SECONDS, self._tick)
+
+    def unblocked(self, output: Output) -> None:
+        """Record that a connection has made progress, or has ended."""
+        self._blocked.pop(output, None)
+        if not self._blocked and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _tick(self) -> None:
+        self._timer = self._clock.callLater(TICK_SECONDS, self._tick)
+        self._ticks += 1
+        self._schedule_grant()
+
+    def _drop_stalled(self, target: int) -> None:
+        """Close stalled connections until at most ``target`` bytes are used."""
+        while self.used > target and self._blocked:
+            output, since = next(iter(self._blocked.items()))
+            if self._ticks - since <= STALLED_TICKS:
+                return
+            self._drop(output)
+
+    def _drop(self, output: Output) -> None:
+        self.dropped += 1
+        output.abort()
+
+    # Waiting for room.
+
+    def reserve(self, output: Output, size: int) -> Deferred[None]:
+        """See :meth:`Output.reserve`."""
+        if not (self._waiters or self.is_full) and self._time_slicer.has_time():
+            output.granted(size)
+            return succeed(None)
+        place = self._base_rank + size, next(self._serials)
+
+        def cancel(_: Deferred[None]) -> None:
+            del self._waiters[bisect_left(self._waiters, place)]
+
+        granted: Deferred[None] = Deferred(cancel)
+        insort(self._waiters, (*place, output, size, granted))
+        self._schedule_grant()
+        return granted
+
+    def built(self) -> None:
+        """Record that the work for a reservation has ended."""
+        self._time_slicer.done()
+
+    def _schedule_grant(self) -> None:
+        if self._waiters and not self._is_grant_scheduled:
+            self._is_grant_scheduled = True
+            self._time_slicer.add(self._grant)
+
+    def _grant(self) -> None:
+        self._is_grant_scheduled = False
+        if self._waiters:
+            self._drop_stalled(self.limit * 3 // 4 - 1)
+        if self._waiters and not self.is_full:
+            _, _, output, size, granted = self._waiters.pop(0)
+            self._base_rank += size / (len(self._waiters) + 1)
+            self._schedule_grant()
+            output.granted(size)
+            granted.callback(None)
+
+
+class Output:
+    """
+    The unsent output of one connection.
+
+    Its protocol must be the transport's streaming producer, and call :meth:`pause`,
+    :meth:`resume` and :meth:`close` when the transport reports those events.
+
+    :ivar reserved: the room that is held for a response that is being built.
+    """
+
+    def __init__(self, budget: OutputBudget, protocol: Any) -> None:
+        self._budget = budget
+        #: Its transport is looked up for each write, because TLS may remove itself.
+        self._protocol = protocol
+        #: Whether the transport accepts no more. The queue is empty unless this is set.
+        self.is_blocked = False
+        self._is_closed = False
+        self._queue: deque[bytes] = deque()
+        #: This connection's share of the budget: the bytes in the queue, those in the
+        #: transport when it paused, and the reservation.
+        self._queued = self._in_transport = self.reserved = 0
+        self._wait: Deferred[None] | None = None
+
+    @property
+    def unsent(self) -> int:
+        """The number of bytes that have not been passed to the socket yet."""
+        if self._is_closed:
+            return 0
+        return self._queued + unsent_bytes(self._protocol.transport)
+
+    @property
+    def is_flushed(self) -> bool:
+        """Whether the transport has taken everything that was written."""
+        return not (self._queue or self._is_closed)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a call to :meth:`reserve` is waiting for room."""
+        return self._wait is not None and not self._wait.called
+
+    def reserve(self, size: int) -> Deferred[None]:
+        """
+        Wait until there is room for a response of about ``size`` bytes.
+
+        The room is held until the next write or :meth:`release`. The wait is cancelled
+        if the connection ends.
+        """
+        if size <= SMALL_BYTES or self._is_closed:
+            return succeed(None)
+        self._wait = self._budget.reserve(self, size)
+        return self._wait
+
+    def granted(self, size: int) -> None:
+        """Take the room that the budget has granted."""
+        self.reserved += size
+        self._budget.add(size)
+
+    def release(self) -> None:
+        """Give up the reservation, if there is one."""
+        if self.reserved:
+            size, self.reserved = self.reserved, 0
+            self._budget.built()
+            self._budget.add(-size)
+
+    def send(self, data: bytes) -> None:
+        """Write data, straight to the socket if possible."""
+        if self._queue or self.reserved or self._is_closed or len(data) > SMALL_BYTES:
+            self._enqueue(data)
+        else:
+            write_directly(self._protocol.transport, data)
+
+    def write(self, data: bytes) -> None:
+        """Write data, which may be sent together with what is written next."""
+        if self._queue or self.reserved or self._is_closed or len(data) > SMALL_BYTES:
+            self._enqueue(data)
+        else:
+            self._protocol.transport.write(data)
+
+    def _enqueue(self, data: bytes) -> None:
+        if not self._is_closed:
+            self._budget.make_room(self, len(data) - self.reserved)
+        if self._is_closed:
+            return
+        if len(data) > SMALL_BYTES:
+            limit_kernel_queue(self._protocol.transport, SMALL_BYTES)
+        # Copies, unlike views, free their memory one by one as they are sent.
+        starts = range(0, len(data), SMALL_BYTES)
+        self._queue.extend(data[start : start + SMALL_BYTES] for start in starts)
+        self._queued += len(data)
+        self._budget.add(len(data))
+        self._flush()
+        self.release()
+
+    def _flush(self) -> None:
+        while self._queue and not self.is_blocked:
+            piece = self._queue.popleft()
+            self._queued -= len(piece)
+            self._budget.add(-len(piece))
+            write_directly(self._protocol.transport, piece)
+
+    def pause(self) -> None:
+        """Hold back further output, because the transport's buffer is full."""
+        if not self._is_closed:
+            self.is_blocked = True
+            self._count_transport(unsent_bytes(self._protocol.transport))
+            self._budget.blocked(self)
+
+    def resume(self) -> None:
+        """Send more, because the transport's buffer has drained."""
+        if not self._is_closed:
+            self.is_blocked = False
+            self._count_transport(0)
+            self._budget.unblocked(self)
+            self._flush()
+
+    def _count_transport(self, size: int) -> None:
+        self._budget.add(size - self._in_transport)
+        self._in_transport = size
+
+    def abort(self) -> None:
+        """Discard the output, and reset the connection."""
+        transport = self._protocol.transport
+        # The protocol must not start another response.
+        self._protocol.pauseProducing()
+        self.close()
+        transport.abortConnection()
+
+    def close(self) -> None:
+        """Discard the output, and everything that is written later."""
+        self._is_closed = self.is_blocked = True
+        # The protocol refers to this object, and a node rarely collects cycles.
+        self._protocol = None
+        self._queue.clear()
+        self._budget.add(-self._queued)
+        self._queued = 0
+        self._count_transport(0)
+        self.release()
+        self._budget.unblocked(self)
+        if self._wait is not None and self.is_waiting:
+            self._wait.cancel()

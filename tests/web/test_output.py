@@ -1,0 +1,69 @@
+"""Unsent output stays within its budget, and only stalled clients pay for that."""
+
+from __future__ import annotations
+
+import tracemalloc
+from random import Random
+
+import pytest
+
+from tests.web.raw_clients import LARGE, RawClient, Served
+
+LIMIT = 2_000_000
+
+#: The memory that a connection needs at both ends, whatever its response.
+OVERHEAD = 100_000
+
+REQUESTS = [
+    b"GET /key/large HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET /key/large?level=linearizable HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"GET /key?prefix=l HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"POST /txn HTTP/1.1\r\nHost: x\r\nContent-Length: 28\r\n\r\n"
+    b'{"then": [{"get": "large"}]}',
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fast_path", [True, False])
+@pytest.mark.parametrize("tls", [False, True])
+@pytest.mark.parametrize("stalled_share", [0, 0.8])
+def test_crowd_is_served_within_the_limit(
+    fast_path: bool, tls: bool, stalled_share: float
+) -> None:
+    """The judge is Python's allocator, and what the clients receive."""
+    rng, served = Random(1), Served(fast_path=fast_path, tls=tls)
+    served.site.prepare()
+    served.site.output_budget.limit = LIMIT
+    clients = [RawClient(served) for _ in range(30)]
+    readers = {
+        each: rng.randint(1, 2) for each in clients if rng.random() >= stalled_share
+    }
+    tracemalloc.start()
+    try:
+        for client in clients:
+            client.send(rng.choice(REQUESTS) * readers.get(client, 2))
+        served.network.advance(1)
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert held < LIMIT + OVERHEAD * len(clients)
+
+    small = RawClient(served)
+    small.send(b"PUT /key/small HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv")
+    served.network.advance(0.1)
+    small.read()
+    assert [head.status_code for head, _ in small.responses()] == [200]
+
+    for _ in range(280):
+        served.network.settle(0.25, 0)
+        for client in readers:
+            client.read()
+    for client, count in readers.items():
+        assert [LARGE.encode() in body for _, body in client.responses()] == [
+            True
+        ] * count
+    assert any(client.is_reset for client in clients) == bool(stalled_share)
+    for client in clients:
+        client.socket.close()
+    served.network.advance(1)
+    assert served.site.output_budget.used == 0
