@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.web.http import toChunk
 
-from hraftd.common.reactor_patches import write_directly
 from hraftd.web.watchers import Watcher
 
 if TYPE_CHECKING:
@@ -138,9 +137,7 @@ class HeartbeatWatcher(Watcher):
         index = None if self._is_catching_up else self.caught_up_to
         request: Any = self.request
         # Going through twisted.web and the reactor would cost three times as much.
-        write_directly(
-            request.channel.transport, _heartbeat(index, staleness, request.chunked)
-        )
+        self._output.send(_heartbeat(index, staleness, request.chunked))
 
     def stopProducing(self) -> None:
         super().stopProducing()

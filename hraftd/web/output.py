@@ -8,16 +8,15 @@ Each connection writes through an :class:`Output`, whatever its protocol. The ru
    while the budget is full. Small responses never wait.
 3. While the budget is full, stalled connections are closed, starting with the one that
    has made no progress for longest. A connection that makes progress is left alone.
-4. The last quarter of the budget is for output that did not wait. If that runs out too,
-   and no connection has stalled, the connection that exceeds the limit is closed.
+4. The last quarter of the budget is for output that did not wait. If a large response
+   does not fit there, and no connection has stalled, its connection is reset. So its
+   client sees a lost connection, and never an error that suggests a failed write.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections import deque
-from itertools import count
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections import OrderedDict, deque
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import Deferred, succeed
 
@@ -26,6 +25,8 @@ from hraftd.common.reactor_patches import unsent_bytes, write_directly
 from hraftd.security.fairness import TimeSlicer
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 #: The limit for all unsent output of a node, in bytes.
@@ -40,9 +41,7 @@ SMALL_BYTES = 64 * 1024
 STALLED_TICKS = 8
 TICK_SECONDS = 0.25
 
-#: A place in the queue for room: the rank, a serial number, the connection, the size
-#: that it needs, and the Deferred to fire.
-_Waiter: TypeAlias = "tuple[float, int, Output, int, Deferred[None]]"
+_T = TypeVar("_T")
 
 
 class OutputBudget:
@@ -62,11 +61,10 @@ class OutputBudget:
         self._blocked: dict[Output, int] = {}
         self._ticks = 0
         self._timer: IDelayedCall | None = None
-        #: Sorted by rank, as in fair queueing: a response may overtake larger ones, but
-        #: not forever, because each grant raises the rank of later arrivals.
-        self._waiters: list[_Waiter] = []
-        self._base_rank = 0.0
-        self._serials = count()
+        #: The size that each waiting connection needs, in order of arrival.
+        self._waiters: OrderedDict[Output, tuple[int, Deferred[None]]] = OrderedDict()
+        #: How many more bytes have gone to the newest waiters than to the oldest.
+        self._lead_of_newest = 0
         #: Building large responses is slow, and must not delay heartbeats.
         self._time_slicer = TimeSlicer(clock)
         self._is_grant_scheduled = False
@@ -111,7 +109,10 @@ class OutputBudget:
     def _tick(self) -> None:
         self._timer = self._clock.callLater(TICK_SECONDS, self._tick)
         self._ticks += 1
-        self._schedule_grant()
+        self._drop_stalled_while_full()
+
+    def _drop_stalled_while_full(self) -> None:
+        self._drop_stalled(self.limit * 3 // 4 - 1)
 
     def _drop_stalled(self, target: int) -> None:
         """Close stalled connections until at most ``target`` bytes are used."""
@@ -132,15 +133,14 @@ class OutputBudget:
         if not (self._waiters or self.is_full) and self._time_slicer.has_time():
             output.granted(size)
             return succeed(None)
-        place = self._base_rank + size, next(self._serials)
-
-        def cancel(_: Deferred[None]) -> None:
-            del self._waiters[bisect_left(self._waiters, place)]
-
-        granted: Deferred[None] = Deferred(cancel)
-        insort(self._waiters, (*place, output, size, granted))
+        granted: Deferred[None] = Deferred(lambda _: self.withdraw(output))
+        self._waiters[output] = size, granted
         self._schedule_grant()
         return granted
+
+    def withdraw(self, output: Output) -> None:
+        """Remove a connection from the queue for room, if it is there."""
+        self._waiters.pop(output, None)
 
     def built(self) -> None:
         """Record that the work for a reservation has ended."""
@@ -152,12 +152,19 @@ class OutputBudget:
             self._time_slicer.add(self._grant)
 
     def _grant(self) -> None:
+        """
+        Give room to one waiter, if there is any.
+
+        Both ends of the queue get an equal share. A stalled client cannot be recognised
+        until it has been served, so in order of arrival, a crowd of them would delay
+        everyone else for minutes. Serving only the newest would starve the oldest.
+        """
         self._is_grant_scheduled = False
-        if self._waiters:
-            self._drop_stalled(self.limit * 3 // 4 - 1)
+        self._drop_stalled_while_full()
         if self._waiters and not self.is_full:
-            _, _, output, size, granted = self._waiters.pop(0)
-            self._base_rank += size / (len(self._waiters) + 1)
+            is_newest = self._lead_of_newest <= 0
+            output, (size, granted) = self._waiters.popitem(last=is_newest)
+            self._lead_of_newest += size if is_newest else -size
             self._schedule_grant()
             output.granted(size)
             granted.callback(None)
@@ -203,12 +210,24 @@ class Output:
         """Whether a call to :meth:`reserve` is waiting for room."""
         return self._wait is not None and not self._wait.called
 
+    async def build(self, size: int, work: Callable[[], Awaitable[_T]]) -> _T:
+        """
+        Wait for room for about ``size`` bytes, and hold it while ``work`` builds them.
+
+        The caller must write the result before it returns to the reactor.
+        """
+        try:
+            await self.reserve(size)
+            return await work()
+        finally:
+            self.release()
+
     def reserve(self, size: int) -> Deferred[None]:
         """
         Wait until there is room for a response of about ``size`` bytes.
 
-        The room is held until the next write or :meth:`release`. The wait is cancelled
-        if the connection ends.
+        Call :meth:`release` just before writing the response. The wait is cancelled if
+        the connection ends.
         """
         if size <= SMALL_BYTES or self._is_closed:
             return succeed(None)
@@ -229,32 +248,30 @@ class Output:
 
     def send(self, data: bytes) -> None:
         """Write data, straight to the socket if possible."""
-        if self._queue or self.reserved or self._is_closed or len(data) > SMALL_BYTES:
+        if self.is_blocked or len(data) > SMALL_BYTES:
             self._enqueue(data)
         else:
             write_directly(self._protocol.transport, data)
 
     def write(self, data: bytes) -> None:
         """Write data, which may be sent together with what is written next."""
-        if self._queue or self.reserved or self._is_closed or len(data) > SMALL_BYTES:
+        if self.is_blocked or len(data) > SMALL_BYTES:
             self._enqueue(data)
         else:
             self._protocol.transport.write(data)
 
     def _enqueue(self, data: bytes) -> None:
-        if not self._is_closed:
-            self._budget.make_room(self, len(data) - self.reserved)
+        if len(data) > SMALL_BYTES and not self._is_closed:
+            limit_kernel_queue(self._protocol.transport, SMALL_BYTES)
+            self._budget.make_room(self, len(data))
         if self._is_closed:
             return
-        if len(data) > SMALL_BYTES:
-            limit_kernel_queue(self._protocol.transport, SMALL_BYTES)
         # Copies, unlike views, free their memory one by one as they are sent.
         starts = range(0, len(data), SMALL_BYTES)
         self._queue.extend(data[start : start + SMALL_BYTES] for start in starts)
         self._queued += len(data)
         self._budget.add(len(data))
         self._flush()
-        self.release()
 
     def _flush(self) -> None:
         while self._queue and not self.is_blocked:
@@ -287,10 +304,10 @@ class Output:
         transport = self._protocol.transport
         # The protocol must not start another response.
         self._protocol.pauseProducing()
-        self.close()
+        self.discard()
         transport.abortConnection()
 
-    def close(self) -> None:
+    def discard(self) -> None:
         """Discard the output, and everything that is written later."""
         self._is_closed = self.is_blocked = True
         # The protocol refers to this object, and a node rarely collects cycles.
@@ -301,5 +318,11 @@ class Output:
         self._count_transport(0)
         self.release()
         self._budget.unblocked(self)
-        if self._wait is not None and self.is_waiting:
-            self._wait.cancel()
+        self._budget.withdraw(self)
+
+    def close(self) -> None:
+        """Discard the output and cancel any wait, because the connection has ended."""
+        self.discard()
+        wait, self._wait = self._wait, None
+        if wait is not None and not wait.called:
+            wait.cancel()

@@ -62,7 +62,7 @@ class Teardown:
     def sent(self) -> None:
         """Start to linger, because the node's direction is closed."""
         self.is_lingering = True
-        self._output.close()
+        self._output.discard()
         if not self._has_deadline:
             self._set_timer(LINGER, self._end)
 

@@ -133,11 +133,11 @@ WHOLE_MUTANTS = (
     _bug(
         "a listing takes its index before it waits for the read barrier",
         "web.routes.keys",
-        "        def render(request: Request, _: None = None) -> bytes:\n"
-        "            return self._listed(request, self._page(requested))\n",
-        "        index = self._client_requests.applied_index\n"
-        "        def render(request: Request, _: None = None) -> bytes:\n"
-        "            return keys_listed(request, index, self._page(requested), None)\n",
+        "            await freshness.wait().as_deferred()\n"
+        "            body = self._list(request, requested)\n",
+        "            index = self._client_requests.applied_index\n"
+        "            await freshness.wait().as_deferred()\n"
+        "            body = keys_listed(request, index, self._page(requested), None)\n",
     ),
     _bug(
         "a read-only etcd transaction is served from local state",

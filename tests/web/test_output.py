@@ -67,3 +67,45 @@ def test_crowd_is_served_within_the_limit(
         client.socket.close()
     served.network.advance(1)
     assert served.site.output_budget.used == 0
+
+
+def _crowd(served: Served, count: int, request: bytes = REQUESTS[0]) -> list[RawClient]:
+    """Connect clients one after another. Each sends a request, and reads nothing."""
+    served.site.output_budget.limit = LIMIT
+    clients = []
+    for _ in range(count):
+        clients.append(RawClient(served))
+        clients[-1].send(request)
+        served.network.settle(0.025)
+    return clients
+
+
+def _read_for(served: Served, client: RawClient, seconds: int) -> list[int]:
+    for _ in range(seconds * 20):
+        served.network.settle(0.05, 0)
+        client.read()
+    return [head.status_code for head, _ in client.responses()]
+
+
+def test_longest_stalled_connection_is_closed_first() -> None:
+    served = Served(fast_path=True, tls=False)
+    clients = _crowd(served, 4)
+    served.network.advance(5)
+    assert not any(client.is_reset for client in clients)
+    clients += _crowd(served, 1)
+    served.network.advance(5)
+    assert [client.is_reset for client in clients] == [True] + [False] * 4
+
+
+def test_reader_does_not_wait_for_a_whole_stalled_crowd() -> None:
+    served = Served(fast_path=True, tls=False)
+    *_, reader = _crowd(served, 40)
+    assert _read_for(served, reader, 4) == [200]
+
+
+def test_result_that_exceeds_the_limit_resets_only_its_connection() -> None:
+    served = Served(fast_path=True, tls=False)
+    failing = b'DELETE /key/large HTTP/1.1\r\nHost: x\r\nIf-Match: "1"\r\n\r\n'
+    first, *_, last = _crowd(served, 10, failing)
+    assert last.is_reset
+    assert _read_for(served, first, 2) == [412]

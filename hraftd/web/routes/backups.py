@@ -117,11 +117,9 @@ class _Download:
             self.pauseProducing()
         try:
             self._request.write(backup.header.encode())
-            while True:
-                await self._channel.output.reserve(CHUNK_BYTES)
-                if not (data := await backup.read()):
-                    break
+            while data := await self._channel.output.build(CHUNK_BYTES, backup.read):
                 self._request.write(data)
+                # A stalled client must not keep a second copy in memory.
                 del data
                 if self._is_paused:
                     self._drained = Deferred()

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hraftd.gateway.application import Callee
+    from hraftd.web.output import Output
     from hraftd.web.request import Request
 
 #: Every member forwards calls, but clients may add ``forward`` to any write.
@@ -83,8 +84,10 @@ async def _query(request: Request, callee: Callee, name: str) -> bytes:
     if size <= SMALL_BYTES or not channel.site.output_budget.is_full:
         return result
     del result
-    await channel.output.reserve(size)
-    return await callee.query(name, request.body).as_deferred()
+    output: Output = channel.output
+    return await output.build(
+        size, lambda: callee.query(name, request.body).as_deferred()
+    )
 
 
 def _render(request: Request, result: bytes) -> bytes:
