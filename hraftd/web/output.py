@@ -248,14 +248,14 @@ class Output:
 
     def send(self, data: bytes) -> None:
         """Write data, straight to the socket if possible."""
-        if self.is_blocked or len(data) > SMALL_BYTES:
+        if self._queue or self._is_closed or len(data) > SMALL_BYTES:
             self._enqueue(data)
         else:
             write_directly(self._protocol.transport, data)
 
     def write(self, data: bytes) -> None:
         """Write data, which may be sent together with what is written next."""
-        if self.is_blocked or len(data) > SMALL_BYTES:
+        if self._queue or self._is_closed or len(data) > SMALL_BYTES:
             self._enqueue(data)
         else:
             self._protocol.transport.write(data)

@@ -81,6 +81,9 @@ def test_head_has_the_same_headers_as_get() -> None:
         if path == b"/metrics":
             # The metrics change from one moment to the next, and so may their length.
             headers = [{line.split(b":")[0] for line in lines} for lines in headers]
+        if path == b"/watch":
+            # This describes the connection, which only a real stream ends.
+            headers[0].remove(b"Connection: close")
         assert headers[0] == headers[1], path
 
 
