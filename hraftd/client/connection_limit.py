@@ -5,6 +5,10 @@ Further requests wait in a queue. Each event loop has its own queues, and so do 
 threads of a blocking client together. A loop that is blocked or abandoned therefore
 never holds up another loop, or the background thread.
 
+A TLS handshake costs as much processor time as many requests. The limit therefore
+starts low, and rises with each connection that is opened. Meanwhile the queued requests
+take turns on the connections that exist.
+
 Like :mod:`hraftd.client.pool`, this module has no lock, because a signal handler may
 use the client in the middle of another call.
 It relies on the atomic operations of sets and dictionaries instead.
@@ -13,6 +17,8 @@ It relies on the atomic operations of sets and dictionaries instead.
 from __future__ import annotations
 
 from collections import OrderedDict
+from enum import IntEnum, auto
+from functools import partial
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -20,6 +26,17 @@ if TYPE_CHECKING:
 
 #: How many ordinary requests may be in flight to one node. Renewals are counted apart.
 MAX_IN_FLIGHT = 32
+
+#: How many more requests may be in flight than there are connections to the node.
+MAX_CONNECTING = 4
+
+
+class Lane(IntEnum):
+    """The kinds of request that do not wait for each other."""
+
+    ORDINARY = auto()
+    RENEWAL = auto()
+    STREAM = auto()
 
 
 class Ticket:
@@ -45,7 +62,14 @@ class RequestQueue:
     :ivar admissions: how many requests have been admitted after waiting.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, capacity: Callable[[], int]) -> None:
+        """
+        Create an empty queue.
+
+        :param capacity: returns how many requests may be in flight at the moment, which
+            is at least :data:`MAX_CONNECTING`.
+        """
+        self._capacity = capacity
         self._admitted: set[Ticket] = set()
         self._retries: OrderedDict[Ticket, None] = OrderedDict()
         self._others: OrderedDict[Ticket, None] = OrderedDict()
@@ -55,6 +79,11 @@ class RequestQueue:
     def is_idle(self) -> bool:
         """Whether no request is in flight, and so none is waiting."""
         return not self._admitted
+
+    @property
+    def in_flight(self) -> int:
+        """The number of requests that have been admitted, and have not left."""
+        return len(self._admitted)
 
     def enter(self, ticket: Ticket, *, is_retry: bool) -> None:
         """
@@ -66,7 +95,7 @@ class RequestQueue:
         if self._retries or self._others or not self._admit(ticket):
             (self._retries if is_retry else self._others)[ticket] = None
             # Another thread may have made room since the check.
-            self._admit_next()
+            self.admit_more()
 
     def leave(self, ticket: Ticket) -> None:
         """Remove a ticket, whether or not it was admitted."""
@@ -75,19 +104,21 @@ class RequestQueue:
         if self._retries or self._others:
             self._retries.pop(ticket, None)
             self._others.pop(ticket, None)
-            self._admit_next()
+            self.admit_more()
 
     def _admit(self, ticket: Ticket) -> bool:
         # Adding before counting keeps two threads from both taking the last place.
         self._admitted.add(ticket)
-        if len(self._admitted) > MAX_IN_FLIGHT:
+        in_flight = len(self._admitted)
+        if in_flight > MAX_CONNECTING and in_flight > self._capacity():
             self._admitted.discard(ticket)
             return False
         ticket.is_admitted = True
         return True
 
-    def _admit_next(self) -> None:
-        while len(self._admitted) < MAX_IN_FLIGHT:
+    def admit_more(self) -> None:
+        """Admit as many waiting tickets as there is room for."""
+        while len(self._admitted) < self._capacity():
             try:
                 ticket, _ = (self._retries or self._others).popitem(last=False)
             except KeyError:
@@ -111,14 +142,26 @@ class ConnectionLimit:
     """The queues of one event loop, or of all threads."""
 
     def __init__(self) -> None:
-        self._queues: dict[tuple[str, bool], RequestQueue] = {}
+        self._queues: dict[tuple[str, Lane], RequestQueue] = {}
 
-    def queue(self, address: str, is_renewal: bool) -> RequestQueue:
-        """Return the queue for a node. Renewals have one of their own."""
-        queue = self._queues.get((address, is_renewal))
+    def queue(
+        self, address: str, lane: Lane, capacity: Callable[[str], int]
+    ) -> RequestQueue:
+        """
+        Return one of a node's queues.
+
+        :param capacity: returns the capacity of the lane's queue for a node.
+        """
+        queue = self._queues.get((address, lane))
         if queue is None:
             for key, other in self._queues.copy().items():
                 if other.is_idle:
                     self._queues.pop(key, None)
-            queue = self._queues.setdefault((address, is_renewal), RequestQueue())
+            queue = RequestQueue(partial(capacity, address))
+            queue = self._queues.setdefault((address, lane), queue)
         return queue
+
+    def admit_more(self) -> None:
+        """Admit waiting requests, because a new connection has raised the capacity."""
+        for queue in self._queues.copy().values():
+            queue.admit_more()

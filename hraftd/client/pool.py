@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeAlias
+from weakref import WeakValueDictionary
 
 from hraftd.client.connection_limit import MAX_IN_FLIGHT
 from hraftd.clock import steady_seconds
@@ -44,8 +45,18 @@ class ConnectionPool:
         self._reactor = reactor
         self._seconds = steady_seconds(reactor)
         self._idle: dict[str, _Idle] = {}
+        #: The open connections to each node, idle or not, which keep their set alive.
+        self._open: WeakValueDictionary[str, set[int]] = WeakValueDictionary()
         self._timer: IDelayedCall | None = None
         self._is_closed = False
+
+    def register(self, address: str, connection: Connection) -> None:
+        """Count a new connection until it is closed."""
+        connection.join(self._open.setdefault(address, set()))
+
+    def count(self, address: str) -> int:
+        """Return how many connections to a node are open, whether idle or in use."""
+        return len(self._open.get(address, ()))
 
     def take(self, address: str) -> Connection | None:
         """Remove and return the most recently used connection that still works."""

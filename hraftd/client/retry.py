@@ -39,7 +39,7 @@ from attrs import define, frozen
 from twisted.internet.defer import Deferred, fail
 
 from hraftd.client.attempt_timeout import AttemptTimeout
-from hraftd.client.connection_limit import MAX_IN_FLIGHT, Ticket
+from hraftd.client.connection_limit import MAX_IN_FLIGHT, Lane, Ticket
 from hraftd.client.connections import NotSent, ResponseLost
 from hraftd.client.endpoints import read_address
 from hraftd.client.errors import (
@@ -125,6 +125,7 @@ _ROUNDS_WITHOUT_NODES = 3
 _TICK = 0.001
 
 _ALL_BUSY = f"all {MAX_IN_FLIGHT} connections were busy with the client's other calls"
+_CONNECTING = "the client's other calls were still connecting"
 
 #: The maximum number of nodes whose reasons an error lists.
 _REASONS = 8
@@ -229,7 +230,7 @@ class RetryingRequest(Generic[_T]):
             while (target := round_.next_target()) is not None:
                 address = target[0]
                 others_left = round_.has_alternative_to(address)
-                queue = self._waiter.limit.queue(address, self._is_renewal)
+                queue = self._queue_for(address)
                 ticket = Ticket()
                 try:
                     queue.enter(ticket, is_retry=self._is_retry)
@@ -304,7 +305,7 @@ class RetryingRequest(Generic[_T]):
         :raises HraftdError: the same errors as :meth:`make`.
         """
         self._head_timeout = inf
-        queue = self._waiter.limit.queue(address, self._is_renewal)
+        queue = self._queue_for(address)
         ticket = Ticket()
         try:
             queue.enter(ticket, is_retry=False)
@@ -317,6 +318,15 @@ class RetryingRequest(Generic[_T]):
         finally:
             queue.leave(ticket)
         self._give_up()
+
+    def _queue_for(self, address: str) -> RequestQueue:
+        """Return the queue in which this request waits for a connection to a node."""
+        limit = self._waiter.limit
+        if self._request.kind is RequestKind.STREAM:
+            # Streams cannot share connections, so waiting would save no handshake.
+            return limit.queue(address, Lane.STREAM, lambda _: MAX_IN_FLIGHT)
+        lane = Lane.RENEWAL if self._is_renewal else Lane.ORDINARY
+        return limit.queue(address, lane, self._session.connections.capacity)
 
     async def _wait_in(
         self, queue: RequestQueue, ticket: Ticket, address: str, others_left: bool
@@ -337,7 +347,8 @@ class RetryingRequest(Generic[_T]):
         while not ticket.is_admitted:
             until = halfway if queue.admissions == admissions else last_chance
             if now >= until:
-                self._record(address, self._reasons.get(address, _ALL_BUSY))
+                reason = _CONNECTING if queue.in_flight < MAX_IN_FLIGHT else _ALL_BUSY
+                self._record(address, self._reasons.get(address, reason))
                 if until == last_chance:
                     self._give_up("timed out")
                 return False
@@ -386,7 +397,10 @@ class RetryingRequest(Generic[_T]):
         try:
             reply = await self._exchange(address, sent, timeout, self._waiter)
         except (NotSent, ResponseLost) as error:
-            session.has_failed(address, error)
+            node_seconds = session.seconds() - began - timeout.own_delay
+            is_own_fault = timeout.own_delay > 0 and node_seconds < _FAIR_ATTEMPT
+            if not (error.is_timeout and is_own_fault):
+                session.has_failed(address, error)
             self._unreached[address] = error
             reason = str(error)
             if error.is_late:

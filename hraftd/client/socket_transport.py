@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionClosed
 from twisted.python.failure import Failure
 
+from hraftd.client.attempt_timeout import CHECK_IN_SECONDS
 from hraftd.client.http1 import ResponseParser, encode_request
 from hraftd.client.pool import ConnectionPool
 from hraftd.client.responses import InvalidResponse, Reply
@@ -26,10 +27,8 @@ from hraftd.client.transport_errors import (
     ResponseLost,
     TruncatedResponse,
     classify,
-    timed_out,
 )
 from hraftd.clock import steady_seconds
-from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -94,9 +93,11 @@ class SocketTransport:
         peer = self._new_peer(address) if connection is None else connection.peer
         try:
             if connection is None:
-                opening = partial(self._open, host, peer, request, timeout.seconds)
+                opening = partial(self._open, host, peer, request, began, timeout)
                 connection = await waiter.run_in_reactor(opening)
                 connection.peer = peer
+                self.pool.register(address, connection)
+                waiter.limit.admit_more()
             response = await self._request(connection, request, began, timeout, waiter)
         except BaseException as error:
             if connection is not None:
@@ -112,7 +113,12 @@ class SocketTransport:
         return Reply.read(response.status, response.headers, response.body)
 
     def _open(
-        self, address: str, peer: Peer, request: Request, seconds: float
+        self,
+        address: str,
+        peer: Peer,
+        request: Request,
+        began: float,
+        timeout: AttemptTimeout,
     ) -> Deferred[Connection]:
         """
         Open a connection for a request.
@@ -126,12 +132,12 @@ class SocketTransport:
             assert failure.value is not None
             return Failure(classify(failure.value, is_unsent=is_unsent))
 
-        def on_timeout() -> Failure:
-            return Failure(timed_out(seconds, is_unsent=is_unsent))
+        def elapsed() -> float:
+            return self._seconds() - began
 
         opening = Deferred.fromCoroutine(self._connect(address, peer))
         opening.addErrback(failed)
-        return with_timeout(self._reactor, seconds, opening, on_timeout)
+        return timeout.enforce(self._reactor, elapsed, opening, lambda: is_unsent)
 
     async def _request(
         self,
@@ -147,30 +153,39 @@ class SocketTransport:
         :param began: the time from which ``timeout`` is measured.
         """
         elapsed = self._seconds() - began
-        if elapsed >= timeout.share:
-            raise timed_out(timeout.share, is_unsent=request.is_mutating)
-        if elapsed >= timeout.seconds:
-            # The connection was opened in time, but the caller's event loop was
-            # blocked. That says nothing about the node, so its time starts again.
-            timeout.restart(elapsed)
+        if elapsed >= timeout.limit:
+            timeout.check_in(elapsed)
+            raise timeout.error(is_unsent=request.is_mutating)
         parser = ResponseParser(self._max_answer_bytes)
+        size = len(request.body or b"")
         try:
             self._write(connection, request)
+            elapsed = self._seconds() - began
+            timeout.record_request(elapsed)
             while True:
-                seconds = timeout.seconds
+                # Only a transfer can be held up by the client, and needs check-ins.
+                is_transferring = parser.has_head or connection.unsent_bytes > 0
+                until = timeout.seconds
+                if is_transferring:
+                    until = min(until, elapsed + CHECK_IN_SECONDS)
                 try:
-                    data = await connection.receive(waiter, began + seconds)
+                    data = await connection.receive(waiter, began + until)
                 except DeadlinePassed:
-                    size = len(request.body or b"")
+                    data = None
+                if data is not None and (response := parser.feed(data)) is not None:
+                    return response
+                elapsed = self._seconds() - began
+                if not is_transferring:
+                    timeout.record_wait(elapsed)
+                if is_transferring or parser.has_head:
+                    timeout.check_in(elapsed)
+                if data is None:
                     sent = size - connection.unsent_bytes
                     timeout.record_upload(connection.sent_at - began, sent, size)
-                    if timeout.seconds > seconds:
-                        continue
-                    raise timed_out(seconds, is_unsent=False) from None
-                if (response := parser.feed(data)) is not None:
-                    return response
-                if parser.has_head:
-                    timeout.record_download(self._seconds() - began, *parser.progress)
+                    if timeout.seconds <= until:
+                        raise timeout.error(is_unsent=False)
+                elif parser.has_head:
+                    timeout.record_download(elapsed, *parser.progress)
         except NotHttp as error:
             # A server for another protocol has not applied a write. But on a reused
             # connection these bytes may just be the tail of the previous response.
@@ -181,10 +196,11 @@ class SocketTransport:
 
     def _write(self, connection: Connection, request: Request) -> None:
         """
-        Queue a request for sending.
+        Begin to send a request.
 
         This is a separate, synchronous function so that the password is not kept in the
         local variables of a suspended coroutine.
         """
         authorization = None if self._access is None else self._access().authorization
         connection.write(encode_request(request, connection.host, authorization))
+        connection.flush()

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.protocol import Factory, Protocol
@@ -82,6 +83,8 @@ class Connection:
         self._seconds = seconds
         self._unsent = bytearray()
         self._can_send = True
+        self._read_at = -inf
+        self._group: set[int] = set()
         self.host = host
         self.peer = Peer()
         self.sent_at = 0.0
@@ -92,12 +95,18 @@ class Connection:
         """The number of queued bytes that the system has not accepted yet."""
         return len(self._unsent)
 
+    def join(self, group: set[int]) -> None:
+        """Keep this connection's ``id`` in a set, until it is closed."""
+        self._group = group
+        group.add(id(self))
+
     def close(self) -> None:
         """
         Close the socket.
 
         This does not call ``shutdown``, because a forked process may share the socket.
         """
+        self._group.discard(id(self))
         self._socket.close()
 
     def __del__(self) -> None:
@@ -123,6 +132,10 @@ class Connection:
                     socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_QUEUED_BYTES
                 )
 
+    def flush(self) -> None:
+        """Send as many queued bytes as the system accepts without waiting."""
+        self._send()
+
     async def receive(self, waiter: Waiter, deadline: float) -> bytes:
         """
         Wait for bytes from the node, and meanwhile send what is queued.
@@ -133,12 +146,13 @@ class Connection:
         :return: ``b""`` if the connection is closed or broken.
         :raises DeadlinePassed: if nothing has arrived by the deadline.
         """
-        while (left := deadline - self._seconds()) > 0:
+        # If the caller was blocked or suspended, the response may have arrived long
+        # ago. So the deadline has passed only once a read has begun after it.
+        while self._read_at < deadline:
             sending = self._send()
-            wait = min(left, _LONGEST_WAIT)
+            wait = min(max(deadline - self._seconds(), 0.0), _LONGEST_WAIT)
             await waiter.wait_for_socket(self._socket, wait, sending=sending)
-            # Read before checking the deadline. If the caller's event loop was blocked,
-            # the response may have arrived long ago.
+            self._read_at = self._seconds()
             if (data := self._read_available()) is not None:
                 return data
         raise DeadlinePassed

@@ -65,8 +65,7 @@ class TlsConnection(Connection):
             return False
         except ssl.SSLError:
             # Send the alert, so that the node can log why it was refused.
-            super().write(self._outgoing.read())
-            self._send()
+            self.flush()
             raise
         return True
 
@@ -81,6 +80,11 @@ class TlsConnection(Connection):
         rest = memoryview(data)
         while rest:
             rest = rest[self._tls.write(rest) :]
+
+    def flush(self) -> None:
+        """See :meth:`Connection.flush`."""
+        super().write(self._outgoing.read())
+        self._send()
 
     async def receive(self, waiter: Waiter, deadline: float) -> bytes:
         """

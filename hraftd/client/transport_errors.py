@@ -23,12 +23,14 @@ class _NoReply(Exception):
     A request received no usable response. The error message says why.
 
     :ivar is_late: whether the request failed only because it timed out.
+    :ivar is_timeout: whether it is late, or opening its connection timed out.
     :ivar is_not_a_node: whether there appears to be no node at this address: nothing is
         listening there, or the server does not speak HTTP.
     :ivar is_untrusted: whether TLS failed in a way that a retry will not fix.
     """
 
     is_late = False
+    is_timeout = False
     is_not_a_node = False
     is_untrusted = False
 
@@ -78,7 +80,7 @@ def timed_out(seconds: float, *, is_unsent: bool) -> NotSent | ResponseLost:
     """
     kind = NotSent if is_unsent else ResponseLost
     outcome = kind(f"no response within {seconds:.3g} seconds")
-    outcome.is_late = True
+    outcome.is_late = outcome.is_timeout = True
     return outcome
 
 
@@ -91,6 +93,8 @@ def classify(cause: BaseException, *, is_unsent: bool) -> NotSent | ResponseLost
     kind = NotSent if is_unsent else ResponseLost
     outcome = kind(_describe(cause))
     match cause:
+        case twisted_errors.TimeoutError():
+            outcome.is_timeout = True
         case SSLError():
             outcome.is_not_a_node = is_disconnect(cause)
             outcome.is_untrusted = not outcome.is_not_a_node

@@ -10,11 +10,17 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.client import Closed, Unavailable, aio, blocking
 from hraftd.client.background import Background
-from hraftd.client.connection_limit import MAX_IN_FLIGHT, ConnectionLimit, Ticket
+from hraftd.client.connection_limit import (
+    MAX_CONNECTING,
+    MAX_IN_FLIGHT,
+    ConnectionLimit,
+    Lane,
+    Ticket,
+)
 from hraftd.client.request import RequestKind
 from hraftd.client.rounds import Round
 from hraftd.client.suspects import Suspect
@@ -24,8 +30,6 @@ from tests.client.test_sockets import DEADLINE, Listener, answer, read_head
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from socket import socket
-
-    from twisted.internet.defer import Deferred
 
 CROWD = 10 * MAX_IN_FLIGHT
 
@@ -60,7 +64,31 @@ def test_queued_calls_learn_from_the_calls_ahead_of_them(reaction: Any) -> None:
     world = World(A, B)
     world[A].otherwise, world[B].otherwise = reaction, done(1)
     assert world.result_of(writes(world), 1.5) == [1] * CROWD
-    assert len(world[A].asked) == MAX_IN_FLIGHT
+    assert len(world[A].asked) <= MAX_IN_FLIGHT
+
+
+def test_crowd_takes_turns_on_open_connections_while_few_new_ones_are_opened(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(World, "transport", "sockets")
+    world = World(A)
+    world[A].otherwise = done(1)
+    world.result_of(world.client.set("k", "v"))
+    # From now on, opening a connection takes forever.
+    transport = world.client._session.connections._sockets
+    openings: list[Deferred[Any]] = []
+
+    async def connect(*_: object) -> None:
+        openings.append(Deferred())
+        await openings[-1]
+
+    monkeypatch.setattr(transport, "_connect", connect)
+    calls = [world.client.set("k", "v") for _ in range(MAX_IN_FLIGHT)]
+    world.pass_time(0.5)
+    assert len(openings) == MAX_CONNECTING
+    assert len(world[A].asked) == 1 + MAX_IN_FLIGHT - MAX_CONNECTING
+    for call in calls:
+        call.addErrback(lambda _: None).cancel()
 
 
 @both_transports
@@ -123,12 +151,12 @@ def test_renewals_and_releases_do_not_wait_behind_ordinary_calls() -> None:
 
 def test_queues_of_nodes_that_are_no_longer_used_are_dropped() -> None:
     limit = ConnectionLimit()
-    busy = limit.queue("busy:1", False)
+    busy = limit.queue("busy:1", Lane.ORDINARY, len)
     busy.enter(Ticket(), is_retry=False)
     for port in range(100):
-        limit.queue(f"idle:{port}", False)
+        limit.queue(f"idle:{port}", Lane.ORDINARY, len)
     assert len(limit._queues) == 2
-    assert limit.queue("busy:1", False) is busy
+    assert limit.queue("busy:1", Lane.ORDINARY, len) is busy
 
 
 @pytest.fixture

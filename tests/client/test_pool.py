@@ -6,7 +6,7 @@ import pytest
 
 from hraftd.client import Absent, OutcomeUnknown, Set, Unavailable
 from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
-from tests.client import LOST, RENEWED, A, FakeResponse, World, done
+from tests.client import LOST, RENEWED, SILENT, A, FakeResponse, World, done
 
 
 @pytest.fixture
@@ -59,8 +59,11 @@ def test_closing_the_client_closes_connections_and_cancels_timers(world: World) 
 
 def test_the_number_of_idle_connections_is_bounded(world: World) -> None:
     writes = [world.client.set("k", "v") for _ in range(MAX_IDLE)]
-    world[A].script.extend([RENEWED] * (MAX_IDLE + 5))
+    world[A].otherwise = SILENT
     renewals = [world.client._renew(Absent("k"), Set("k", "v")) for _ in range(5)]
+    world.pass_time(0.1)
+    for connection in world[A].open:
+        connection.say(RENEWED)
     for pending in writes + renewals:
         world.result_of(pending)
     assert len(world[A].connections) == MAX_IDLE + 5
