@@ -151,6 +151,13 @@ def test_sdist_has_everything_needed_to_build_test_and_run(sdist: set[str]) -> N
         assert not name.endswith(("dropin.cache", ".sqlite3", ".pyc")), name
 
 
+@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a Git checkout")
+def test_sdist_has_every_tracked_file_that_is_not_hidden(sdist: set[str]) -> None:
+    listed = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, text=True)
+    tracked = {name for name in listed.split("\0") if name and "/." not in f"/{name}"}
+    assert tracked <= sdist, tracked - sdist
+
+
 def test_twisted_plugin_folder_is_not_a_package() -> None:
     """An ``__init__.py`` there would hide Twisted itself."""
     assert not list((ROOT / "twisted").rglob("__init__.py"))
