@@ -4,6 +4,9 @@
 # The first run sets up build/windows with the official Python for Windows and the same
 # packages that a Windows user gets. Wine is not Windows, but hraftd, Python, SQLite and
 # OpenSSL are the same files. This needs Debian's wine, wine64 and unzip.
+#
+# Each run-time dependency has the oldest version that setup.py allows, so these tests
+# also check those bounds. Wine 8 lacks a DLL that later versions of cryptography need.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 where=$PWD/build/windows
@@ -26,9 +29,9 @@ install() {
     mv "$where/cp313" "$where/python"
 
     pip wheel -q --no-deps -w "$where" .
-    # Wine 8 lacks a DLL that later versions of cryptography need.
-    echo cryptography==42.0.8 >"$where/constraints"
-    pip install -q --target "$where/site" --constraint "$where/constraints" \
+    python3 tests/oldest.py >"$where/constraints"
+    # pip would compile the modules for its own version of Python.
+    pip install -q --no-compile --target "$where/site" --constraint "$where/constraints" \
         --platform win_amd64 --python-version 3.13 --implementation cp \
         --abi cp313 --abi abi3 --abi none --only-binary=:all: \
         pip colorama "$(echo "$where"/hraftd-*.whl)[test]"
@@ -55,7 +58,8 @@ maker.make('hraftd = hraftd.__main__:main')
 maker.make('twistd = twisted.scripts.twistd:run')"
 }
 
-[ -e "$where/installed" ] || { install; touch "$where/installed"; }
+# Install again whenever the dependencies may have changed.
+cmp -s setup.py "$where/installed" || { install; cp setup.py "$where/installed"; }
 # These tests read the OpenAPI document with jsonschema, which needs a DLL that Wine lacks.
 python -m pytest -p no:cacheprovider --ignore=tests/web/test_openapi.py \
     --ignore=tests/web/test_error_codes.py \

@@ -1,0 +1,33 @@
+"""
+Prints pip constraints that pin each run-time dependency to its oldest allowed version.
+
+``python tests/oldest.py`` reads the versions from ``setup.py``, and needs no packages.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+
+def constraints(setup_source: str) -> list[str]:
+    """
+    Return a pin for each of the ``install_requires`` in the source of a ``setup.py``.
+
+    :raises ValueError: if a requirement is not of the form ``name>=version``.
+    """
+    [requirements] = (
+        ast.literal_eval(node.value)
+        for node in ast.walk(ast.parse(setup_source))
+        if isinstance(node, ast.keyword) and node.arg == "install_requires"
+    )
+    for requirement in requirements:
+        if not re.fullmatch(r"[\w.-]+>=[\d.]+", requirement):
+            raise ValueError(f"{requirement!r} is not of the form name>=version")
+    return [requirement.replace(">=", "==") for requirement in requirements]
+
+
+if __name__ == "__main__":
+    setup = Path(__file__).parents[1] / "setup.py"
+    print(*constraints(setup.read_text("utf-8")), sep="\n")
