@@ -30,6 +30,18 @@ LOST_KEYS = "a dict would lose some of its keys when it is encoded and decoded"
 
 ATOMS = frozenset({type(None), bool, int, float, str, bytes})
 
+#: For each type, how to get the plain value of an instance of a subclass. Calling the
+#: type would run the subclass's own code, which may return anything.
+_TO_PLAIN: dict[type, Callable[[Any], object]] = {
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    bytes: bytes.__bytes__,
+}
+
+#: The plain type of a scalar argument, and a type that it may be decoded as.
+_HARMLESS_CHANGES = {(int, float), *((base, base) for base in _TO_PLAIN)}
+
 
 @cache
 def field_names(cls: Any) -> tuple[str, ...]:
@@ -84,6 +96,25 @@ def encoder_for(
     if classes is None or any(map(has_skipped_fields, classes)):
         return lambda value: encode(_complete(value))
     return encode
+
+
+def _plain_type(cls: type) -> type:
+    """Return the built-in scalar type that a class extends, or else the class."""
+    if cls in ATOMS:
+        return cls
+    return next((base for base in _TO_PLAIN if issubclass(cls, base)), cls)
+
+
+def _plain_value(value: object) -> object:
+    cls = type(value)
+    if (convert := _TO_PLAIN.get(_plain_type(cls))) is None:
+        raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
+    return convert(value)
+
+
+def encode_argument(value: object) -> bytes:
+    """Encode a value in which subclasses of built-in types stand for their bases."""
+    return encode(value, enc_hook=_plain_value)
 
 
 def _complete(value: Any) -> Any:
@@ -154,11 +185,11 @@ def check_types(original: object, decoded: object, depth: int = 0) -> None:
     """
     Raise :exc:`TypeError` if decoding changed the type of any part of an argument.
 
-    A tuple may be decoded as a list, and a subclass of ``dict`` as a plain dict, since
-    every member runs the command with the decoded value.
+    A tuple may be decoded as a list, and a subclass of a built-in type like that type,
+    since every member runs the command with the decoded value.
     """
     before, after = type(original), type(decoded)
-    if before is not after and (before, after) != (int, float):
+    if before is not after and (_plain_type(before), after) not in _HARMLESS_CHANGES:
         family = dict if isinstance(decoded, dict) else (list, tuple)
         is_container = isinstance(original, family) and isinstance(decoded, family)
         if not is_container:
