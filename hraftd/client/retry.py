@@ -14,10 +14,10 @@ attempt first waits for a connection (:mod:`hraftd.client.connection_limit`).
 - If the response to a write is lost, the outcome is *unknown*. The client retries the
   write, which carries an ``Idempotency-Key`` and so is applied only once. The retries
   stop after :data:`REPEATED_FOR` seconds, because the cluster forgets old idempotency
-  keys and could then apply the write twice. Once a response has been lost, the request
-  ends either with a definite response from the cluster or with
-  :exc:`~hraftd.client.errors.OutcomeUnknown`, never with an error that claims that
-  nothing happened.
+  keys and could then apply the write twice; only a call that has a ``late_retry``
+  continues. Once a response has been lost, the request ends either with a definite
+  response from the cluster or with :exc:`~hraftd.client.errors.OutcomeUnknown`, never
+  with an error that claims that nothing happened.
 - A request that changes the cluster itself, rather than its keys, has no idempotency
   key, so it is not retried after a lost response.
 - If a proxy itself redirects or rejects a request, the request has done nothing. It
@@ -147,6 +147,9 @@ class Call(Generic[_T]):
     is_renewal: bool = False
     #: Makes one attempt in place of ``Connections.exchange``, to open a stream.
     exchange: Exchange | None = None
+    #: Returns a form of the request that is safe to send after :data:`REPEATED_FOR`,
+    #: given the most seconds between the first attempt and this request's arrival.
+    late_retry: Callable[[float], Request] | None = None
 
 
 @define
@@ -198,6 +201,7 @@ class RetryingRequest(Generic[_T]):
         self._request = call.request
         self._read_reply = call.read_reply
         self._is_renewal = call.is_renewal
+        self._late_retry = call.late_retry
         self._exchange = call.exchange or session.connections.exchange
         self._waiter = waiter
         self._is_retry = False
@@ -375,9 +379,12 @@ class RetryingRequest(Generic[_T]):
         if left < _SHORTEST_ATTEMPT:
             self._give_up("timed out")
         if self._unknown_since is not None and (
-            began - self._unknown_since > REPEATED_FOR
+            (age := began - self._unknown_since) > REPEATED_FOR
         ):
-            self._give_up("stopped retrying")
+            if self._late_retry is None:
+                self._give_up("stopped retrying")
+            # The age must still hold when the request arrives, however late that is.
+            request, left = self._late_retry(2 * age), min(left, age)
         share = head_timeout = left
         if request.is_idempotent and (
             others_left or self._head_timeout < _MAX_HEAD_TIMEOUT

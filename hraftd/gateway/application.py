@@ -24,6 +24,13 @@ class Callee(Protocol):
     def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
         """Run a command, unless it has already run with this idempotency key."""
 
+    def retry(self, name: str, body: bytes, key: str, age: float) -> Pending[bytes]:
+        """
+        Like :meth:`call`, but refuse if the key may have been forgotten.
+
+        :param age: the most seconds that can have passed since the first attempt.
+        """
+
     def query(self, name: str, body: bytes) -> Pending[bytes]:
         """Run a query on an object that reflects every completed call."""
 

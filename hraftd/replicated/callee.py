@@ -37,6 +37,8 @@ _T = TypeVar("_T")
 #: Checking a body up to this size takes no noticeable time.
 _SMALL_BYTES = 2048
 
+_NO_RESULT = "the call has run, but this member no longer has its result"
+
 
 class MemberCallee:
     """A member's :class:`hraftd.gateway.application.Callee`."""
@@ -55,6 +57,7 @@ class MemberCallee:
         self._service = service
         self._requests, self._server = node.requests, node.server
         self._rng = rng
+        self._clock = clock
         self._time_slicer = TimeSlicer(clock)
 
     def call(self, name: str, body: bytes, key: str | None) -> Pending[bytes]:
@@ -71,17 +74,9 @@ class MemberCallee:
         if key is None:
             # No caller's key begins with a space.
             key = f" {self._rng.getrandbits(128)}"
-        tag = tag_of(key, b"%b %b" % (name.encode(), body))
+        tag = _tag(name, body, key)
         pending: Pending[bytes] = Pending()
-
-        def finished(outcome: bytes, error: BaseException | None) -> None:
-            try:
-                result = _result(outcome, error)
-            except Refusal as refusal:
-                pending.resolve(Failure(refusal))
-            else:
-                pending.resolve(result)
-
+        finished = partial(_resolve, pending)
         try:
             _, invocation = self._read(self._interface.commands, "command", name, body)
         except Refusal:
@@ -94,6 +89,37 @@ class MemberCallee:
         if reason := self._service.remote_call_obstacle(invocation):
             raise unavailable(ErrorCode.MEMBER_OUTDATED, reason)
         self._service.call(invocation, finished, lambda: pending.is_done, tag)
+        return pending
+
+    def retry(self, name: str, body: bytes, key: str, age: float) -> Pending[bytes]:
+        self._check_served()
+        return Pending.run(self._retry(name, body, key, self._clock.seconds() - age))
+
+    async def _retry(self, name: str, body: bytes, key: str, began: float) -> bytes:
+        self._check_available()
+        try:
+            # A copy that lags may not know yet that the others have forgotten the key.
+            await self._service.until_fresh()
+        except Failed as error:
+            raise _refusal(error) from None
+        pending = await self._in_turn(partial(self._resume, name, body, key, began))
+        return await pending.as_deferred()
+
+    def _resume(self, name: str, body: bytes, key: str, began: float) -> Pending[bytes]:
+        """Answer a retry from the record, or make the call if it has never run."""
+        remote_calls = self._service.replica.remote_calls
+        earlier = remote_calls.find(_tag(name, body, key))
+        if earlier is None:
+            if remote_calls.remembers_since(began):
+                return self._call(name, body, key)
+            raise Refusal(
+                ErrorCode.CALL_FORGOTTEN,
+                "this member cannot tell whether a call of that age has run",
+            )
+        if earlier == (b"", None):
+            raise Refusal(ErrorCode.CALL_FORGOTTEN, _NO_RESULT)
+        pending: Pending[bytes] = Pending()
+        _resolve(pending, *earlier)
         return pending
 
     def query(self, name: str, body: bytes) -> Pending[bytes]:
@@ -166,6 +192,21 @@ class MemberCallee:
             raise requests.refusal(NotLeader(None))
 
 
+def _tag(name: str, body: bytes, key: str) -> bytes:
+    return tag_of(key, b"%b %b" % (name.encode(), body))
+
+
+def _resolve(
+    pending: Pending[bytes], outcome: bytes, error: BaseException | None
+) -> None:
+    try:
+        result = _result(outcome, error)
+    except Refusal as refusal:
+        pending.resolve(Failure(refusal))
+    else:
+        pending.resolve(result)
+
+
 def _refusal(error: Failed, code: ErrorCode = ErrorCode.NO_LEADER) -> Refusal:
     if isinstance(error, Closed):
         code = ErrorCode.STOPPING
@@ -189,7 +230,7 @@ def _result(outcome: bytes, error: BaseException | None) -> bytes:
     if error is not None:
         raise unknown(str(error))
     if not outcome:
-        raise unknown("the call has run, but this member no longer has its result")
+        raise unknown(_NO_RESULT)
     if outcome.startswith(RESULT):
         return outcome[1:]
     raised = msgspec.json.decode(outcome[1:], type=dict[str, msgspec.Raw])

@@ -7,7 +7,9 @@ users and behaviour after a fork.
 
 from __future__ import annotations
 
+import json
 from functools import partial
+from math import ceil
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -21,10 +23,13 @@ from typing import (
 )
 from urllib.parse import quote
 
+from attrs import evolve
+
 from hraftd.client import Client, aio, blocking
 from hraftd.client.request import Request, RequestKind
 from hraftd.client.responses import InvalidResponse, read
 from hraftd.client.retry import Call
+from hraftd.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
 from hraftd.replicated.classes import Application
 from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.replicated.queries import RemoteInterface
@@ -71,18 +76,22 @@ class _BaseRemote(Generic[_State]):
             raise TypeError(self._interface.not_served)
 
     def _call(
-        self, command: object, args: Sequence[object], kwargs: Mapping[str, object]
+        self,
+        command: object,
+        args: Sequence[object],
+        kwargs: Mapping[str, object],
+        key: str | None = None,
     ) -> Callable[[Session], Call[_Outcome]]:
         method = self._find(self._interface.commands, command, "command")
         body = method.write_arguments(args, kwargs)
-        return partial(self._request, RequestKind.WRITE, method, body)
+        return partial(self._request, RequestKind.WRITE, method, body, key)
 
     def _read(
         self, query: object, args: Sequence[object], kwargs: Mapping[str, object]
     ) -> Callable[[Session], Call[_Outcome]]:
         method = self._find(self._interface.queries, query, "query")
         body = method.write_arguments(args, kwargs)
-        return partial(self._request, RequestKind.READ, method, body)
+        return partial(self._request, RequestKind.READ, method, body, None)
 
     def _find(
         self, methods: Mapping[str, RemoteMethod], function: object, kind: str
@@ -97,11 +106,16 @@ class _BaseRemote(Generic[_State]):
         return found
 
     def _request(
-        self, kind: RequestKind, method: RemoteMethod, body: bytes, session: Session
+        self,
+        kind: RequestKind,
+        method: RemoteMethod,
+        body: bytes,
+        key: str | None,
+        session: Session,
     ) -> Call[_Outcome]:
         route, headers = "query", {}
         if kind is RequestKind.WRITE:
-            route, headers = "call", {"Idempotency-Key": session.random_hex(16)}
+            route, headers = "call", {"Idempotency-Key": key or session.random_hex(16)}
         path = f"/{route}/{quote(method.command.name)}"
         parameters = {"class": self._interface.name}
         request = Request(
@@ -112,10 +126,12 @@ class _BaseRemote(Generic[_State]):
             headers,
             body,
             expected=(200, 422),
-            # Another member may run another version of the class, or of hraftd.
-            node_specific=(400, 404),
+            # Another member may run another version of the class, or of hraftd, or
+            # know more about old calls.
+            node_specific=(400, 404, 409),
         )
-        return Call(request, partial(self._outcome, method), None)
+        read_reply = partial(self._outcome, method)
+        return Call(request, read_reply, None, late_retry=partial(_with_age, request))
 
     def _outcome(self, method: RemoteMethod, reply: Reply) -> _Outcome:
         """Read a response. The client must not see the method's own exception."""
@@ -128,6 +144,24 @@ class _BaseRemote(Generic[_State]):
             return method.read_result(reply.content["result"]), None
         except TypeError as error:
             return None, error
+
+
+def _with_age(request: Request, age: float) -> Request:
+    """Return a retry that cannot run twice. Release 0.5.0 refuses it with a 400."""
+    return evolve(request, query={**request.query, "age": str(ceil(age))})
+
+
+def _quoted_key(key: object) -> str:
+    """Check a caller's idempotency key, and return it as the value of the header."""
+    if not isinstance(key, str):
+        raise TypeError(f"an idempotency key must be a str, not {type(key).__name__}")
+    if not is_idempotency_key(key):
+        raise ValueError(
+            f"an idempotency key must be 1 to {MAX_IDEMPOTENCY_KEY_LENGTH} visible "
+            "ASCII characters"
+        )
+    # For these characters, JSON's strings are the same as HTTP's.
+    return json.dumps(key)
 
 
 def _result(outcome: _Outcome) -> Any:
@@ -176,6 +210,29 @@ class Remote(_BaseRemote[_State]):
             runs more than once.
         """
         result: _T = _result(self._client._request(self._call(command, args, kwargs)))
+        return result
+
+    def call_with_key(
+        self,
+        key: str,
+        command: Callable[Concatenate[_State, _P], _T],
+        /,
+        *args: _P.args,
+        **kwargs: _P.kwargs,
+    ) -> _T:
+        """
+        Like :meth:`call`, with an idempotency key that the caller has chosen.
+
+        While the cluster remembers the key, repeating the call from any process gives
+        the first outcome, and does not run the command again.
+
+        :param key: 1 to 128 visible ASCII characters.
+        :raises Refused: if the key was used with another command or other arguments.
+        :raises Failed: if this call has not run the command. An earlier call with the
+            same key may have.
+        """
+        prepare = self._call(command, args, kwargs, _quoted_key(key))
+        result: _T = _result(self._client._request(prepare))
         return result
 
     def read(
@@ -229,6 +286,19 @@ class AsyncRemote(_BaseRemote[_State]):
     ) -> _T:
         """See :meth:`Remote.call`."""
         prepare = self._call(command, args, kwargs)
+        result: _T = _result(await self._client._request(prepare))
+        return result
+
+    async def call_with_key(
+        self,
+        key: str,
+        command: Callable[Concatenate[_State, _P], _T],
+        /,
+        *args: _P.args,
+        **kwargs: _P.kwargs,
+    ) -> _T:
+        """See :meth:`Remote.call_with_key`."""
+        prepare = self._call(command, args, kwargs, _quoted_key(key))
         result: _T = _result(await self._client._request(prepare))
         return result
 

@@ -9,12 +9,18 @@ Whether a call runs depends on whether its key is known, so all members must for
 key at the same moment. Keys are therefore limited by their number alone. The size of an
 outcome may differ between versions of a class, so a member that holds too many bytes
 discards the oldest outcomes, but keeps their keys.
+
+A key that is missing from the table may be new or forgotten. To tell which, a member
+knows how long ago, at least, it recorded the keys that it has forgotten. These ages
+need no common clock: each is a sum of intervals that members have measured themselves.
+They never affect how the journal is applied.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from hashlib import blake2b
+from math import inf
 from typing import TYPE_CHECKING
 
 from attrs import Factory, define
@@ -23,7 +29,7 @@ from msgspec.msgpack import Decoder, encode
 from hraftd.replicated.checkpoints import to_chunks
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
 #: Keys are forgotten a *segment* at a time. Both numbers are part of the format.
 SEGMENT_KEYS = 256
@@ -57,6 +63,8 @@ class _Segment:
     #: By the digest of each key: the digest of its call, followed by the outcome.
     records: dict[bytes, bytes] = Factory(dict)
     outcome_bytes: int = 0
+    #: A time by which all of these calls had run.
+    ran_by: float = inf
     #: The encoded records, unless they have changed since the last checkpoint.
     chunks: list[bytes] | None = None
 
@@ -64,7 +72,11 @@ class _Segment:
 class RemoteCalls:
     """The most recent remote calls that a replica has applied."""
 
-    def __init__(self) -> None:
+    def __init__(self, seconds: Callable[[], float]) -> None:
+        """:param seconds: a monotonic clock."""
+        self._seconds = seconds
+        #: A time by which all forgotten calls had run.
+        self._forgotten_ran_by = -inf
         self._segments: deque[_Segment] = deque()
         self._by_key: dict[bytes, _Segment] = {}
         self._outcome_bytes = 0
@@ -87,6 +99,10 @@ class RemoteCalls:
             return b"", KeyReused()
         return record[_DIGEST_BYTES:], None
 
+    def remembers_since(self, time: float) -> bool:
+        """Return whether no call that has run since this time has been forgotten."""
+        return self._forgotten_ran_by < time
+
     def record(self, tag: bytes, outcome: bytes) -> None:
         """Record a call whose key is new."""
         segments = self._segments
@@ -94,11 +110,13 @@ class RemoteCalls:
             segments.append(_Segment())
         if len(segments) > MAX_SEGMENTS:
             oldest = segments.popleft()
+            self._forgotten_ran_by = oldest.ran_by
             self._outcome_bytes -= oldest.outcome_bytes
             for key in oldest.records:
                 del self._by_key[key]
         key, segment = tag[:_KEY_BYTES], segments[-1]
         self._by_key[key] = segment
+        segment.ran_by = self._seconds()
         segment.records[key] = tag[_KEY_BYTES:] + outcome
         self._resize(segment, len(outcome))
         if self._outcome_bytes > MAX_OUTCOME_BYTES:
@@ -134,3 +152,25 @@ class RemoteCalls:
         """Add the next segment of a checkpoint."""
         for key, record in _SEGMENT.decode(encoded).items():
             self.record(key + record[:_DIGEST_BYTES], record[_DIGEST_BYTES:])
+
+    def ages(self) -> list[float]:
+        """Return the least age in seconds of the forgotten calls, and each segment."""
+        if not self._segments:
+            return []
+        now = self._seconds()
+        times = self._forgotten_ran_by, *(each.ran_by for each in self._segments)
+        return [now - time for time in times]
+
+    def finish_loading(self, ages: Sequence[float]) -> None:
+        """
+        Date the segments that have been loaded, as if their checkpoint were new.
+
+        :param ages: from :meth:`ages`; empty if release 0.5.0 took the checkpoint.
+        """
+        now = self._seconds()
+        if ages:
+            self._forgotten_ran_by = now - ages[0]
+            for segment, age in zip(self._segments, ages[1:], strict=True):
+                segment.ran_by = now - age
+        elif len(self._segments) == MAX_SEGMENTS:
+            self._forgotten_ran_by = now

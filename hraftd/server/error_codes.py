@@ -38,6 +38,7 @@ class ErrorCode(Enum):
     METHOD_NOT_ALLOWED = "method_not_allowed", 405
     MEMBERSHIP_CONFLICT = "membership_conflict", 409
     RESTORE_CONFLICT = "restore_conflict", 409
+    CALL_FORGOTTEN = "call_forgotten", 409
     COMPACTED = "compacted", 410
     UNKNOWN_INDEX = "unknown_index", 410
     PRECONDITION_FAILED = "precondition_failed", 412

@@ -210,6 +210,7 @@ def test_result_that_cannot_be_sent_says_that_the_command_has_run(member, shop, 
         (lambda shop: shop.read(Shop.order, Order("")), "not a query"),
         (lambda shop: shop.read(lambda it: it.orders), "not a query"),
         (lambda shop: shop.call(Shop.order_either), "cannot return its type"),
+        (lambda shop: shop.call_with_key(None, Shop.order, Order("")), "be a str"),
         (lambda shop: shop.call(Shop.order, "tea"), "argument order"),
         (lambda shop: shop.call(Shop.weigh, float("inf")), "JSON cannot"),
         (lambda shop: shop.call(Shop.weigh, 1.0, b"bytes"), "JSON cannot"),
@@ -230,6 +231,10 @@ def test_mistake_is_found_before_anything_is_sent(call, error):
         ("/query/order", TEA, 404, "no query"),
         ("/call/order?class=Bank", TEA, 404, "replicates Shop, not 'Bank'"),
         ("/call/order?level=none", TEA, 400, "level"),
+        ("/call/order?age=1", TEA, 400, "requires an Idempotency-Key"),
+        ("/call/order?age=-1", TEA, 400, "age must be"),
+        ("/call/order?age=nan", TEA, 400, "age must be"),
+        ("/query/find?age=1", "", 400, "unknown query parameter"),
         ("/call/order", "", 400, "missing a required argument"),
         ("/call/order", "[]", 400, "JSON object"),
         ("/call/order", b'{"\xff": 1}', 400, "JSON object"),
@@ -273,6 +278,29 @@ def test_idempotency_key_belongs_to_one_call(member):
     status, content = post(member, "/call/order", TEA.replace("tea", "ale"), key="one")
     assert (status, content["code"]) == (422, "idempotency_key_reused")
     assert count(member) == first[1]["result"]
+
+
+def test_caller_chooses_the_idempotency_key(member, shop):
+    async def repeat(key):
+        async with AsyncRemote(Shop, member.address, timeout=DEADLINE) as other:
+            return await other.call_with_key(key, Shop.order, order=Order("tea"))
+
+    before, keys = count(member), ["own", '"own"', 'o\\"n', "x" * 128]
+    first = [shop.call_with_key(key, Shop.order, Order("tea")) for key in keys]
+    assert [asyncio.run(repeat(key)) for key in keys] == first
+    with pytest.raises(Refused) as raised:
+        shop.call_with_key("own", Shop.order, Order("ale"))
+    assert raised.value.code == "idempotency_key_reused"
+    assert post(member, "/call/fail", '{"how": "own"}', key="own")[1]["code"] == (
+        "idempotency_key_reused"
+    )
+    assert count(member) == before + len(keys)
+
+
+@pytest.mark.parametrize("key", ["", "a b", "é", "a\r\nb: c", "x" * 129])
+def test_invalid_idempotency_key_is_refused_before_anything_is_sent(shop, key):
+    with pytest.raises(ValueError, match="visible ASCII"):
+        shop.call_with_key(key, Shop.order, Order("tea"))
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ def tag(number):
 
 
 def filled(count, outcome=b"x"):
-    calls = RemoteCalls()
+    calls = RemoteCalls(lambda: 0.0)
     for number in range(count):
         calls.record(tag(number), outcome)
     return calls
@@ -30,7 +30,7 @@ def outcomes(calls, count):
 
 
 def reloaded(calls):
-    loaded = RemoteCalls()
+    loaded = RemoteCalls(lambda: 0.0)
     for chunks in calls.encode():
         [segment] = from_chunks(chunks)
         loaded.load(segment)
@@ -71,3 +71,11 @@ def test_reloaded_table_goes_on_like_the_original(count):
             calls.record(tag(number), b"y" * 30)
         assert outcomes(loaded, 30) == outcomes(original, 30)
         assert outcomes(reloaded(original), 30) == outcomes(original, 30)
+
+
+@pytest.mark.parametrize(("count", "is_complete"), [(8, True), (13, False)])
+def test_full_table_without_ages_may_have_forgotten_anything(count, is_complete):
+    loaded = reloaded(filled(count))
+    loaded.finish_loading([])
+    assert loaded.remembers_since(-1.0) == is_complete
+    assert loaded.remembers_since(1.0)

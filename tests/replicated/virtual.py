@@ -62,6 +62,10 @@ class VirtualCluster:
     def _has_settled(self, name):
         return name in self.stopped or self.services[name]._sender._has_announced
 
+    @property
+    def now(self):
+        return self._world.now
+
     def run(self, seconds):
         self._world.run_until(self._world.now + seconds)
         if self._monitor.violation is not None:

@@ -146,6 +146,14 @@ _PARAMETERS = {
     ),
     "id": _parameter("path", "id", "The id of a member.", ref("NodeId")),
     "method": _parameter("path", "method", "The name of a method.", _METHOD),
+    "age": _parameter(
+        "query",
+        "age",
+        "For a retry with an ``Idempotency-Key``: an upper bound on the seconds since "
+        "the first attempt. If the key may have been forgotten, the response is a 409 "
+        "and the command does not run.",
+        {"type": "number", "minimum": 0},
+    ),
     "class": _parameter(
         "query", "class", "Refuse the request if the class has another name.", _STRING
     ),
@@ -437,8 +445,8 @@ _PATHS: Json = {
             operation_id="call",
             summary="Run a command of the replicated class",
             response=_success("Result"),
-            errors=(404, 413, 415, 422, 503, 504),
-            parameters=("token", "class", "forward"),
+            errors=(404, 409, 413, 415, 422, 503, 504),
+            parameters=("token", "age", "class", "forward"),
             body=_json_body("Arguments", required=False),
         ),
     },

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote
 
-from hraftd.common.parsing import quote_briefly
+from hraftd.common.parsing import parse_duration, quote_briefly
 from hraftd.gateway.pending import Pending
 from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import invalid
 from hraftd.web.app import new_app
 from hraftd.web.output import SMALL_BYTES
 from hraftd.web.parsing.headers import no_preconditions, parse_idempotency_key
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from hraftd.web.request import Request
 
 #: Every member forwards calls, but clients may add ``forward`` to any write.
-_CALL_PARAMETERS = "class", "forward"
+_CALL_PARAMETERS = "age", "class", "forward"
 _QUERY_PARAMETERS = ("class",)
 
 
@@ -44,7 +45,13 @@ class CallAPI:
         if key is not None and user is not None and user.is_known:
             # Keys have no spaces, so no other user's key can be the same.
             key = f"{user.name} {key}"
-        pending = callee.call(unquote(segment), request.body, key)
+        age = _parameters(request.query, _CALL_PARAMETERS).age
+        if age is None:
+            pending = callee.call(unquote(segment), request.body, key)
+        elif key is None:
+            raise invalid("age requires an Idempotency-Key")
+        else:
+            pending = callee.retry(unquote(segment), request.body, key, age)
         return PendingResponse(pending, _render)
 
     @app.route("/query/<segment>", methods=["POST"])
@@ -57,7 +64,7 @@ class CallAPI:
 
     def _find(self, request: Request, known: tuple[str, ...]) -> Callee:
         no_preconditions(request)
-        expected, callee = _expected_class(request.query, known), self._callee()
+        expected, callee = _parameters(request.query, known).cls, self._callee()
         if callee is None:
             message = "this node does not replicate a class"
             raise Refusal(ErrorCode.PATH_NOT_FOUND, message)
@@ -69,11 +76,25 @@ class CallAPI:
         return callee
 
 
+class _Parameters(NamedTuple):
+    cls: str | None
+    age: float | None
+
+
 @lru_cache(16)
-def _expected_class(query: bytes, known: tuple[str, ...]) -> str | None:
+def _parameters(query: bytes, known: tuple[str, ...]) -> _Parameters:
     parameters = parameters_in(query, known)
     on_follower(parameters)
-    return parameters.get("class")
+    age = parameters.get("age")
+    return _Parameters(parameters.get("class"), None if age is None else _seconds(age))
+
+
+def _seconds(age: str) -> float:
+    try:
+        return float(parse_duration(age))
+    except ValueError:
+        message = f"age must be seconds or a duration like 2m, not {quote_briefly(age)}"
+        raise invalid(message) from None
 
 
 async def _query(request: Request, callee: Callee, name: str) -> bytes:
