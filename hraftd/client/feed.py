@@ -194,7 +194,8 @@ class Feed:
             if index is None or entry[1] > index:
                 new.append(entry)
                 index = entry[1]
-        self.cursor = Cursor(index, self.cursor.cluster)
+        if new:
+            self.cursor = Cursor(index, self.cursor.cluster)
         if new or stream.is_up_to_date:
             self._search = None
             self._outage.record_progress()

@@ -10,6 +10,7 @@ repeats nor misses a change.
 from __future__ import annotations
 
 import json
+import re
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +24,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _KINDS = ("set", "delete", "expire")
+
+#: All that an idle watch receives. A program with thousands of watches gets so many of
+#: these that they bypass the general parser.
+_USUAL_HEARTBEAT = re.compile(
+    rb'event: heartbeat\nid: (\d{1,20})\ndata: \{"staleness": (\d\.\d\d)\}\n\n'
+)
 
 
 @frozen
@@ -77,6 +84,11 @@ class EventStreamParser:
         :raises InvalidResponse: if the stream is malformed, or an event is too long.
         :raises Compacted: if the node has already discarded the requested changes.
         """
+        is_between_entries = not (self._rest or self._fields or self._group)
+        if is_between_entries and (usual := _USUAL_HEARTBEAT.fullmatch(chunk)):
+            self.heartbeats = [Heartbeat(float(usual[2]), True)]
+            yield (), int(usual[1])
+            return
         self.heartbeats = []
         self._rest += chunk
         begin = 0
