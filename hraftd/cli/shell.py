@@ -20,7 +20,7 @@ from hraftd.cli.exit_codes import DONE, FAILED, INTERRUPTED, USAGE, CommandError
 from hraftd.cli.parsing import new_parser, read_options, runs_program
 from hraftd.cli.tokenizer import Lines
 from hraftd.cli.unix import reap_orphans
-from hraftd.client.background import background
+from hraftd.client.threaded.background import background
 
 if TYPE_CHECKING:
     from argparse import Namespace

@@ -16,12 +16,12 @@ from twisted.python.failure import Failure
 from twisted.web.iweb import UNKNOWN_LENGTH, IBodyProducer
 from zope.interface import implementer
 
-from hraftd.client.bodies import ResponseBody
-from hraftd.client.connections import NotSent, ResponseLost
 from hraftd.client.errors import OutcomeUnknown, Unavailable, refusal
-from hraftd.client.request import Request, RequestKind
+from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import InvalidResponse, Reply, retry_after
 from hraftd.client.responses import read as read_as
+from hraftd.client.transport.bodies import ResponseBody
+from hraftd.client.transport.connections import NotSent, ResponseLost
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IConsumer, IReactorTime
     from twisted.web.iweb import IResponse
 
-    from hraftd.client.retry import Session
+    from hraftd.client.failover.retry import Session
 
 #: Receives a chunk of a backup. If it returns an awaitable, that is awaited before the
 #: next chunk is read.

@@ -2,7 +2,7 @@
 The Twisted client, on which the blocking and asyncio clients are built.
 
 Most methods are in :mod:`hraftd.client.keys` and :mod:`hraftd.client.cluster`. The
-retry logic is in :mod:`hraftd.client.retry`.
+retry logic is in :mod:`hraftd.client.failover.retry`.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet.defer import Deferred
 
-from hraftd.client.auth import choose_access
-from hraftd.client.call_kinds import Kind, is_asyncio_future
 from hraftd.client.cluster import ClusterMethods
-from hraftd.client.connections import Connections
 from hraftd.client.elections import Election
-from hraftd.client.endpoints import Endpoints
 from hraftd.client.exclusive import ExclusiveCoroutines
+from hraftd.client.failover.endpoints import Endpoints
+from hraftd.client.failover.retry import Session
 from hraftd.client.keys import KeyIterators
+from hraftd.client.locking.call_kinds import Kind, is_asyncio_future
 from hraftd.client.locks import Lock
 from hraftd.client.methods import RequestMethod, copy_signature, result_type
 from hraftd.client.presence import Presence
-from hraftd.client.retry import Session
+from hraftd.client.transport.auth import choose_access
+from hraftd.client.transport.connections import Connections
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
     from twisted.web.iweb import IAgent
 
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.methods import AnyMethod
-    from hraftd.client.validation import Duration
     from hraftd.security.access import Latest
 
 

@@ -21,8 +21,13 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from twisted.internet.defer import Deferred
 
-from hraftd.client.call_kinds import Kind, kind_of_function, kind_of_result, stop
 from hraftd.client.errors import NotAcquired
+from hraftd.client.locking.call_kinds import (
+    Kind,
+    kind_of_function,
+    kind_of_result,
+    stop,
+)
 
 if TYPE_CHECKING:
     from collections.abc import (
@@ -36,7 +41,7 @@ if TYPE_CHECKING:
     )
     from contextlib import AbstractAsyncContextManager
 
-    from hraftd.client.validation import Duration
+    from hraftd.client.messages.validation import Duration
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

@@ -16,7 +16,7 @@ mechanisms limit the harm:
   have expired, without asking the cluster. ``is_held``, ``check``, ``lost`` and
   ``guard`` report that.
 
-Programs that wait for a lock form a queue (:mod:`hraftd.client.lock_queue`).
+Programs that wait for a lock form a queue (:mod:`hraftd.client.locking.lock_queue`).
 """
 
 from __future__ import annotations
@@ -46,17 +46,17 @@ from hraftd.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from hraftd.client.keepalive import await_at_shutdown, release_keys, shield
-from hraftd.client.lock_queue import QueueEntry
-from hraftd.client.transactions import Absent, Delete, Get, HasValue, Set
-from hraftd.client.validation import (
+from hraftd.client.locking.keepalive import await_at_shutdown, release_keys, shield
+from hraftd.client.locking.lock_queue import QueueEntry
+from hraftd.client.messages.validation import (
     checked_timeout,
     in_path,
     in_seconds,
     renewable,
     utf8,
 )
-from hraftd.client.waiters import sleep
+from hraftd.client.transactions import Absent, Delete, Get, HasValue, Set
+from hraftd.client.transport.waiters import sleep
 from hraftd.clock import sleep_until
 from hraftd.common.timeouts import with_timeout
 
@@ -66,9 +66,9 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hraftd.client.keys import KeyIterators
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.responses import VersionedValue
     from hraftd.client.transactions import Condition
-    from hraftd.client.validation import Duration
 
 _T = TypeVar("_T")
 

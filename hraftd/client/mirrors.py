@@ -27,7 +27,7 @@ from hraftd.common.timeouts import with_timeout
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from hraftd.client.validation import Duration
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.watching import Watch
 
 #: Called with a mirror that has changed. May return an awaitable.

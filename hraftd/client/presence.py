@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.client.errors import Closed, HraftdError
-from hraftd.client.keepalive import await_at_shutdown, release_keys, shield
+from hraftd.client.locking.keepalive import await_at_shutdown, release_keys, shield
+from hraftd.client.messages.validation import in_path, renewable, utf8
 from hraftd.client.responses import VersionedValue
 from hraftd.client.transactions import Absent, Delete, HasValue, Set
-from hraftd.client.validation import in_path, renewable, utf8
 from hraftd.clock import sleep_until
 
 if TYPE_CHECKING:
     from hraftd.client.keys import KeyIterators
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.transactions import Condition
-    from hraftd.client.validation import Duration
 
 _log = getLogger("hraftd.client")
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 from attrs import field, frozen
 
-from hraftd.client.node_errors import is_from_node
+from hraftd.client.messages.node_errors import is_from_node
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
-from hraftd.client.connections import MAX_ANSWER_BYTES
 from hraftd.client.errors import Compacted
 from hraftd.client.responses import InvalidResponse, index_in, read
+from hraftd.client.transport.connections import MAX_ANSWER_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, assert_never
 
 from attrs import field, frozen
 
+from hraftd.client.messages.validation import checked_ttl, in_json, ttl_options, utf8
 from hraftd.client.responses import (
     InvalidResponse,
     VersionedValue,
@@ -17,13 +18,12 @@ from hraftd.client.responses import (
     parse_optional_value,
     read,
 )
-from hraftd.client.validation import checked_ttl, in_json, ttl_options, utf8
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.responses import Reply
-    from hraftd.client.validation import Duration
 
 
 @frozen

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.methods import CoroutineMethods, Methods, WaitingMethods
-    from hraftd.client.validation import Duration
 
 _WithDefault_co = TypeVar("_WithDefault_co", covariant=True)
 _WithoutDefault_co = TypeVar("_WithoutDefault_co", covariant=True)

@@ -1,10 +1,10 @@
 """
 Watches: iterators over the changes to keys.
 
-A :class:`Watch` buffers the changes from a :mod:`~hraftd.client.feed`, and reads only
-while the program is awaiting one. If no node has the next changes, the watch fails with
-:exc:`~hraftd.client.errors.Compacted` or, with ``resync``, continues from a new
-:mod:`~hraftd.client.listing` of all keys.
+A :class:`Watch` buffers the changes from a :mod:`~hraftd.client.streams.feed`, and
+reads only while the program is awaiting one. If no node has the next changes, the watch
+fails with :exc:`~hraftd.client.errors.Compacted` or, with ``resync``, continues from a
+new :mod:`~hraftd.client.streams.listing` of all keys.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.client.errors import Compacted
-from hraftd.client.event_stream import Cursor
-from hraftd.client.feed import Feed
-from hraftd.client.listing import list_consistently
-from hraftd.client.outage import Outage
+from hraftd.client.messages.validation import checked_timeout, utf8
 from hraftd.client.sse import Event
-from hraftd.client.validation import checked_timeout, utf8
+from hraftd.client.streams.event_stream import Cursor
+from hraftd.client.streams.feed import Feed
+from hraftd.client.streams.listing import list_consistently
+from hraftd.client.streams.outage import Outage
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
+    from hraftd.client.failover.retry import Session
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.responses import Page
-    from hraftd.client.retry import Session
-    from hraftd.client.validation import Duration
 
 
 class Watch:

@@ -29,9 +29,9 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.web.resource import Resource
 from zope.interface import implementer
 
-from hraftd.client.connections import Connections, NotSent, ResponseLost
-from hraftd.client.request import Request as NodeRequest
-from hraftd.client.request import RequestKind
+from hraftd.client.messages.request import Request as NodeRequest
+from hraftd.client.messages.request import RequestKind
+from hraftd.client.transport.connections import Connections, NotSent, ResponseLost
 from hraftd.lab.laboratory import LabError
 from hraftd.lab.stage_files import FILES, as_one_file
 from hraftd.server.error_codes import ErrorCode

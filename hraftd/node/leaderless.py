@@ -108,7 +108,7 @@ class LeaderlessDiagnosis(Service):
             )
 
     async def _diagnose(self) -> None:
-        from hraftd.client.connections import Connections
+        from hraftd.client.transport.connections import Connections
         from hraftd.node.join_attempts import MAX_ANSWER_BYTES, NotJoined, status_of
 
         server = self._server

@@ -22,7 +22,7 @@ import twisted.internet
 from twisted.logger import formatEvent, globalLogPublisher
 
 from hraftd.cli.node_options import Exit, Options
-from hraftd.client.background import Background
+from hraftd.client.threaded.background import Background
 from hraftd.common.reactor_patches import install_epoll_loop
 
 if TYPE_CHECKING:

@@ -26,9 +26,9 @@ from urllib.parse import quote
 from attrs import evolve
 
 from hraftd.client import Client, aio, blocking
-from hraftd.client.request import Request, RequestKind
+from hraftd.client.failover.retry import Call
+from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import InvalidResponse, read
-from hraftd.client.retry import Call
 from hraftd.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
 from hraftd.replicated.classes import Application
 from hraftd.replicated.exceptions import Raised, rebuild_exception
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.client.failover.retry import Session
+    from hraftd.client.messages.validation import Duration
     from hraftd.client.responses import Reply
-    from hraftd.client.retry import Session
-    from hraftd.client.validation import Duration
     from hraftd.replicated.json_calls import RemoteMethod
 
 _State = TypeVar("_State")

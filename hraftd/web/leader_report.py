@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hraftd.client.connections import Connections
     from hraftd.client.responses import Reply
+    from hraftd.client.transport.connections import Connections
     from hraftd.raft.configuration import Server
 
 #: The request timeout, in seconds.
@@ -80,7 +80,7 @@ class LeaderReport:
         if self._in_flight is not None:
             return succeed(None)
         # Imported here, since only nodes with an open page need the client.
-        from hraftd.client.request import Request, RequestKind
+        from hraftd.client.messages.request import Request, RequestKind
 
         if self._connections is None:
             self._connections = self._connect()

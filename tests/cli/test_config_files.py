@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from hraftd.cli.config_files import changes
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE
 from hraftd.client import Client
-from hraftd.client.retry import Session
+from hraftd.client.failover.retry import Session
 from hraftd.gateway.limits import Limits
 
 from . import Ran, Shell, Terminal

@@ -12,7 +12,7 @@ import pytest
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, INTERRUPTED, UNKNOWN, USAGE
 from hraftd.cli.output import OutputError, Screen
 from hraftd.cli.process import run_command
-from hraftd.client.background import background
+from hraftd.client.threaded.background import background
 from tests.client.served import ServedNode
 
 if TYPE_CHECKING:

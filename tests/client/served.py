@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock, LoopingCall
 
-from hraftd.client.background import Background
+from hraftd.client.threaded.background import Background
 from hraftd.gateway.expiry import Expiry
 from hraftd.security.credentials import NodeSecurity
 from hraftd.security.tls import TlsFactory

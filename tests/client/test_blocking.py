@@ -35,7 +35,7 @@ from hraftd.client import (
     aio,
     blocking,
 )
-from hraftd.client.background import background
+from hraftd.client.threaded.background import background
 from tests.client.served import ServedNode
 from tests.processes import ROOT, until
 

@@ -13,17 +13,17 @@ import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.client import Closed, Unavailable, aio, blocking
-from hraftd.client.background import Background
-from hraftd.client.connection_limit import (
+from hraftd.client.failover.rounds import Round
+from hraftd.client.messages.request import RequestKind
+from hraftd.client.threaded.background import Background
+from hraftd.client.transport.connection_limit import (
     MAX_CONNECTING,
     MAX_IN_FLIGHT,
     ConnectionLimit,
     Lane,
     Ticket,
 )
-from hraftd.client.request import RequestKind
-from hraftd.client.rounds import Round
-from hraftd.client.suspects import Suspect
+from hraftd.client.transport.suspects import Suspect
 from tests.client import LOST, RENEWED, SILENT, A, B, World, done, found, led_by
 from tests.client.test_sockets import DEADLINE, Listener, answer, read_head
 

@@ -11,10 +11,19 @@ from types import SimpleNamespace
 
 import pytest
 
-from hraftd.client.http1 import MAX_HEAD_BYTES, Response, ResponseParser, encode_request
-from hraftd.client.request import Request, RequestKind
+from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import InvalidResponse
-from hraftd.client.transport_errors import NoResponse, NotHttp, TruncatedResponse
+from hraftd.client.transport.http1 import (
+    MAX_HEAD_BYTES,
+    Response,
+    ResponseParser,
+    encode_request,
+)
+from hraftd.client.transport.transport_errors import (
+    NoResponse,
+    NotHttp,
+    TruncatedResponse,
+)
 from tests.client import chunk
 from tests.seeds import SEED
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hraftd.client import LockLost, blocking
-from hraftd.client.background import Background
+from hraftd.client.threaded.background import Background
 from tests.client.test_blocking import run
 from tests.processes import until
 

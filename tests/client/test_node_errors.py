@@ -15,7 +15,7 @@ from hraftd.client import (
     Refused,
     Unavailable,
 )
-from hraftd.client.node_errors import CODES
+from hraftd.client.messages.node_errors import CODES
 from hraftd.server.error_codes import ErrorCode
 from tests.client import HEAD, A, B, C, FakeResponse, World, chunk, done, led_by
 

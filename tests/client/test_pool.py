@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.client import Absent, OutcomeUnknown, Set, Unavailable
-from hraftd.client.pool import IDLE_SECONDS, MAX_IDLE
+from hraftd.client.transport.pool import IDLE_SECONDS, MAX_IDLE
 from tests.client import LOST, RENEWED, SILENT, A, FakeResponse, World, done
 
 

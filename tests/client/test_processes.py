@@ -15,7 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.internet.threads import deferToThread
 
 from hraftd.client import Client, Event, OutcomeUnknown, aio, blocking
-from hraftd.client.background import background
+from hraftd.client.threaded.background import background
 from tests.nodes import leader_among
 from tests.processes import until
 

@@ -17,8 +17,8 @@ from hraftd.client import (
     Unavailable,
     VersionedValue,
 )
-from hraftd.client.connections import Connections, ResponseLost
-from hraftd.client.request import Request, RequestKind
+from hraftd.client.messages.request import Request, RequestKind
+from hraftd.client.transport.connections import Connections, ResponseLost
 from tests.client import (
     HEAD,
     LOST,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from hraftd.client.sockets import Connection
+from hraftd.client.transport.sockets import Connection
 from tests.client import B, World, done, found
 from tests.network import LOCALHOST
 

@@ -31,8 +31,8 @@ from hraftd.client import (
     aio,
     blocking,
 )
-from hraftd.client.background import background
-from hraftd.client.sockets import MAX_BYTES_PER_WAIT, READ_BYTES, Connection
+from hraftd.client.threaded.background import background
+from hraftd.client.transport.sockets import MAX_BYTES_PER_WAIT, READ_BYTES, Connection
 from tests.client import FakeResponse, done, found
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import gatherResults
 
 from hraftd.client import Absent, Client, Set, Unavailable
-from hraftd.client.probes import RELAXED_INTERVAL
-from hraftd.client.suspects import MAX_ADDRESSES
+from hraftd.client.failover.probes import RELAXED_INTERVAL
+from hraftd.client.transport.suspects import MAX_ADDRESSES
 from tests.client import (
     HEAD,
     RENEWED,

@@ -84,14 +84,14 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "concurrent calls return to the hung address of a name",
-        "client.suspects",
+        "client.transport.suspects",
         "return known.suspects.split(others + declined)",
         "return list(resolved), []",
         only="one bad node",
     ),
     _bug(
         "every write waits for a leader that clients cannot reach",
-        "client.endpoints",
+        "client.failover.endpoints",
         "if self.suspects.add(address, Suspect(str(error), may_hang(error))):",
         "if True:",
         only="one bad node",
@@ -104,7 +104,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a watch fails at the first node that has discarded its changes",
-        "client.feed",
+        "client.streams.feed",
         "self._begin_search(error, request.address)",
         "raise",
         only="lagging nodes",
@@ -187,7 +187,7 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "the client takes a 504 to mean that the write had no effect",
-        "client.retry",
+        "client.failover.retry",
         "            case 503:\n",
         "            case 503 | 504:\n",
         only="outages",

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
 
-from hraftd.client import retry
+from hraftd.client.failover import retry
 from hraftd.replicated import OutcomeUnknown, Remote, TwistedRemote, remote_calls
 from hraftd.replicated.callee import MemberCallee
 from hraftd.replicated.queries import RemoteInterface

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
-from hraftd.client.connections import Connections
+from hraftd.client.transport.connections import Connections
 from hraftd.gateway.timeline import KEPT, Timeline
 from hraftd.raft.configuration import Server
 from hraftd.web.leader_report import LeaderReport
@@ -22,7 +22,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     """Start three nodes that can reach each other over HTTP; ``a`` is the leader."""
     cluster = Cluster()
     monkeypatch.setattr(
-        "hraftd.client.connections.Connections",
+        "hraftd.client.transport.connections.Connections",
         partial(Connections, agent=cluster.network.agent),
     )
     return cluster

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.client.event_stream import Cursor
-from hraftd.client.feed import Feed
-from hraftd.client.listing import list_consistently
+from hraftd.client.streams.event_stream import Cursor
+from hraftd.client.streams.feed import Feed
+from hraftd.client.streams.listing import list_consistently
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred

@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import HraftdError
-from hraftd.client.request import Request, RequestKind
-from hraftd.client.validation import in_json
+from hraftd.client.messages.request import Request, RequestKind
+from hraftd.client.messages.validation import in_json
 from hraftd.raft.configuration import Suffrage
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.operations.upkeep import POLL

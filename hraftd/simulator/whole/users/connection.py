@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
     from random import Random
 
-    from hraftd.client.request import Request
+    from hraftd.client.messages.request import Request
     from hraftd.simulator.whole.users.user import User
 
 #: Headers that change nothing, although two take a request off the node's fast path.

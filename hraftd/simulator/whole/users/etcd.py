@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field
 
-from hraftd.client.request import Request, RequestKind
+from hraftd.client.messages.request import Request, RequestKind
 from hraftd.etcd.layout import KEYS as STORED
 from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied

@@ -28,7 +28,7 @@ from hraftd.simulator.whole.users.keys import perform
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hraftd.client.request import Request as HttpRequest
+    from hraftd.client.messages.request import Request as HttpRequest
     from hraftd.client.responses import Reply
     from hraftd.kv.commands import DeletePrefix, Write
     from hraftd.simulator.checks.linearizability import Operation

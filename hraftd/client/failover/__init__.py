@@ -1,0 +1,1 @@
+"""Retries a request from node to node; start with :mod:`.retry`."""

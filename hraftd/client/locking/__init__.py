@@ -1,0 +1,1 @@
+"""What locks, elections, presence and ``exclusive`` are built from."""

@@ -1,0 +1,1 @@
+"""Builds requests and recognizes errors, without doing any I/O."""

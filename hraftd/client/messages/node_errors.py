@@ -1,0 +1,67 @@
+"""
+Tells a node's error responses from those of a proxy.
+
+A node's status says something about the data: after its 503, for example, a write has
+had no effect. A proxy may send the same status after it has passed the write on, and
+its body may also be a JSON object with an ``error`` field.
+
+Every release sends ``Server: hraftd``, but nginx and some other proxies replace that
+header. Then the error's ``code`` identifies a node. Releases 0.1.0 to 0.4.0 send no
+code, so :mod:`hraftd.client.messages.fallbacks` recognizes them by what else they send.
+
+If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still raises
+``Refused``, and a write that got a 5xx has an unknown outcome.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from hraftd.client.messages.fallbacks import NO_SUCH_KEY, is_from_old_node
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+#: The values of :class:`hraftd.server.error_codes.ErrorCode`. Gateways have codes too.
+CODES = frozenset(
+    (
+        *("invalid_request", "tls_required", "not_authenticated", "not_allowed"),
+        *("origin_not_allowed", "key_not_found", "member_not_found", "path_not_found"),
+        *("method_not_allowed", "membership_conflict", "restore_conflict", "compacted"),
+        *("unknown_index", "precondition_failed", "too_large", "result_too_large"),
+        *("unsupported_media_type", "not_leader", "idempotency_key_reused", "stale"),
+        *("login_throttled", "internal_error", "no_leader", "not_member", "stopping"),
+        *("overloaded", "disk_full", "disk_stalled", "member_unavailable", "not_ready"),
+        *("member_outdated", "leadership_lost", "outcome_unknown"),
+        *("method_not_found", "application_error"),
+    )
+)
+
+
+def is_from_node(
+    status: int, headers: Mapping[str, str], content: Mapping[str, Any], body: bytes
+) -> bool:
+    """
+    Return whether a response is an error that a node has generated.
+
+    :param content: the JSON object in the body.
+    :param body: the beginning of the body.
+    """
+    error, code = content.get("error"), content.get("code")
+    if not isinstance(error, str):
+        return False
+    # Some proxies add their own name.
+    if "hraftd" in headers.get("server", "").split(", "):
+        return True
+    if isinstance(code, str) and code in CODES:
+        return True
+    if status == 404 and is_missing_key(content):
+        return True
+    return is_from_old_node(status, headers, content, body)
+
+
+def is_missing_key(content: Mapping[str, Any]) -> bool:
+    """Return whether a 404 is about a key, rather than a path or a proxy's route."""
+    if "code" in content:
+        return bool(content["code"] == "key_not_found")
+    return content.get("error") == NO_SUCH_KEY

@@ -1,0 +1,1 @@
+"""Follows changes for watches and mirrors; start with :mod:`.feed`."""

@@ -1,0 +1,88 @@
+"""
+Searches the other nodes for changes that one node has discarded.
+
+Each node keeps its own history of changes. A node may lack the changes that a watch
+needs because it has restarted or installed a snapshot, while another still has them.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from hraftd.client.errors import Compacted, Refused, Unavailable
+from hraftd.client.failover.endpoints import read_address
+from hraftd.client.failover.retry import Call
+from hraftd.client.messages.request import Request, RequestKind
+from hraftd.client.responses import read
+from hraftd.client.streams.event_stream import OPEN_SECONDS
+
+if TYPE_CHECKING:
+    from hraftd.client.failover.retry import Session
+    from hraftd.client.responses import Reply
+    from hraftd.client.streams.event_stream import EventStream, StreamRequest
+
+#: Seconds that each node gets in a search that is not thorough.
+_QUICK_SECONDS = 1.0
+
+
+class HistorySearch:
+    """
+    Gives each node one chance to deliver the changes.
+
+    A node uses up its chance even if it opens a stream, because it may end that stream
+    without delivering anything. The search is over once the watch makes progress.
+    """
+
+    def __init__(
+        self, session: Session, error: Compacted, address: str, *, is_thorough: bool
+    ) -> None:
+        """
+        Begin a search, because the node at ``address`` has responded with ``error``.
+
+        :param is_thorough: whether to wait for nodes that are slow or may hang, and to
+            ask the members that the client was not given. This is not worthwhile for a
+            reader that can list the keys instead.
+        """
+        self._session = session
+        self._error = error
+        self._asked = {address}
+        if not is_thorough:
+            suspects = session.endpoints.suspects.copy()
+            self._asked |= {each for each in suspects if suspects[each].may_hang}
+        self._seconds = OPEN_SECONDS if is_thorough else _QUICK_SECONDS
+        # If the index belongs to another cluster, no member of this one can help.
+        self._may_ask_for_members = is_thorough and error.code == "compacted"
+        self._members: list[str] = []
+
+    async def open(self, request: StreamRequest) -> EventStream:
+        """
+        Return a stream from the next node that opens one.
+
+        :raises Compacted: the original error, once every node has had its chance.
+        """
+        while (address := await self._next_address()) is not None:
+            self._asked.add(address)
+            with suppress(Compacted, Refused, Unavailable):
+                return await request.send(self._seconds, address)
+        raise self._error
+
+    async def _next_address(self) -> str | None:
+        known = self._session.endpoints.route_with_leader()
+        if self._may_ask_for_members and self._asked.issuperset(known):
+            self._may_ask_for_members = False
+            request = Request(RequestKind.LOCAL, "GET", "/nodes")
+            with suppress(Refused, Unavailable):
+                call = Call(request, _addresses, self._seconds)
+                self._members = await self._session.send(call)
+        unasked = (each for each in known + self._members if each not in self._asked)
+        return next(unasked, None)
+
+
+def _addresses(reply: Reply) -> list[str]:
+    """Return the members' valid HTTP addresses, given the response to ``/nodes``."""
+    addresses = []
+    for member in read(reply.content.get("nodes"), list[dict[str, Any]]):
+        with suppress(ValueError):
+            addresses.append(read_address(read(member.get("http") or "", str)))
+    return addresses

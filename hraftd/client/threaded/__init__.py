@@ -1,0 +1,1 @@
+"""Runs the client without the application's reactor; see :mod:`.threaded_base`."""

@@ -1,0 +1,410 @@
+"""
+A reactor in a background thread, for programs that do not run a reactor.
+
+Each process has at most one :class:`Background`, which starts on first use. All clients
+of :mod:`hraftd.client.blocking` and :mod:`hraftd.client.aio` share it. Its reactor is
+separate from Twisted's global reactor, which a program remains free to run in any
+thread.
+
+The thread opens connections, and runs locks, watches, backups and anything else that
+takes more than one request. Methods that make a single request, such as ``get``, run in
+the caller's thread.
+
+Application code never runs in the background thread, because it could delay the renewal
+of a lock. A callback, such as a backup's ``write``, is sent to the caller's thread as a
+:class:`CallbackRequest` instead.
+
+A forked child does not inherit the thread, and shares its sockets with the parent. The
+child therefore creates a new Background, and never touches the inherited one, whose
+sockets the parent still uses. To detect a fork, each Background records its process id;
+Python's fork hooks are not enough, because uWSGI does not run them by default. Under
+gevent the thread is a greenlet, which the child does inherit, so the reactor checks its
+process id before it handles any event.
+
+A signal handler may raise an exception in the caller's thread at any call. Work is
+therefore handed to the reactor inside the ``try`` block that cancels it.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+from collections.abc import Callable
+from functools import partial
+from queue import Empty, SimpleQueue
+from threading import Event, Lock, RLock, Thread, current_thread, get_ident
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+
+from attrs import define, field, frozen
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
+from twisted.python.failure import Failure
+
+from hraftd.client.errors import Closed, HraftdError, OutcomeUnknown
+from hraftd.client.threaded.threadless import (
+    ThreadlessRunner,
+    install_resolver,
+    is_too_late_for_threads,
+)
+from hraftd.clock import use_monotonic_time
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+    from twisted.internet.base import ReactorBase
+
+_T = TypeVar("_T")
+
+#: Receives the messages of a call, in the reactor's thread: first any questions, then
+#: the result or a :class:`~twisted.python.failure.Failure`.
+Notify: TypeAlias = Callable[[Any], object]
+
+#: Seconds between checks for signals while a thread waits. Only Windows needs them:
+#: elsewhere a signal interrupts the wait immediately.
+_POLL_SECONDS = 0.2 if os.name == "nt" else None
+
+#: Seconds to wait for the reactor's thread when the program exits.
+_END_SECONDS = 2.0
+
+_PATCHED = (
+    "gevent or a similar library monkey-patched Python after hraftd.client was "
+    "imported, so every call would hang. Call gevent.monkey.patch_all() before any "
+    "other import; with gunicorn --preload, do so at the top of its configuration "
+    "file"
+)
+
+#: The reactor methods that register and unregister a connection.
+_REACTOR_METHODS = ("addReader", "addWriter", "removeReader", "removeWriter")
+
+#: The reactor methods through which all timers and I/O events pass.
+_DISPATCH_METHODS = ("runUntilCurrent", "_doReadOrWrite")
+
+
+@frozen
+class CallbackRequest(Generic[_T]):
+    """A request to run an application callback in the caller's thread."""
+
+    function: Callable[[Any], _T]
+    argument: Any
+    #: Receives the function's result, or its error as a ``Failure``.
+    answer: Callable[[Any], object]
+
+
+@define(eq=False)
+class _Job:
+    """Work for the reactor. Its methods run in the reactor's thread."""
+
+    _work: Callable[[], Any]
+    _notify_caller: Notify
+    _undo: Callable[[], Any] | None
+    _running: Deferred[Any] | None = field(default=None, init=False)
+    is_done: bool = field(default=False, init=False)
+    _has_succeeded: bool = field(default=False, init=False)
+
+    def start(self) -> None:
+        self._running = maybeDeferred(self._work)
+        self._running.addBoth(self._ended)
+
+    def _ended(self, result: object) -> None:
+        self.is_done, self._running = True, None
+        self._has_succeeded = not isinstance(result, Failure)
+        self._notify_caller(result)
+
+    def cancel(self) -> None:
+        """Cancel the work if it is running, or undo it if it has succeeded."""
+        if self._running is not None:
+            self._running.cancel()
+        elif self._has_succeeded and self._undo is not None:
+            maybeDeferred(self._undo).addErrback(lambda _: None)
+
+
+class Background:
+    """A reactor, and the thread that runs it."""
+
+    def __init__(self, *, needs_thread: bool = True) -> None:
+        """
+        Create the reactor. The thread starts on first use.
+
+        :param needs_thread: whether it is an error if the thread cannot start because
+            the program is exiting. Otherwise see
+            :mod:`hraftd.client.threaded.threadless`.
+        """
+        self.reactor = _new_reactor()
+        use_monotonic_time(self.reactor)
+        # Another reactor may run in this process; leave the global that records its
+        # thread alone.
+        self.reactor._registerAsIOThread = False
+        self._needs_thread = needs_thread
+        if not needs_thread:
+            install_resolver(self.reactor)
+        self._starting = RLock()
+        self._is_started = False
+        #: Acquired by whatever runs the reactor, and never released.
+        self._claim = Lock()
+        self._thread: Thread | None = None
+        self._threadless: ThreadlessRunner | None = None
+        self._process = os.getpid()
+        for name in _DISPATCH_METHODS:
+            method = getattr(self.reactor, name)
+            setattr(self.reactor, name, partial(self._dispatch, method))
+        #: Creates the error that further calls raise; ``None`` while calls are
+        #: accepted.
+        self._refusal: Callable[[], Exception] | None = None
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether calls are accepted; false in a forked child and during exit."""
+        return not self.abandon_if_inherited() and self._refusal is None
+
+    def check_usable(self) -> None:
+        """Raise ``Closed`` during exit, or ``RuntimeError`` in a forked child."""
+        if not self.is_usable and self._refusal is not None:
+            raise self._refusal()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in the reactor's thread."""
+        if self._threadless is not None:
+            return self._threadless.is_current
+        return current_thread() is self._thread
+
+    def check_may_block(self) -> None:
+        """Raise ``RuntimeError`` in the reactor's thread, which must never block."""
+        if self.is_current:
+            raise RuntimeError(
+                "a blocking client cannot be used from its own background thread, for "
+                "example in a __del__ method"
+            )
+
+    def begin(
+        self,
+        work: Callable[[], Any],
+        notify_caller: Notify,
+        undo: Callable[[], Any] | None = None,
+    ) -> Callable[[], None]:
+        """
+        Start work in the reactor's thread, without waiting for it.
+
+        :param work: the function to call; it may return a Deferred or a coroutine.
+        :param undo: called to reverse the work if the cancellation arrives after the
+            work has succeeded.
+        :return: a function that cancels the work, and may be called from any thread.
+        """
+        self._prepare()
+        job = _Job(work, notify_caller, undo)
+        cancel = partial(self.reactor.callFromThread, job.cancel)
+        try:
+            self.reactor.callFromThread(job.start)
+            if self._threadless is not None:
+                self._threadless.run_on_event_loop(lambda: job.is_done)
+        except BaseException:
+            cancel()
+            raise
+        return cancel
+
+    def wait(
+        self,
+        work: Callable[..., Awaitable[_T]],
+        undo: Callable[[], Any] | None = None,
+        *,
+        asks: bool = False,
+    ) -> _T:
+        """
+        Run work in the reactor's thread, and block until it has a result.
+
+        If the wait is interrupted, for example by Ctrl-C, the work is cancelled.
+
+        :param work: returns a Deferred or a coroutine.
+        :param undo: as for :meth:`begin`.
+        :param asks: whether the work needs to run callbacks in the calling thread. If
+            so, ``work`` is passed a function for sending :class:`CallbackRequest`
+            objects, and this thread handles them while it waits.
+        """
+        self.check_may_block()
+        self._prepare()
+        inbox: SimpleQueue[Any] = SimpleQueue()
+        job = _Job(partial(work, inbox.put) if asks else work, inbox.put, undo)
+        try:
+            self.reactor.callFromThread(job.start)
+            while isinstance(message := self._next_in(inbox), CallbackRequest):
+                try:
+                    answer = message.function(message.argument)
+                except Exception:
+                    answer = Failure()
+                message.answer(answer)
+            result: _T = result_of(message)
+            return result
+        except BaseException:
+            self.reactor.callFromThread(job.cancel)
+            raise
+
+    def _next_in(self, inbox: SimpleQueue[Any]) -> Any:
+        if self._threadless is not None:
+            self._threadless.run_until(lambda: not inbox.empty())
+        while True:
+            try:
+                return inbox.get(timeout=_POLL_SECONDS)
+            except Empty:
+                continue
+
+    def drop(self, close: Callable[[], Any]) -> None:
+        """
+        Close a garbage-collected client object in the background, without waiting.
+
+        Does nothing in a forked process that inherited the object.
+        """
+        if self.is_usable:
+            self.begin(close, lambda _: None)
+
+    def ask(
+        self, function: Callable[[Any], Any], notify_caller: Notify
+    ) -> Callable[[Any], Any]:
+        """Wrap a callback so that it runs in the thread that waits for the work."""
+
+        def ask(argument: object) -> Deferred[Any]:
+            answered: Deferred[Any] = Deferred()
+            answer = partial(self.reactor.callFromThread, answered.callback)
+            notify_caller(CallbackRequest(function, argument, answer))
+            return answered
+
+        return ask
+
+    def _prepare(self) -> None:
+        """Check that calls are accepted, and start the reactor if necessary."""
+        self.check_usable()
+        if self._is_started:
+            return
+        if threading.get_ident is not get_ident:
+            raise RuntimeError(_PATCHED)
+        with self._starting:
+            if self._is_started:
+                return
+            try:
+                Thread(target=self._run, name="hraftd.client", daemon=True).start()
+            except RuntimeError as error:
+                if self._needs_thread or not is_too_late_for_threads(error):
+                    raise
+                if self._claim.acquire(blocking=False):
+                    self._threadless = ThreadlessRunner(self.reactor)
+            self._is_started = True
+
+    def _run(self) -> None:
+        # After an interrupt in ``Thread.start``, a second thread may be started.
+        if self._claim.acquire(blocking=False):
+            self._thread = current_thread()
+            self.reactor.run(installSignalHandlers=False)
+
+    def _dispatch(self, method: Callable[..., object], *args: object) -> object:
+        """Call a method of the reactor, or block forever in a forked child."""
+        if self.abandon_if_inherited():
+            # Stopping the reactor would shut down the parent's connections.
+            Event().wait()
+        return method(*args)
+
+    def end(self) -> None:
+        """Stop the thread when the program exits."""
+        if self.abandon_if_inherited():
+            return
+        self._refusal = partial(Closed, "the program is exiting")
+        if not self._is_started:
+            return
+        reactor = self.reactor
+        reactor.callFromThread(reactor.stop)
+        if self._threadless is not None:
+            due = reactor.seconds() + _END_SECONDS
+            self._threadless.run_until(
+                lambda: not reactor.running or reactor.seconds() > due
+            )
+        elif self._thread is not None:
+            self._thread.join(_END_SECONDS)
+
+    def abandon_if_inherited(self) -> bool:
+        """
+        Return whether this object was inherited from a parent process.
+
+        If it was, also disable it, because the parent still uses its connections.
+        """
+        if self._process == os.getpid():
+            return False
+        self._refusal = partial(
+            RuntimeError,
+            "this object belongs to the parent process and cannot be used after a "
+            "fork; create a new one",
+        )
+        for name in _REACTOR_METHODS:
+            setattr(self.reactor, name, lambda _: None)
+        return True
+
+
+def _new_reactor() -> ReactorBase:
+    """Return the best reactor for this system, without making it the global one."""
+    try:
+        from twisted.internet.epollreactor import EPollReactor
+
+        return EPollReactor()
+    except ImportError:
+        pass
+    try:
+        from twisted.internet.pollreactor import PollReactor
+
+        return PollReactor()
+    except ImportError:
+        from twisted.internet.selectreactor import SelectReactor
+
+        return SelectReactor()
+
+
+def closed_error(*, may_have_happened: bool) -> HraftdError:
+    """Return the error to raise when closing the client interrupts a call."""
+    if may_have_happened:
+        return OutcomeUnknown(
+            "the client was closed before a response arrived; the request may have "
+            "succeeded"
+        )
+    return Closed("the client was closed before a response arrived")
+
+
+def result_of(message: Any) -> Any:
+    """Return the result sent back by the background thread, or raise its error."""
+    if not isinstance(message, Failure):
+        return message
+    if message.check(CancelledError):
+        # A call that is still being waited for is cancelled only by closing the client.
+        raise closed_error(may_have_happened=True)
+    if isinstance(message.value, HraftdError):
+        # The client's internal frames would tell the application nothing.
+        raise message.value.with_traceback(None)
+    message.raiseException()
+
+
+_creation_lock = RLock()
+_current: Background | None = None
+
+
+def background() -> Background:
+    """Return this process's :class:`Background`, creating it if necessary."""
+    global _current
+    with _creation_lock:
+        if _current is None or _current.abandon_if_inherited():
+            _current = Background(needs_thread=False)
+        return _current
+
+
+def _after_fork() -> None:
+    global _creation_lock
+    # Another thread of the parent may have held the lock.
+    _creation_lock = RLock()
+    if _current is not None:
+        _current.abandon_if_inherited()
+
+
+def _at_exit() -> None:
+    if _current is not None:
+        _current.end()
+
+
+# Registered at import, so it runs after the program's own exit handlers, which may
+# still use clients.
+atexit.register(_at_exit)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

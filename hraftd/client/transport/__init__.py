@@ -1,0 +1,1 @@
+"""Sends one request to one node; start with :mod:`.connections`."""
