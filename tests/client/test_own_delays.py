@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from twisted.internet.defer import ensureDeferred
 
 from hraftd.client import Unavailable
 from tests.client import A, B, World, done
@@ -26,6 +27,15 @@ def test_connection_is_kept_although_the_client_stalls(stalls: list[float]) -> N
         world.clock.advance(seconds)
     assert world.result_of(writing) == 1
     assert len(world.network.dialled) == 1
+
+
+def test_watch_keeps_its_connection_although_the_client_stalls() -> None:
+    world = World(A, B)
+    opening = ensureDeferred(world.client.watch("").__aenter__())
+    world.clock.advance(1.5)
+    world.pass_time(0.1)
+    assert len(world.network.dialled) == 1
+    opening.addErrback(lambda _: None).cancel()
 
 
 def test_stall_counts_toward_the_timeout_of_the_call_but_not_against_the_node() -> None:

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError
 
 from hraftd.client import Compacted, Event, Refused, Unavailable
 from hraftd.client.responses import InvalidResponse
-from hraftd.client.sse import EventStreamParser
+from hraftd.client.sse import EventStreamParser, Heartbeat
 from tests.client import HEAD, SILENT, A, B, FakeResponse, World, busy, chunk
 
 if TYPE_CHECKING:
@@ -429,6 +429,15 @@ def test_ending_a_watch_closes_its_connection() -> None:
     world.pass_time()
     assert not world[A].open
     assert seen
+
+
+def test_heartbeat_is_parsed_alike_whole_and_in_pieces() -> None:
+    text = b'event: heartbeat\nid: 7\ndata: {"staleness": 0.25}\n\n'
+    for pieces in ([text], [text[:9], text[9:]]):
+        parser = EventStreamParser()
+        entries = [entry for piece in pieces for entry in parser.receive(piece)]
+        assert entries == [((), 7)]
+        assert parser.heartbeats == [Heartbeat(0.25, is_caught_up=True)]
 
 
 def test_events_are_parsed_however_the_stream_is_split() -> None:

@@ -256,7 +256,9 @@ class StreamRequest:
         self.address = address
         connections = self._session.connections
         seconds = min(timeout.seconds, OPEN_SECONDS)
-        response = await connections.open(address, request, seconds)
+        response = await connections.open(
+            address, request, seconds, limit=timeout.limit
+        )
         kind = _header(response, "Content-Type")
         if response.code == 200 and kind.startswith("text/event-stream"):
             cluster = self._after.cluster

@@ -262,18 +262,32 @@ class Connections:
         request: Request,
         seconds: float | None,
         body: IBodyProducer | None = None,
+        *,
+        limit: float | None = None,
     ) -> Deferred[IResponse]:
         """
         Make a streaming request; the request and response bodies may be of any size.
 
         :param seconds: the timeout for the response headers; ``None`` for no limit.
+        :param limit: if given, the client's own delays extend the timeout up to this
+            many seconds.
         :return: a Deferred that fires with the response before its body has been read.
             It fails with the same errors as :meth:`ask`.
         """
         from hraftd.client.transport.agents import Stream
 
         peer = self._new_peer(address)
-        opening = self._with_timeout(self._head(address, request, body, peer), seconds)
+        head = self._head(address, request, body, peer)
+        if seconds is None or limit is None:
+            opening = self._with_timeout(head, seconds)
+        else:
+            began = self._seconds()
+            opening = AttemptTimeout(seconds, seconds, limit).enforce(
+                self._reactor,
+                lambda: self._seconds() - began,
+                Deferred.fromCoroutine(_translated(head)),
+                is_unsent=lambda: False,
+            )
         opening.addErrback(_blame, peer)
         return opening.addCallback(Stream, peer)
 
