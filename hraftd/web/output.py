@@ -38,7 +38,9 @@ SMALL_BYTES = 64 * 1024
 
 #: A connection has stalled if it has made no progress for this many ticks. Counting
 #: ticks instead of seconds keeps a busy node from blaming clients for its own delays.
-STALLED_TICKS = 8
+#: TCP reports a reader's progress only in steps of about 100 kB, so a client that reads
+#: 20 kB a second appears to stand still for more than five seconds at a time.
+STALLED_TICKS = 40
 TICK_SECONDS = 0.25
 
 _T = TypeVar("_T")
@@ -56,6 +58,8 @@ class OutputBudget:
         self._clock = clock
         self.limit = limit
         self.used = self.dropped = 0
+        #: The part of ``used`` that is reserved for responses that are being built.
+        self._reserved = 0
         #: The connections whose sockets are full, with the tick of their last progress,
         #: oldest first.
         self._blocked: dict[Output, int] = {}
@@ -73,6 +77,12 @@ class OutputBudget:
     def is_full(self) -> bool:
         """Whether the share for large responses is used up."""
         return self.used >= self.limit * 3 // 4
+
+    @property
+    def _can_grant(self) -> bool:
+        # Reads that wait for the same quorum round are all built at once afterwards, so
+        # too many reservations would delay Raft's heartbeats.
+        return not self.is_full and self._reserved < self.limit // 8
 
     @property
     def waiting(self) -> int:
@@ -109,6 +119,9 @@ class OutputBudget:
     def _tick(self) -> None:
         self._timer = self._clock.callLater(TICK_SECONDS, self._tick)
         self._ticks += 1
+        for output in [each for each in self._blocked if each.poll_progress()]:
+            del self._blocked[output]
+            self._blocked[output] = self._ticks
         self._drop_stalled_while_full()
 
     def _drop_stalled_while_full(self) -> None:
@@ -130,8 +143,8 @@ class OutputBudget:
 
     def reserve(self, output: Output, size: int) -> Deferred[None]:
         """See :meth:`Output.reserve`."""
-        if not (self._waiters or self.is_full) and self._time_slicer.has_time():
-            output.granted(size)
+        if not self._waiters and self._can_grant and self._time_slicer.has_time():
+            self._assign(output, size)
             return succeed(None)
         granted: Deferred[None] = Deferred(lambda _: self.withdraw(output))
         self._waiters[output] = size, granted
@@ -142,9 +155,16 @@ class OutputBudget:
         """Remove a connection from the queue for room, if it is there."""
         self._waiters.pop(output, None)
 
-    def built(self) -> None:
+    def _assign(self, output: Output, size: int) -> None:
+        self._reserved += size
+        self.add(size)
+        output.granted(size)
+
+    def release(self, size: int) -> None:
         """Record that the work for a reservation has ended."""
         self._time_slicer.done()
+        self._reserved -= size
+        self.add(-size)
 
     def _schedule_grant(self) -> None:
         if self._waiters and not self._is_grant_scheduled:
@@ -161,12 +181,12 @@ class OutputBudget:
         """
         self._is_grant_scheduled = False
         self._drop_stalled_while_full()
-        if self._waiters and not self.is_full:
+        if self._waiters and self._can_grant:
             is_newest = self._lead_of_newest <= 0
             output, (size, granted) = self._waiters.popitem(last=is_newest)
             self._lead_of_newest += size if is_newest else -size
             self._schedule_grant()
-            output.granted(size)
+            self._assign(output, size)
             granted.callback(None)
 
 
@@ -189,7 +209,7 @@ class Output:
         self._is_closed = False
         self._queue: deque[bytes] = deque()
         #: This connection's share of the budget: the bytes in the queue, those in the
-        #: transport when it paused, and the reservation.
+        #: transport while it is paused, and the reservation.
         self._queued = self._in_transport = self.reserved = 0
         self._wait: Deferred[None] | None = None
 
@@ -237,14 +257,12 @@ class Output:
     def granted(self, size: int) -> None:
         """Take the room that the budget has granted."""
         self.reserved += size
-        self._budget.add(size)
 
     def release(self) -> None:
         """Give up the reservation, if there is one."""
         if self.reserved:
             size, self.reserved = self.reserved, 0
-            self._budget.built()
-            self._budget.add(-size)
+            self._budget.release(size)
 
     def send(self, data: bytes) -> None:
         """Write data, straight to the socket if possible."""
@@ -294,6 +312,12 @@ class Output:
             self._count_transport(0)
             self._budget.unblocked(self)
             self._flush()
+
+    def poll_progress(self) -> bool:
+        """Return whether the socket has taken bytes since the last poll or pause."""
+        before = self._in_transport
+        self._count_transport(unsent_bytes(self._protocol.transport))
+        return self._in_transport < before
 
     def _count_transport(self, size: int) -> None:
         self._budget.add(size - self._in_transport)

@@ -14,6 +14,9 @@ LIMIT = 2_000_000
 #: The memory that a connection needs at both ends, whatever its response.
 OVERHEAD = 100_000
 
+#: The manual's time without progress after which a connection may be closed.
+STALLED_SECONDS = 10
+
 REQUESTS = [
     b"GET /key/large HTTP/1.1\r\nHost: x\r\n\r\n",
     b"GET /key/large?level=linearizable HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -54,8 +57,8 @@ def test_crowd_is_served_within_the_limit(
     small.read()
     assert [head.status_code for head, _ in small.responses()] == [200]
 
-    for _ in range(280):
-        served.network.settle(0.25, 0)
+    for _ in range(len(clients) * STALLED_SECONDS):
+        served.network.settle(1, 0)
         for client in readers:
             client.read()
     for client, count in readers.items():
@@ -90,17 +93,27 @@ def _read_for(served: Served, client: RawClient, seconds: int) -> list[int]:
 def test_longest_stalled_connection_is_closed_first() -> None:
     served = Served(fast_path=True, tls=False)
     clients = _crowd(served, 4)
-    served.network.advance(5)
+    served.network.advance(STALLED_SECONDS + 1)
     assert not any(client.is_reset for client in clients)
     clients += _crowd(served, 1)
-    served.network.advance(5)
+    served.network.advance(STALLED_SECONDS + 1)
     assert [client.is_reset for client in clients] == [True] + [False] * 4
 
 
 def test_reader_does_not_wait_for_a_whole_stalled_crowd() -> None:
     served = Served(fast_path=True, tls=False)
     *_, reader = _crowd(served, 40)
-    assert _read_for(served, reader, 4) == [200]
+    assert _read_for(served, reader, STALLED_SECONDS + 2) == [200]
+
+
+def test_reader_whose_progress_comes_in_steps_outlasts_a_stalled_crowd() -> None:
+    served = Served(fast_path=True, tls=False)
+    reader, *stalled = _crowd(served, 20)
+    for _ in range(3):
+        served.network.advance(STALLED_SECONDS - 2)
+        reader.read()
+    assert any(client.is_reset for client in stalled)
+    assert _read_for(served, reader, 2) == [200]
 
 
 def test_result_that_exceeds_the_limit_resets_only_its_connection() -> None:
