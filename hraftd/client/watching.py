@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from hraftd.client.errors import Compacted
+from hraftd.client.errors import Compacted, Unavailable
 from hraftd.client.messages.validation import checked_timeout, utf8
 from hraftd.client.sse import Event
 from hraftd.client.streams.event_stream import Cursor
@@ -79,19 +79,27 @@ class Watch:
         #: All changes up to this cursor have been taken or are in ``_events``.
         self._reached = self._taken
         #: Its cursor is ``_reached``, except from a gap until the keys are listed.
-        self._feed = Feed(
-            session,
-            prefix,
-            self._reached,
-            reconnect_timeout=self._reconnect_timeout,
-            searches_thoroughly=not resync,
-        )
+        self._feed = self._new_feed()
         #: Whether the next step is to list all keys.
         self.lists_first = False
         #: The time until which a reader that has taken all changes is current.
         self.current_until = -inf
         self._pending: Deferred[Any] | None = None
         self._is_closed = False
+
+    def _new_feed(self) -> Feed:
+        return Feed(
+            self._session,
+            self._prefix,
+            self._reached,
+            reconnect_timeout=self._reconnect_timeout,
+            searches_thoroughly=not self._resync,
+        )
+
+    @property
+    def _has_started(self) -> bool:
+        """Whether the watch has a position. Until then, it gives up like any call."""
+        return self._reached.index is not None
 
     @property
     def index(self) -> int | None:
@@ -224,6 +232,12 @@ class Watch:
                 self.current_until = self._feed.current_until
         except Compacted as error:
             self._handle_gap(error)
+        except Unavailable:
+            if self.lists_first and not self._has_started:
+                # The next attempt is a first connection again.
+                self._feed.close()
+                self._feed = self._new_feed()
+            raise
         except CancelledError:
             self._feed.close()
             if self._is_closed:
@@ -284,4 +298,6 @@ class Watch:
                 timeout=timeout,
             )
 
+        if not self._has_started:
+            return await read(self._session.timeout)
         return await Outage(self._session, self._reconnect_timeout).retry(read)

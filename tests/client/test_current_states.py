@@ -163,6 +163,20 @@ def test_wait_ends_on_its_timeout_a_cancellation_or_the_end_of_the_mirror() -> N
     assert not world.clock.getDelayedCalls()
 
 
+def test_start_gives_up_in_time_whichever_request_fails() -> None:
+    world = World(A)
+    refusal = FakeResponse(503, {"error": "there is no leader"})
+    mirror = world.client.mirror("p/")
+    for stream in (WITH_HEARTBEATS, refusal, WITH_HEARTBEATS):
+        world[A].otherwise = lambda asked, stream=stream: (
+            stream if "/watch" in asked.target else refusal
+        )
+        with pytest.raises(Unavailable, match="there is no leader"):
+            world.result_of(mirror.start(), world.client._session.timeout + 1)
+    started_mirror(world)
+    assert world.result_of(mirror.start()).is_current
+
+
 def test_mirror_says_when_it_is_not_current() -> None:
     world = World(A)
     assert not world.client.mirror().is_current
