@@ -181,7 +181,7 @@ class _BlockingGuard:
         """Return a guarded version of a function, or raise ``TypeError``."""
 
         def enter(*args: Any, **kwargs: Any) -> Any:
-            return self._entered(function(*args, **kwargs))
+            return self._entered(partial(function, *args, **kwargs))
 
         match kind := kind_of_function(function):
             case Kind.VALUE:
@@ -217,7 +217,7 @@ class _BlockingGuard:
             case Kind.GENERATOR:
                 return self._iterating(lambda: result, _fail)()
             case Kind.CONTEXT_MANAGER:
-                return self._entered(result)
+                return self._entered(lambda: result)
             case Kind.STARTED_GENERATOR:
                 advice = "put @exclusive directly above the generator function"
             case _:
@@ -258,8 +258,8 @@ class _BlockingGuard:
         return iterate
 
     @contextmanager
-    def _entered(self, manager: Any) -> Iterator[Any]:
-        with self._new_lock() as lock, manager as value:
+    def _entered(self, new_manager: Callable[[], Any]) -> Iterator[Any]:
+        with self._new_lock() as lock, new_manager() as value:
             yield value
             lock.check()
 
@@ -283,7 +283,7 @@ class _AsyncGuard:
         """Return a guarded version of a function, or raise ``TypeError``."""
 
         def enter(*args: Any, **kwargs: Any) -> Any:
-            return self._entered(function(*args, **kwargs))
+            return self._entered(partial(function, *args, **kwargs))
 
         match kind := kind_of_function(function):
             case Kind.ASYNC_GENERATOR:
@@ -342,7 +342,7 @@ class _AsyncGuard:
             case Kind.ASYNC_GENERATOR:
                 return self._iterating(lambda: result, _fail)()
             case Kind.ASYNC_CONTEXT_MANAGER:
-                return self._entered(result)
+                return self._entered(lambda: result)
         # The coroutine's body has run. A task or a plain generator that it returns
         # cannot wait for the lock, and is the caller's to use.
         return result
@@ -375,8 +375,8 @@ class _AsyncGuard:
         return iterate
 
     @asynccontextmanager
-    async def _entered(self, manager: Any) -> AsyncIterator[Any]:
-        async with self._new_lock() as lock, manager as value:
+    async def _entered(self, new_manager: Callable[[], Any]) -> AsyncIterator[Any]:
+        async with self._new_lock() as lock, new_manager() as value:
             yield value
             lock.check()
 

@@ -241,6 +241,18 @@ def test_wrapper_that_finishes_what_it_wraps_is_not_refused(
     assert exclusive(lambda: succeed(2))().result == 2
 
 
+def test_context_manager_also_works_as_a_decorator(client: blocking.Client) -> None:
+    key = next(KEYS)
+
+    @client.exclusive(key, 60)
+    @contextmanager
+    def manager() -> Iterator[None]:
+        yield
+
+    is_held = manager()(lambda: client.get(key) is not None)
+    assert [is_held(), is_held(), client.get(key)] == [True, True, None]
+
+
 def test_methods_bind_as_they_did(client: blocking.Client) -> None:
     exclusive = client.exclusive(next(KEYS), 60)
 
