@@ -117,6 +117,20 @@ WHOLE_MUTANTS = (
         only="lagging nodes",
     ),
     _bug(
+        "a watch waits 40 seconds for a frozen node",
+        "client.streams.event_stream",
+        "seconds = max(STALE_SECONDS - self._staleness, 0)",
+        "pass",
+        only="one bad node",
+    ),
+    _bug(
+        "a node that is cut off from its cluster claims to be current",
+        "web.heartbeats",
+        "return self._server.staleness",
+        "return 0.0",
+        only="one bad node",
+    ),
+    _bug(
         "a repeated remote call runs again",
         "replicated.replica",
         "if tag and (earlier := self.remote_calls.find(tag)) is not None:",
