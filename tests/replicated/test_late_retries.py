@@ -158,6 +158,10 @@ class SilentMember(Resource):
         #: For each attempt: its key, its stated age, and when it arrived.
         self.attempts = []
 
+    def render_GET(self, request):
+        """Answer the client's probes."""
+        return b""
+
     def render_POST(self, request):
         [age], now = request.args.get(b"age", [0]), self._clock.seconds()
         self.attempts.append((request.getHeader("Idempotency-Key"), float(age), now))
