@@ -242,3 +242,24 @@ reactor.run()
 def test_a_program_exits_quietly_with_a_running_mirror(address: str, kind: str) -> None:
     program = f"ADDRESS = {address!r}{NEVER_CLOSED[kind]}print(mirror['k'])"
     assert run(program) == "1\n"
+
+
+def test_blocking_mirror_waits_for_a_write(client: blocking.Client) -> None:
+    with client.mirror("k") as mirror:
+        index = client.set("k", "2")
+        mirror.wait_for(index)
+        assert mirror["k"] == "2"
+        with pytest.raises(Unavailable, match="timed out"):
+            mirror.wait_for(index + 1000, timeout=0.01)
+
+
+def test_asyncio_mirror_waits_for_a_write(address: str) -> None:
+    async def main() -> None:
+        async with aio.Client(address) as client, client.mirror("k") as mirror:
+            index = await client.set("k", "3")
+            await mirror.wait_for(index)
+            assert mirror["k"] == "3"
+            with pytest.raises(Unavailable, match="timed out"):
+                await mirror.wait_for(index + 1000, timeout=0.01)
+
+    asyncio.run(main())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import tracemalloc
 from random import Random
 
@@ -122,3 +123,50 @@ def test_result_that_exceeds_the_limit_resets_only_its_connection() -> None:
     first, *_, last = _crowd(served, 10, failing)
     assert last.is_reset
     assert _read_for(served, first, 2) == [412]
+
+
+def _etcd(path: bytes, fields: dict[str, object]) -> bytes:
+    body = json.dumps(fields).encode()
+    head = b"POST /v3/%b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+    return head % (path, len(body)) + body
+
+
+#: For each kind of stream: its request, a write that it reports, and what it shows.
+STREAMS = {
+    "watch": (
+        b"GET /watch HTTP/1.1\r\nHost: x\r\nHraftd-Heartbeat: true\r\n\r\n",
+        b"PUT /key/new HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"
+        % (len(LARGE), LARGE.encode()),
+        LARGE.encode(),
+    ),
+    "etcd watch": (
+        _etcd(b"watch", {"create_request": {"key": "YQ=="}}),
+        _etcd(b"kv/put", {"key": "YQ==", "value": LARGE}),
+        LARGE.encode(),
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", STREAMS)
+def test_watcher_gets_whole_changes_beside_stalled_ones(kind: str) -> None:
+    request, write, value = STREAMS[kind]
+    served, changes = Served(fast_path=True, tls=False), 3
+    *stalled, reader = _crowd(served, 8, request)
+    writer = RawClient(served)
+    writer.send(write * changes)
+    budget, peak = served.site.output_budget, 0
+    for _ in range(STALLED_SECONDS * len(stalled) * 2):
+        served.network.settle(0.25, 0)
+        writer.send()
+        reader.read()
+        peak = max(peak, sum(each.output.unsent for each in served.site.channels))
+    assert peak <= LIMIT
+    assert any(client.is_reset for client in stalled)
+    # A heartbeat in the middle of a change would break the value or the chunks.
+    reader.received += b"0\r\n\r\n"
+    [(_, body)] = reader.responses()
+    assert body.count(value) == changes
+    for client in (*stalled, reader):
+        client.socket.close()
+    served.network.advance(1)
+    assert budget.used == 0
