@@ -31,9 +31,17 @@ pytestmark = pytest.mark.usefixtures("_keep_the_log")
 
 not_on_windows = pytest.mark.skipif(os.name == "nt", reason="--whole needs POSIX")
 
-#: Runs the command, and exits if a simulation touches the real network or a thread.
+#: Runs the command, and exits if a simulation touches the real network or a thread. The
+#: first argument is the seconds that pass between two readings of the system's clocks.
 SEALED = """
-import sys
+import itertools, sys, time
+
+readings = itertools.count(2e9, float(sys.argv.pop(1)))
+for name in ("time", "monotonic", "perf_counter", "process_time", "clock_gettime"):
+    setattr(time, name, lambda *_: next(readings))
+gmtime = time.gmtime
+time.gmtime = lambda seconds=None: gmtime(time.time() if seconds is None else seconds)
+
 from hraftd.simulator.__main__ import main
 
 def forbid(event, _):
@@ -112,13 +120,15 @@ def test_manual_lists_every_promise_once() -> None:
 def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(
     tmp_path: Path,
 ) -> None:
-    def traces(first: int, hash_seed: str) -> list[str]:
-        path = tmp_path / hash_seed
+    """The processes differ in hashes, memory addresses and the speed of real time."""
+
+    def traces(first: int, tick: str, **variables: str) -> list[str]:
+        path = tmp_path / str(first)
         words = f"--whole --seed {first} --schedules {24 - first} --trace".split()
         done = subprocess.run(
-            [sys.executable, "-c", SEALED, *words, str(path)],
+            [sys.executable, "-c", SEALED, tick, *words, str(path)],
             cwd=ROOT,
-            env={**os.environ, "PYTHONHASHSEED": hash_seed},
+            env={**os.environ, **variables},
             capture_output=True,
             text=True,
             timeout=300,
@@ -127,9 +137,13 @@ def test_trace_is_the_same_in_any_process_and_after_any_other_schedule(
         assert (done.returncode, done.stderr) == (0, ""), done.stdout
         return re.split(r"^seed \d+\n", path.read_text("utf-8"), flags=re.M)[1:]
 
-    one, other = traces(20, "1"), traces(21, "2")
+    one = traces(20, "0.000001", PYTHONHASHSEED="1")
+    other = traces(21, "100", PYTHONHASHSEED="2", PYTHONMALLOC="malloc")
     assert all("the checksum of all traffic" in trace for trace in one)
-    assert one[1:] == other
+    # Comparing line by line reports the first difference, which is nearest the cause.
+    lines = ("".join(each).splitlines() for each in (one[1:], other))
+    for line, other_line in zip(*lines, strict=True):
+        assert line == other_line
 
 
 @not_on_windows
