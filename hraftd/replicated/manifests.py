@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hraftd.replicated.schemas import Schema, value_conflicts
+from hraftd.replicated.edits import ClassVersion
+from hraftd.replicated.schemas import Schema, moved_fields, value_conflicts
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -31,22 +32,38 @@ class Signature(msgspec.Struct, frozen=True):
     code: str
     is_retired: bool
 
-    def conflicts(
-        self, name: str, given: Collection[str], reader: Signature
+
+class Manifest(msgspec.Struct, frozen=True):
+    """One version of a class."""
+
+    commands: dict[str, Signature]
+    state: Schema
+    #: Release 0.5.0 does not announce this, and ignores it.
+    version: ClassVersion = ClassVersion()
+
+    def refusals(
+        self, name: str, given: Collection[str], reader: Manifest
     ) -> Iterator[str]:
-        """Yield each reason why another version could not run a call of this one."""
-        for parameter in reader.required:
+        """Yield each reason why another version could not decode a call of this one."""
+        ours, theirs = self.commands[name], reader.commands[name]
+        for parameter in theirs.required:
             if parameter not in given:
                 yield f"requires {name}({parameter})"
         for parameter in given:
-            ours, theirs = self.parameters[parameter], reader.parameters.get(parameter)
-            if ours != theirs:
-                yield from value_conflicts(ours, theirs or {})
+            written, read = ours.parameters[parameter], theirs.parameters.get(parameter)
+            if written != read:
+                yield from value_conflicts(written, read or {})
 
-
-class Manifest(msgspec.Struct, frozen=True):
-    commands: dict[str, Signature]
-    state: Schema
+    def misreadings(
+        self, name: str, given: Collection[str], reader: Manifest
+    ) -> Iterator[tuple[str, str]]:
+        """Yield each parameter that another version would misread, and what in it."""
+        ours, theirs = self.commands[name].parameters, reader.commands[name].parameters
+        for parameter in given:
+            written, read = ours.get(parameter, {}), theirs.get(parameter, {})
+            if written != read:
+                for moved in moved_fields(written, read):
+                    yield f"{name}({parameter})", moved
 
     @property
     def line(self) -> str:

@@ -92,7 +92,7 @@ class Retirement:
             # Only a snapshot that begins later is certain to have the new checkpoint.
             index = self._server.consensus.log.last_index + 1
             self._last_trace = replica.epoch, index
-        is_busy = self._is_saving or replica.is_checkpointing
+        is_busy = self._is_saving or replica.checkpointer.is_busy
         if is_callable or is_busy or self._clock.seconds() < self._next_attempt:
             return
         self._next_attempt = self._clock.seconds() + RETRY_SECONDS

@@ -123,7 +123,7 @@ class VirtualCluster:
         self.until(
             lambda: (
                 not any(
-                    self.services[machine.server_id].replica.bytes_since_checkpoint
+                    self.services[machine.server_id].replica.checkpointer.bytes_since
                     for machine in self._cluster.running
                 )
             )

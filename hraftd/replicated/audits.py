@@ -1,0 +1,155 @@
+"""
+Finds what a checkpoint could not keep, although every value in it is encoded exactly.
+
+Encoding does not notice a mutable value that is stored in two places, an attribute that
+is not a field, or data that is kept in the class. A copy that was loaded from the
+checkpoint would have lost them.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from functools import cache, cached_property
+from itertools import repeat
+from operator import attrgetter
+from types import MemberDescriptorType
+from typing import TYPE_CHECKING, Any
+
+from msgspec import NODEFAULT, UNSET
+from msgspec import inspect as types
+
+from hraftd.replicated.columns import field_path, first_change, is_record, record_fields
+from hraftd.replicated.values import converted_defaults, field_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+#: Attributes that Python and attrs maintain themselves.
+_INTERNAL = frozenset({"__orig_class__", "_attrs_cached_hash"})
+
+
+class Audit:
+    """
+    Inspects the values of one object, and finds the fields that hold data.
+
+    :ivar in_use: by path, the class and the name of each field that has a value other
+        than its default.
+    """
+
+    def __init__(self) -> None:
+        self.in_use: dict[str, tuple[type, str]] = {}
+        #: The ids of the mutable values so far.
+        self._mutable: set[int] = set()
+
+    def inspect(self, cls: Any, values: list[Any], path: str) -> None:
+        """Raise :exc:`TypeError` if some values of one class cannot be kept."""
+        if _is_mutable(cls):
+            expected = len(self._mutable) + len(values)
+            self._mutable.update(map(id, values))
+            if len(self._mutable) != expected:
+                raise TypeError(
+                    f"in {path}, the same {cls.__name__} is stored in two places, and "
+                    "would be two separate objects after a restart; store a copy"
+                )
+        if is_record(cls):
+            self._inspect_records(cls, values, path)
+
+    def _inspect_records(self, cls: Any, records: list[Any], path: str) -> None:
+        if strays := _stray_attributes(cls, records):
+            raise TypeError(
+                f"{cls.__name__}.{min(strays)} is not an annotated field, so it cannot "
+                "be stored"
+            )
+        for name, default in _defaults(cls).items():
+            field = field_path(path, name)
+            values, blanks = (
+                map(attrgetter(name), records),
+                repeat(default, len(records)),
+            )
+            if field not in self.in_use and first_change(values, blanks, field):
+                self.in_use[field] = cls, name
+
+
+class ClassAttributes:
+    """Notices changes to an unannotated ``items = []``, which looks like a field."""
+
+    def __init__(self, classes: Iterable[type]) -> None:
+        self._watched = [
+            (f"{base.__name__}.{name}", value, _contents(value))
+            for cls in classes
+            for base in cls.__mro__
+            for name, value in [*vars(base).items()]
+            if type(value) in (list, dict, set)
+            and not name.startswith("__")
+            and name not in field_names(cls)
+            and name not in getattr(base, "__annotations__", ())
+        ]
+
+    def check(self) -> None:
+        for name, value, contents in self._watched:
+            if [*map(id, _contents(value))] != [*map(id, contents)]:
+                raise TypeError(
+                    f"{name} has changed, but is not an annotated field, so it cannot "
+                    "be stored"
+                )
+
+
+def _contents(container: Any) -> list[Any]:
+    return [*container, *(container.values() if type(container) is dict else ())]
+
+
+@cache
+def _is_mutable(cls: Any) -> bool:
+    if hasattr(cls, "__struct_config__"):
+        return not cls.__struct_config__.frozen and bool(record_fields(cls))
+    if hasattr(cls, "__dataclass_params__"):
+        return not cls.__dataclass_params__.frozen and bool(record_fields(cls))
+    if hasattr(cls, "__attrs_attrs__"):
+        return cls.__setattr__.__name__ != "_frozen_setattrs" and bool(
+            record_fields(cls)
+        )
+    return cls in (list, dict, bytearray)
+
+
+@cache
+def _defaults(cls: Any) -> dict[str, Any]:
+    """Return the default of each field; ``NODEFAULT`` matches no value."""
+    info: Any = types.type_info(cls)
+    defaults = {field.name: _default(field) for field in info.fields}
+    for name, (_, convert) in converted_defaults(cls).items():
+        defaults[name] = convert(defaults[name])
+    return defaults
+
+
+def _default(field: types.Field) -> Any:
+    if field.default_factory is not NODEFAULT:
+        return deepcopy(field.default_factory())
+    is_unset = field.default is NODEFAULT and not field.required
+    return UNSET if is_unset else deepcopy(field.default)
+
+
+def _stray_attributes(cls: Any, values: list[Any]) -> set[str]:
+    """Return the attributes of some records that are neither fields nor caches."""
+    found: set[str] = set()
+    if values and hasattr(values[0], "__dict__"):
+        found.update(*map(vars, values))
+    for name in _spare_slots(cls):
+        if any(hasattr(value, name) for value in values):
+            found.add(name)
+    return {
+        name
+        for name in found.difference(record_fields(cls), _INTERNAL)
+        if not isinstance(getattr(cls, name, None), cached_property)
+    }
+
+
+@cache
+def _spare_slots(cls: Any) -> list[str]:
+    return [
+        name
+        for base in cls.__mro__
+        # attrs keeps cached properties in slots, which a ``__getattr__`` fills.
+        if "__slots__" in vars(base) and "__getattr__" not in vars(base)
+        for name, member in vars(base).items()
+        if isinstance(member, MemberDescriptorType) and name not in record_fields(cls)
+    ]

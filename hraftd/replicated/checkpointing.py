@@ -1,0 +1,260 @@
+"""
+Takes a member's checkpoints, and loads them.
+
+Commands wait while the object is encoded, because there is no cheap way to freeze the
+state of an arbitrary object. Encoding only reads the object, so queries run alongside
+it. Both encoding and loading are generators that yield after each small step.
+
+A checkpoint is a list of *records*, each split into chunks: a header
+(:mod:`hraftd.replicated.batches`), the segments of remote calls, and then the parts of
+the object (:mod:`hraftd.replicated.checkpoints`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from attrs import define, field, frozen
+from msgspec.msgpack import Decoder, encode
+
+from hraftd.replicated.audits import Audit
+from hraftd.replicated.batches import (
+    CheckpointHeader,
+    Ledger,
+    decode_header,
+    encode_header,
+)
+from hraftd.replicated.checkpoints import Part, from_chunks, to_chunks
+from hraftd.replicated.edits import Incompatible, Report, changes, dropped_fields
+from hraftd.replicated.inlining import group, inline, take_apart
+from hraftd.replicated.remote_calls import RemoteCalls
+from hraftd.replicated.schemas import lost_fields
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+
+    from hraftd.kv.store import KeyValueStore
+    from hraftd.replicated.classes import Application
+    from hraftd.replicated.inlining import Recipe
+    from hraftd.replicated.versions import Versions
+
+_State = TypeVar("_State")
+
+_PART = Decoder(Part)
+
+
+@frozen
+class Contents(Generic[_State]):
+    """What applying the journal builds, and so what a checkpoint holds."""
+
+    state: _State
+    ledger: Ledger
+    remote_calls: RemoteCalls
+
+
+@frozen
+class Checkpoint:
+    """An encoded checkpoint that has not been stored yet."""
+
+    header: CheckpointHeader
+    report: Report
+    chunks: list[bytes]
+
+
+@define(eq=False)
+class Checkpointer(Generic[_State]):
+    """Encodes, stores and loads the checkpoints of one member."""
+
+    _application: Application[_State]
+    _store: KeyValueStore
+    _versions: Versions
+    _seconds: Callable[[], float]
+
+    #: Whether this member should take a checkpoint after the current batch, without the
+    #: others. It stays set until that checkpoint has been taken or has failed.
+    is_requested: bool = field(default=False, init=False)
+    #: Whether commands are waiting. While it is set, the contents do not change.
+    is_encoding: bool = field(default=False, init=False)
+    #: How many checkpoints have begun, including those that failed. It never falls.
+    begun: int = field(default=0, init=False)
+    #: The size of the calls applied since a checkpoint was last begun or loaded. If it
+    #: is zero, another checkpoint would hold the same object.
+    bytes_since: int = field(default=0, init=False)
+    #: Why the latest checkpoint was not stored; ``None`` if it was. The journal then
+    #: keeps its entries, since they are the only way to rebuild the object.
+    error: str | None = field(default=None, init=False)
+    #: The chunks that this member last stored or loaded. A snapshot from the leader may
+    #: have replaced them in the journal since.
+    _chunks: list[bytes] = field(factory=list, init=False)
+    #: The ``used`` of the ledger in those chunks.
+    _used: frozenset[str] = field(default=frozenset(), init=False)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a checkpoint has been requested, or is being encoded."""
+        return self.is_requested or self.is_encoding
+
+    def request(self) -> None:
+        self.is_requested = True
+
+    def end_request(self) -> None:
+        self.is_requested = False
+
+    def record_calls(self, size: int) -> None:
+        """Record that calls of some size, in bytes, have been applied."""
+        self.bytes_since += size
+
+    def may_need(self, line: str) -> bool:
+        """Return whether loading the journal's checkpoint may need a layout's line."""
+        stored = self._store.journal.checkpoint
+        is_known = stored is self._chunks or not (stored or self._chunks)
+        return not is_known or line in self._used
+
+    # Taking a checkpoint.
+
+    def encode(
+        self, contents: Contents[_State], position: int
+    ) -> Generator[None, None, Checkpoint | None]:
+        """Encode a checkpoint; return ``None`` if it would not load exactly."""
+        self.is_encoding = True
+        self.begun += 1
+        self.bytes_since = 0
+        try:
+            return (yield from self._encode(contents, position))
+        except TypeError as error:
+            self.error = str(error)
+            return None
+        finally:
+            self.is_encoding = False
+
+    def _encode(
+        self, contents: Contents[_State], position: int
+    ) -> Generator[None, None, Checkpoint]:
+        codec, audit = self._application.checkpoints, Audit()
+        segments = []
+        for segment in contents.remote_calls.encode():
+            segments.append(segment)
+            yield
+        chunks, recipes = yield from self._encode_object(contents.state)
+        checksums = yield from codec.inventory(contents.state, audit)
+        version = self._application.stored_version
+        report = Report(position, checksums, [*audit.in_use], version)
+        self._versions.forget_retired(contents.ledger)
+        header = CheckpointHeader(
+            ledger=contents.ledger,
+            fields_in_use=codec.fields_in_use(audit),
+            segments=len(segments),
+            fields=codec.stored_fields(audit),
+            ages=contents.remote_calls.ages(),
+            report=report,
+            recipes=recipes,
+        )
+        chunks[:0] = [*to_chunks(encode_header(header)), *chain(*segments)]
+        return Checkpoint(header, report, chunks)
+
+    def _encode_object(
+        self, state: _State
+    ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]]]]:
+        """Return the chunks of the object's records, and their recipes by number."""
+        codec = self._application.checkpoints
+        parts = []
+        for part in codec.split(state):
+            parts.append(part)
+            yield
+        # Each record is dropped once it has been copied, to save memory.
+        records = deque(group(parts, self._application.cls))
+        parts.clear()
+        chunks: list[bytes] = []
+        recipes = {}
+        for number in range(len(records)):
+            part, inlined = yield from inline(records.popleft(), codec)
+            if inlined:
+                recipes[number] = inlined
+            yield
+            for chunk in to_chunks(encode(part)):
+                chunks.append(chunk)
+                yield
+        return chunks, recipes
+
+    def store(self, checkpoint: Checkpoint, epoch: int) -> None:
+        """Replace the entries before a checkpoint, if every member could load it."""
+        journal, header = self._store.journal, checkpoint.header
+        self.error = self._versions.checkpoint_obstacle(header)
+        if self.error is None:
+            journal.compact(epoch, checkpoint.report.position, checkpoint.chunks)
+        if journal.checkpoint is checkpoint.chunks:
+            self._chunks, self._used = checkpoint.chunks, frozenset(header.ledger.used)
+
+    # Loading a checkpoint.
+
+    def empty(self) -> Contents[_State]:
+        """Return the contents of a cluster that has not applied any call."""
+        state = self._application.checkpoints.new()
+        return Contents(state, Ledger(), RemoteCalls(self._seconds))
+
+    def load(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
+        """
+        Decode a checkpoint, which is empty if none has been taken yet.
+
+        :raises Incompatible: unless this version of the class sees what the writer saw.
+        """
+        contents = (yield from self._decode(chunks)) if chunks else self.empty()
+        self.bytes_since, self.error = 0, None
+        self._chunks, self._used = chunks, frozenset(contents.ledger.used)
+        return contents
+
+    def _decode(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
+        codec, records = self._application.checkpoints, from_chunks(chunks)
+        header = decode_header(next(records))
+        self._application.check_supports(header.ledger.used)
+        remote_calls = RemoteCalls(self._seconds)
+        for record in islice(records, header.segments):
+            remote_calls.load(record)
+            yield
+        remote_calls.finish_loading(header.ages)
+        state: Any = None
+        try:
+            for part in _parts_in(records, header):
+                state = codec.merge(state, part)
+                yield
+            checksums = yield from codec.inventory(state)
+        except TypeError as error:
+            raise Incompatible(f"the stored {error}") from None
+        loaded = Report(0, checksums, version=self._application.stored_version)
+        self._check(header, loaded)
+        return Contents(state, header.ledger, remote_calls)
+
+    def _check(self, header: CheckpointHeader, loaded: Report) -> None:
+        if header.report is None:
+            # Releases up to 0.5.0 list their fields, but store no inventory.
+            schema = self._application.manifest.state
+            lost = dropped_fields(header.fields_in_use, loaded)
+            lost, altered, advice = (
+                lost or [*lost_fields(header.fields, schema)],
+                [],
+                "",
+            )
+        else:
+            paths = changes(header.report, loaded)
+            lost = [path for path in paths if path not in loaded.checksums]
+            altered = [path for path in paths if path in loaded.checksums]
+            advice = loaded.version.advice(paths, header.report.version)
+        version = f"this version of {self._application.name}"
+        found = [
+            f"the stored data has a field {path}, which is missing from {version}"
+            for path in lost
+        ]
+        if altered:
+            found.append(f"{version} would change the stored {', '.join(altered)}")
+        if found:
+            remedy = (
+                "run the previous version" if altered else "run a version that has it"
+            )
+            raise Incompatible("; ".join([*found, remedy]) + advice)
+
+
+def _parts_in(records: Iterator[bytes], header: CheckpointHeader) -> Iterator[Part]:
+    for number, record in enumerate(records):
+        yield from take_apart(_PART.decode(record), header.recipes.get(number, []))

@@ -1,0 +1,165 @@
+"""
+The rule for edits of a replicated class, and the switch that makes an exception to it.
+
+**An edit may add things, but must not change what a program can see in the data that
+exists.** A :class:`Report` records what one version of the class saw, and
+:func:`changes` holds another version to it. Loading a checkpoint and replaying the
+journal both end with that check.
+
+A deliberate change is listed in ``hraftd_accept_changes``, as a path and a *token*:
+``seats[].state@5d1f03aa``. The token is a checksum of the old and the new type of the
+top-level field or the parameter in which the path lies. An entry therefore matches only
+the edit for which it was made, and does no harm if it stays in the class.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import zlib
+from typing import TYPE_CHECKING
+
+import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+SWITCH = "hraftd_accept_changes"
+
+_ENTRY = re.compile(r"[^\s@]+@[0-9a-f]{8}")
+
+#: The start of a path: a top-level field, or a parameter such as ``put(job)``.
+_ROOT = re.compile(r"\w*(\(\w+\))?")
+
+#: The end of a field's path: its name, after the number of its class within a union.
+_LAST_FIELD = re.compile(r"(#\d+)?\.?\w+$")
+
+
+class Incompatible(Exception):
+    """The running version of the class cannot take over the data that exists."""
+
+
+class ClassVersion(msgspec.Struct, array_like=True, frozen=True):
+    """Identifies a version of a class. It is empty for releases up to 0.5.0."""
+
+    #: By top-level field or parameter, a checksum of its type.
+    types: dict[str, int] = {}
+    #: The entries of ``hraftd_accept_changes``.
+    accepted: list[str] = []
+
+    def _token(self, path: str, earlier: ClassVersion) -> str | None:
+        """Return ``None`` if no edit of the types can have changed the path."""
+        root = root_of(path)
+        edit = earlier.types.get(root), self.types.get(root)
+        if edit[0] is None or edit[0] == edit[1]:
+            return None
+        return f"{zlib.crc32(ascii(edit).encode()):08x}"
+
+    def accepts(self, path: str, earlier: ClassVersion) -> bool:
+        """Return whether this version deliberately changes a path of an earlier one."""
+        for entry in self.accepted:
+            outer, _, token = entry.partition("@")
+            if _is_within(path, outer) and token == self._token(outer, earlier):
+                return True
+        return False
+
+    def excuses(self, path: str, other: ClassVersion) -> bool:
+        """Return whether either of two versions deliberately changes the other's."""
+        return self.accepts(path, other) or other.accepts(path, self)
+
+    def changed_from(self, earlier: ClassVersion) -> list[str]:
+        """Return the paths that this version deliberately changes in an earlier one."""
+        paths = (entry.partition("@")[0] for entry in self.accepted)
+        return [path for path in paths if self.accepts(path, earlier)]
+
+    def advice(self, paths: Iterable[str], earlier: ClassVersion) -> str:
+        """Return the end of a message, which says how to accept changes if one can."""
+        tokens = {path: self._token(path, earlier) for path in paths}
+        entries = [f"{path}@{token}" for path, token in tokens.items() if token]
+        if not entries:
+            return ""
+        value = json.dumps([*self.accepted, *entries], ensure_ascii=False)
+        return f". If the change is deliberate, set {SWITCH} = {value} in the class"
+
+
+class Report(msgspec.Struct, array_like=True, frozen=True):
+    """
+    What a version of the class saw in a member's copy, at a position in the journal.
+
+    Releases up to 0.5.0 ignore ``in_use`` and ``version``. Their checksums have keys of
+    another form, so their reports and ours have nothing in common to compare.
+    """
+
+    position: int
+    #: By path; see :mod:`hraftd.replicated.inventories`.
+    checksums: dict[str, int]
+    #: The path of each field that has a value other than its default somewhere.
+    in_use: list[str] = []
+    version: ClassVersion = ClassVersion()
+
+
+def accepted_changes(cls: type) -> list[str]:
+    """Return the entries of a class's switch; raise :exc:`TypeError` if malformed."""
+    entries = getattr(cls, SWITCH, [])
+    if not isinstance(entries, list | tuple) or not all(
+        isinstance(entry, str) and _ENTRY.fullmatch(entry) for entry in entries
+    ):
+        raise TypeError(
+            f'{SWITCH} must be a list of entries such as "jobs[].state@5d1f03aa", '
+            "without an annotation; remove it, and copy the list that check_upgrade() "
+            "or the member then suggests"
+        )
+    return [*entries]
+
+
+def root_of(path: str) -> str:
+    """Return the top-level field or the parameter in which a path lies."""
+    match = _ROOT.match(path)
+    assert match is not None
+    return match[0]
+
+
+def _is_within(path: str, outer: str) -> bool:
+    return path == outer or path.startswith((f"{outer}.", f"{outer}[", f"{outer}#"))
+
+
+def dropped_fields(in_use: Iterable[str], now: Report) -> list[str]:
+    """Return those of some fields that a report lacks, although it has their record."""
+    present = {"", *now.checksums}
+    return sorted(
+        path
+        for path in set(in_use) - present
+        # What is inside a removed field is a part of that field's value.
+        if _LAST_FIELD.sub("", path) in present
+    )
+
+
+def _altered(first: Report, second: Report) -> list[str]:
+    return sorted(
+        path
+        for path, checksum in second.checksums.items()
+        if first.checksums.get(path, checksum) != checksum
+    )
+
+
+def changes(earlier: Report, now: Report) -> list[str]:
+    """
+    Return the paths in which a program would see a change that was not deliberate.
+
+    A new path is no change, nor is the loss of a field that held only its default.
+    """
+    paths = [*dropped_fields(earlier.in_use, now), *_altered(earlier, now)]
+    return [path for path in paths if not now.version.accepts(path, earlier.version)]
+
+
+def differences(own: Report, other: Report) -> dict[str, int]:
+    """
+    Return the checksums of another member that differ from this member's.
+
+    Either member may have the newer class, so only the paths of both are compared.
+    """
+    return {
+        path: other.checksums[path]
+        for path in _altered(own, other)
+        if not own.version.excuses(path, other.version)
+    }

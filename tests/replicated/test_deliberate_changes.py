@@ -1,0 +1,175 @@
+"""``hraftd_accept_changes``: it lets one edit through, and no other."""
+
+import json
+from dataclasses import field, make_dataclass
+from decimal import Decimal
+from enum import Enum
+
+import pytest
+
+from hraftd.replicated import command
+from hraftd.replicated.classes import Application
+from tests.replicated.virtual import VirtualCluster
+
+ORIGINAL = Enum("State", "HELD PAID")
+RENAMED = Enum("State", "HELD SOLD")
+SHIFTED = Enum("State", "HELD RESERVED SOLD")
+
+
+def shop(item, accepted=(), *, has_note=True):
+    """Return a class that keeps the arguments of ``add``, and counts them."""
+
+    def add(self, state):
+        self.states.append(state)
+        self.count += 1
+
+    def annotate(self, note: str) -> None:
+        self.note = note
+
+    add.__annotations__ = {"state": item}
+    fields = [("states", list[item], field(default_factory=list)), ("count", int, 0)]
+    members = {"add": command(add), "annotate": command(annotate)}
+    return make_dataclass(
+        "Shop",
+        [*fields, ("note", str, "")] if has_note else fields,
+        namespace={**members, "hraftd_accept_changes": accepted},
+    )
+
+
+def suggested(message):
+    _, _, rest = message.partition("set hraftd_accept_changes = ")
+    return json.loads(rest.removesuffix(" in the class"))
+
+
+def follow_advice(cluster, name, make):
+    """Restart a member with each switch that it suggests, and return the last one."""
+    accepted = []
+    cluster.restart(name, make(accepted))
+    while name in cluster.stopped:
+        assert set(accepted) < set(suggested(cluster.stopped[name]))
+        accepted = suggested(cluster.stopped[name])
+        cluster.restart(name, make(accepted))
+    return accepted
+
+
+def paths(accepted):
+    return {entry.partition("@")[0] for entry in accepted}
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+def test_enum_member_is_renamed_in_a_rolling_restart_while_all_members_call(is_clean):
+    cluster = VirtualCluster(shop(ORIGINAL))
+    states = dict.fromkeys("abc", ORIGINAL.PAID)
+    cluster.call("a", "add", ORIGINAL.PAID)
+    cluster.until_checkpoint()
+    if is_clean:
+        cluster.stop("a")
+    accepted = follow_advice(cluster, "a", lambda entries: shop(RENAMED, entries))
+    assert paths(accepted) == {"states[]", "add(state)"}
+    for upgraded in "abc":
+        if upgraded != "a":
+            (cluster.stop if is_clean else cluster.kill)(upgraded)
+            cluster.restart(upgraded, shop(RENAMED, accepted))
+        states[upgraded] = RENAMED.SOLD
+        for name, state in states.items():
+            cluster.call(name, "add", state)
+        cluster.until_checkpoint()
+        assert not cluster.stopped
+    calls = 1 + len(states) ** 2
+    for name in "abc":
+        assert cluster.state(name).states == [RENAMED.SOLD] * calls
+        assert not cluster.warnings(name)
+    for name in "abc":
+        cluster.stop(name)
+        cluster.restart(name, shop(RENAMED))
+    assert not cluster.stopped
+
+
+def test_old_member_that_was_down_is_not_sent_the_changed_data():
+    cluster = VirtualCluster(shop(ORIGINAL), trailing=0)
+    cluster.call("a", "annotate", "to be dropped")
+    cluster.stop("a")
+    without_note = lambda entries: shop(ORIGINAL, entries, has_note=False)  # noqa: E731
+    assert paths(follow_advice(cluster, "a", without_note)) == {"note"}
+    cluster.lead("a")
+    cluster.kill("c")
+    cluster.call("a", "add", ORIGINAL.PAID)
+    cluster.until_checkpoint()
+    cluster.snapshot("a")
+    cluster.restart("c", shop(ORIGINAL))
+    assert not cluster.stopped
+    assert cluster.state("c").note == "to be dropped"
+    assert "does not have the change of note" in cluster.warnings("a")
+
+
+def renamed_alone():
+    """Return a cluster of one member that is still to be restarted, and the switch."""
+    trial, cluster = (VirtualCluster(shop(ORIGINAL), "a") for _ in range(2))
+    for each in trial, cluster:
+        each.call("a", "add", ORIGINAL.PAID)
+        each.stop("a")
+    return cluster, follow_advice(trial, "a", lambda entries: shop(RENAMED, entries))
+
+
+@pytest.mark.parametrize("has_run", [True, False])
+@pytest.mark.parametrize("accident", [SHIFTED, Enum("State", "HELD LOST"), int])
+def test_switch_that_is_left_on_does_not_accept_a_later_edit(has_run, accident):
+    cluster, accepted = renamed_alone()
+    if has_run:
+        cluster.restart("a", shop(RENAMED, accepted))
+        cluster.stop("a")
+    cluster.restart("a", shop(accident, accepted))
+    assert "a" in cluster.stopped
+
+
+def test_switch_that_is_left_on_does_not_accept_undoing_the_edit():
+    cluster, accepted = renamed_alone()
+    cluster.restart("a", shop(RENAMED, accepted))
+    cluster.stop("a")
+    cluster.restart("a", shop(ORIGINAL, accepted))
+    assert "would change the stored states[]" in cluster.stopped["a"]
+
+
+def test_switch_survives_an_edit_of_another_field():
+    cluster, accepted = renamed_alone()
+    cluster.restart("a", shop(RENAMED, accepted, has_note=False))
+    assert cluster.state("a").states == [RENAMED.SOLD]
+
+
+def holding(first, second, **attributes):
+    pair = make_dataclass("Pair", [("a", first, "1.5"), ("b", second, "2.5")])
+
+    def fill(self) -> None:
+        self.pairs.append(pair())
+
+    fields = [("pairs", list[pair], field(default_factory=list))]
+    return make_dataclass(
+        "App", fields, namespace={"fill": command(fill), **attributes}
+    )
+
+
+def test_switch_accepts_only_the_paths_that_it_names():
+    cluster = VirtualCluster(holding(str, str), "a")
+    cluster.call("a", "fill")
+    cluster.stop("a")
+    cluster.restart("a", holding(Decimal, Decimal))
+    first, second = suggested(cluster.stopped["a"])
+    cluster.restart("a", holding(Decimal, Decimal, hraftd_accept_changes=[first]))
+    assert "would change the stored pairs[].b;" in cluster.stopped["a"]
+    assert suggested(cluster.stopped["a"]) == [first, second]
+
+
+def test_accepting_replays_does_not_accept_changes_of_stored_values():
+    cluster = VirtualCluster(holding(str, str), "a")
+    cluster.call("a", "fill")
+    cluster.stop("a")
+    cluster.restart("a", holding(Decimal, str, hraftd_accept_replay=True))
+    assert "would change the stored pairs[].a;" in cluster.stopped["a"]
+
+
+@pytest.mark.parametrize(
+    "value", [True, "states[]@5d1f03aa", ["states[]"], ["states[]@*"], [None]]
+)
+def test_malformed_switch_is_refused_with_an_example(value):
+    with pytest.raises(TypeError, match="must be a list of entries such as"):
+        Application(shop(ORIGINAL, value))
