@@ -258,10 +258,10 @@ def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
 
 
 @pytest.mark.parametrize("released", SINCE_WIRE_4, indirect=True)
-def test_rolling_upgrade_of_a_replicated_class_runs_each_call_once(
+def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
     processes: Processes, released: Path, tmp_path: Path
 ) -> None:
-    """Members of both versions lead in turn, and their checkpoints agree."""
+    """Members of both versions lead in turn, and load each other's checkpoints."""
     old_version = {"PYTHONPATH": os.pathsep.join([str(released.parent), str(ROOT)])}
     # The members' program comes from this checkout, but its hraftd must not.
     probe = Program(tmp_path / "probe", environment=old_version)
@@ -301,8 +301,17 @@ def test_rolling_upgrade_of_a_replicated_class_runs_each_call_once(
             transfer_leadership_to(leader, members)
             traffic.wait_for_more(members)
             until_checkpointed()
+        first.request("shelve", MANY)
+        until_checkpointed()
+        for member in members:
+            take_snapshots([member])
+            member.kill()
+            member.environment = old_version
+            member.launch()
+            traffic.wait_for_more(members)
     traffic.verify(members)
     for member in members:
+        assert member.request("has_shelved", MANY)
         assert "Traceback" not in member.log
 
 

@@ -10,6 +10,7 @@ import logging
 import sys
 from dataclasses import dataclass, field
 from socketserver import ThreadingMixIn
+from typing import NewType
 from xmlrpc.server import SimpleXMLRPCServer
 
 from hraftd.replicated import Failed, Member, OutcomeUnknown, command
@@ -21,10 +22,15 @@ class Record:
     name: str
 
 
+#: Releases up to 0.5.0 do not split this container into parts.
+Shelf = NewType("Shelf", dict[str, Record])
+
+
 @dataclass
 class Archive:
     tags: list[str] = field(default_factory=list)
     records: list[Record] = field(default_factory=list)
+    shelf: Shelf = field(default_factory=dict)
 
     @command
     def append(self, tag: str) -> int:
@@ -35,6 +41,11 @@ class Archive:
     def add_records(self, records: list[Record]) -> int:
         self.records += records
         return len(self.records)
+
+    @command
+    def shelve(self, records: list[Record]) -> int:
+        self.shelf.update({record.name: record for record in records})
+        return len(self.shelf)
 
 
 def numbered(start, count):
@@ -70,6 +81,13 @@ class Controls:
     def sample_records(self, step):
         """Return the number of records, and an evenly spaced sample of them."""
         return self._member.read(lambda it: (len(it.records), it.records[::step]))
+
+    def shelve(self, count):
+        return self._member.call(Archive.shelve, list(numbered(0, count)))
+
+    def has_shelved(self, count):
+        expected = {record.name: record for record in numbered(0, count)}
+        return self._member.read(lambda archive: archive.shelf == expected)
 
     def disable_gc(self):
         gc.disable()
