@@ -167,7 +167,7 @@ class MemberCallee:
             message = f"{self.name}.{name} is retired in this member's version"
             raise Refusal(ErrorCode.METHOD_NOT_FOUND, message)
         try:
-            return method, method.command.encode((), method.read_arguments(body))
+            return method, method.read_call(body)
         except TypeError as error:
             raise invalid(
                 f"the arguments do not match this member's version of {self.name}: "

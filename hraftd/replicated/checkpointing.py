@@ -13,7 +13,7 @@ the object (:mod:`hraftd.replicated.checkpoints`).
 from __future__ import annotations
 
 from collections import deque
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from attrs import define, field, frozen
@@ -25,12 +25,15 @@ from hraftd.replicated.batches import (
     Ledger,
     decode_header,
     encode_header,
+    has_zones,
 )
 from hraftd.replicated.checkpoints import Part, from_chunks, to_chunks
+from hraftd.replicated.datetimes import is_zoned
 from hraftd.replicated.edits import Incompatible, Report, changes, dropped_fields
-from hraftd.replicated.inlining import group, inline, take_apart
+from hraftd.replicated.inlining import Record, group, inline, take_apart
 from hraftd.replicated.remote_calls import RemoteCalls
 from hraftd.replicated.schemas import lost_fields
+from hraftd.replicated.versions import zones_missing_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -137,7 +140,7 @@ class Checkpointer(Generic[_State]):
         for segment in contents.remote_calls.encode():
             segments.append(segment)
             yield
-        chunks, recipes = yield from self._encode_object(contents.state)
+        chunks, recipes, zoned = yield from self._encode_object(contents.state)
         checksums = yield from codec.inventory(contents.state, audit)
         version = self._application.stored_version
         report = Report(position, checksums, [*audit.in_use], version)
@@ -151,20 +154,24 @@ class Checkpointer(Generic[_State]):
             report=report,
             recipes=recipes,
         )
-        chunks[:0] = [*to_chunks(encode_header(header)), *chain(*segments)]
+        first = encode_header(header, is_zoned=zoned)
+        chunks[:0] = [*to_chunks(first), *chain(*segments)]
         return Checkpoint(header, report, chunks)
 
     def _encode_object(
         self, state: _State
-    ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]]]]:
-        """Return the chunks of the object's records, and their recipes by number."""
+    ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]], bool]]:
+        """Return the records' chunks, their recipes by number, and if any is zoned."""
         codec = self._application.checkpoints
         parts = []
         for part in codec.split(state):
             parts.append(part)
             yield
+        # Earlier releases cannot load zoned parts, so there is no need to inline any.
+        zoned = any(is_zoned(data) for _, data in parts)
+        cls = self._application.cls
         # Each record is dropped once it has been copied, to save memory.
-        records = deque(group(parts, self._application.cls))
+        records = deque(starmap(Record, parts) if zoned else group(parts, cls))
         parts.clear()
         chunks: list[bytes] = []
         recipes = {}
@@ -176,12 +183,16 @@ class Checkpointer(Generic[_State]):
             for chunk in to_chunks(encode(part)):
                 chunks.append(chunk)
                 yield
-        return chunks, recipes
+        return chunks, recipes, zoned
 
     def store(self, checkpoint: Checkpoint, epoch: int) -> None:
         """Replace the entries before a checkpoint, if every member could load it."""
         journal, header = self._store.journal, checkpoint.header
         self.error = self._versions.checkpoint_obstacle(header)
+        if has_zones(checkpoint.chunks) and (
+            lacking := self._versions.lacking_zones(header.ledger, journal)
+        ):
+            self.error = zones_missing_on(lacking)
         if self.error is None:
             journal.compact(epoch, checkpoint.report.position, checkpoint.chunks)
         if journal.checkpoint is checkpoint.chunks:

@@ -16,7 +16,6 @@ paths, their order and the result of :func:`visible` are all part of a format.
 from __future__ import annotations
 
 from collections import defaultdict
-from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import cache
@@ -31,6 +30,7 @@ from hraftd.replicated.values import (
     field_names,
     type_change,
 )
+from hraftd.replicated.zones import MOMENTS, visible_moment
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -157,8 +157,8 @@ def visible(cls: Any, values: list[Any]) -> tuple[str, list[Any]]:
         values = [*map(len, values)]
     elif cls is Decimal:
         values = [*map(str, values)]
-    elif cls is datetime or cls is time:
-        values = [(each.isoformat(), each.fold, str(each.tzinfo)) for each in values]
+    elif cls in MOMENTS:
+        values = [*map(visible_moment, values)]
     return cls.__name__, values
 
 
@@ -181,7 +181,7 @@ def _change(ours: Column, theirs: Column) -> str | None:
             return LOST_KEYS
         (_, shown), (_, other) = visible(cls, values), visible(cls, copies)
         if shown != other and not all(map(_is_equal, shown, other)):
-            advice = "; store it in UTC, with fold=0" if cls is datetime else ""
+            advice = "; use a ZoneInfo or a fixed offset" if cls in MOMENTS else ""
             return f"a value of type {cls.__name__} would be changed{advice}"
     return None
 

@@ -3,60 +3,85 @@ Restores the integers that were stored in ``float`` fields.
 
 ``total: float = 0`` is a common way to declare a field. A checkpoint keeps that value
 as an integer, but msgspec decodes it as a float, which a command could tell apart.
+
+The walk that does this follows a decoded value and its MessagePack together. Remote
+calls use it too (:mod:`hraftd.replicated.json_zones`).
 """
 
 from __future__ import annotations
 
-from typing import Any
+from itertools import repeat
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 from msgspec import Raw
 from msgspec.msgpack import Decoder, decode
 
+from hraftd.replicated.msgpack_items import items_of
 from hraftd.replicated.values import ATOMS, assign, field_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
 
 _ARRAY = Decoder(list[Raw])
 
-# The first bytes of MessagePack values.
-_FIXMAP, _MAP_16, _MAP_32, _ARRAY_32 = range(0x80, 0x90), 0xDE, 0xDF, b"\xdd"
+# The first bytes of MessagePack's extension types.
+_EXTENSIONS = frozenset({*range(0xC7, 0xCA), *range(0xD4, 0xD9)})
+
+#: By type, how to read a value of that type from its MessagePack.
+Readers: TypeAlias = "Mapping[type, Callable[[bytes | Raw], Any]]"
 
 
 def restore_integers(value: Any, data: bytes | Raw) -> Any:
     """Return a value that was decoded from ``data``, which may be changed in place."""
+    return reread({float: decode}, value, data)
+
+
+def reread(readers: Readers, value: Any, data: bytes | Raw) -> Any:
+    """
+    Read some types within a value again, from data of the same structure.
+
+    :return: the value, which may have been changed in place.
+    """
     cls: Any = type(value)
-    if cls is float:
-        return decode(data)
+    if cls in readers:
+        return readers[cls](data)
     if cls in ATOMS:
         return value
     if cls is dict:
-        return _restore_dict(value, data)
+        return _reread_dict(readers, value, data)
     if isinstance(value, list | tuple):
         stored = _ARRAY.decode(data)
-        items = [*map(restore_integers, value, stored), *value[len(stored) :]]
+        items = [*map(reread, repeat(readers), value, stored), *value[len(stored) :]]
         return getattr(cls, "_make", cls)(items)
     if field_names(cls) and not hasattr(cls, "__members__"):
         for name, item in _fields(cls, data):
-            assign(value, name, restore_integers(getattr(value, name), item))
+            assign(value, name, reread(readers, getattr(value, name), item))
     return value
 
 
-def _restore_dict(value: dict[Any, Any], data: bytes | Raw) -> dict[Any, Any]:
+def _reread_dict(
+    readers: Readers, value: dict[Any, Any], data: bytes | Raw
+) -> dict[Any, Any]:
     pairs = _pairs(data)
     if all(type(key) is str for key in value):
         # A TypedDict may have other keys than the version that stored it.
         stored = {decode(key): item for key, item in pairs}
         return {
-            key: restore_integers(item, stored[key]) if key in stored else item
+            key: reread(readers, item, stored[key]) if key in stored else item
             for key, item in value.items()
         }
     return {
-        restore_integers(key, pair[0]): restore_integers(item, pair[1])
+        reread(readers, key, pair[0]): reread(readers, item, pair[1])
         for (key, item), pair in zip(value.items(), pairs, strict=True)
     }
 
 
 def _fields(cls: Any, data: bytes | Raw) -> list[tuple[str, Raw]]:
     """Return the name and the data of each stored field that a class has."""
+    if memoryview(data)[0] in _EXTENSIONS:
+        # The zoned encoding wraps the records in a dict's keys.
+        data = decode(data).data
     names = keys = field_names(cls)
     if issubclass(cls, msgspec.Struct):
         config, keys = cls.__struct_config__, cls.__struct_encode_fields__
@@ -68,12 +93,5 @@ def _fields(cls: Any, data: bytes | Raw) -> list[tuple[str, Raw]]:
 
 
 def _pairs(data: bytes | Raw) -> list[tuple[Raw, Raw]]:
-    """Split a map. It is read as an array, since its keys may be maps themselves."""
-    view = memoryview(data)
-    if view[0] in _FIXMAP:
-        start, size = 1, view[0] - _FIXMAP.start
-    else:
-        start = {_MAP_16: 3, _MAP_32: 5}[view[0]]
-        size = int.from_bytes(view[1:start])
-    items = _ARRAY.decode(_ARRAY_32 + (2 * size).to_bytes(4) + view[start:])
+    items = items_of(data)
     return [*zip(items[::2], items[1::2], strict=True)]

@@ -18,13 +18,21 @@ from msgspec import json
 
 from hraftd.common.parsing import quote_briefly
 from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
+from hraftd.replicated.datetimes import encode_zoned
+from hraftd.replicated.json_zones import (
+    attach_tree,
+    detach_tree,
+    tree_writer,
+    with_zones,
+)
 from hraftd.replicated.outcomes import result_type
 from hraftd.replicated.values import encoder_for, field_names
+from hraftd.replicated.zones import UnknownZone
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
-    from hraftd.replicated.classes import Command
+    from hraftd.replicated.classes import Command, Invocation
 
 #: JSON needs more space than the journal, for example for bytes and escapes.
 MAX_BODY_BYTES = 6 * MAX_ARGUMENT_BYTES
@@ -50,6 +58,7 @@ class RemoteMethod:
         self._hints = get_type_hints(command.method, include_extras=True)
         self._hints.pop("return", None)
         self._write = encoder_for(command.classes, json.encode)
+        self._write_tree = tree_writer(command.classes)
         self._pack = encoder_for(command.classes)
         try:
             self._decoders = {n: json.Decoder(hint) for n, hint in self._hints.items()}
@@ -69,10 +78,15 @@ class RemoteMethod:
         :raises ValueError: if they are too large.
         """
         command, _ = self.command, self._result_decoder
-        arguments = command.decode(command.encode(args, kwargs).arguments)
+        invocation = command.encode(args, kwargs)
+        arguments = command.decode(invocation.arguments)
+        pack = encode_zoned if invocation.is_zoned else self._pack
         try:
-            body = self._write(arguments)
-            is_intact = self._pack(self.read_arguments(body)) == self._pack(arguments)
+            if invocation.is_zoned:
+                body = self._write_zoned(invocation, arguments)
+            else:
+                body = self._write(arguments)
+            is_intact = pack(self.read_arguments(body)) == pack(arguments)
         except TypeError:
             is_intact = False
         if not is_intact:
@@ -83,10 +97,26 @@ class RemoteMethod:
             )
         return body
 
-    def read_result(self, result: object) -> Any:
-        """Convert a parsed result; raise :exc:`TypeError` if it has another type."""
+    def _write_zoned(self, invocation: Invocation, arguments: object) -> bytes:
+        in_utc, tree = invocation.in_utc, self._write_tree(arguments)
+        body: bytes = self._write(
+            self.command.decode(in_utc.arguments) if in_utc else arguments
+        )
+        return attach_tree(body, tree) if tree else body
+
+    def read_result(self, result: object, zones: object = None) -> Any:
+        """
+        Convert a parsed result; raise :exc:`TypeError` if it has another type.
+
+        :param zones: its parsed zone tree, if it has one.
+        """
         try:
-            return self._result_decoder.decode(json.encode(result))
+            value = self._result_decoder.decode(json.encode(result))
+            return value if zones is None else with_zones(value, zones)
+        except UnknownZone as error:
+            raise TypeError(
+                f"{self._where} has run, but its result cannot be read: {error}"
+            ) from None
         except Exception as error:
             raise TypeError(
                 f"{self._where} has run, but its result does not match the return "
@@ -102,13 +132,23 @@ class RemoteMethod:
 
     # The member's side.
 
-    def read_arguments(self, body: bytes) -> dict[str, object]:
+    def read_call(self, body: bytes) -> Invocation:
         """
-        Decode the body of a request.
+        Convert the body of a request to a call.
 
         :raises TypeError: if it does not match the parameters.
         :raises ValueError: if it is too large.
         """
+        body, tree = detach_tree(body)
+        invocation = self.command.encode((), self._read_arguments(body, tree))
+        # An offset without a zone tree has always been converted to UTC.
+        return invocation if tree else invocation.in_utc or invocation
+
+    def read_arguments(self, body: bytes) -> dict[str, object]:
+        """Decode the body of a request. The exceptions are as for :meth:`read_call`."""
+        return self._read_arguments(*detach_tree(body))
+
+    def _read_arguments(self, body: bytes, tree: bytes | None) -> dict[str, object]:
         if len(body) > MAX_VALUES:
             _check_size(body)
         try:
@@ -116,7 +156,14 @@ class RemoteMethod:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             message = f"the body must be a JSON object with the arguments: {error}"
             raise TypeError(message) from None
-        return {name: self._read(name, data) for name, data in given.items()}
+        arguments = {name: self._read(name, data) for name, data in given.items()}
+        if tree:
+            _check_size(tree)
+            try:
+                arguments = with_zones(arguments, json.decode(tree))
+            except Exception as error:
+                raise TypeError(f"{self._where}: time zones: {error}") from None
+        return arguments
 
     def _read(self, name: str, data: msgspec.Raw) -> object:
         if (decoder := self._decoders.get(name)) is None:

@@ -2,6 +2,8 @@
 The JSON form of what a remote call has returned or raised.
 
 An encoded outcome is one byte that tells which of the two it is, followed by JSON.
+A result may be followed by the response's next field, which is its zone tree
+(:mod:`hraftd.replicated.json_zones`). Release 0.5.0 passes that on unchanged.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 from msgspec import json
 
 from hraftd.replicated.exceptions import encode_exception
+from hraftd.replicated.json_zones import tree_writer
 from hraftd.replicated.schemas import TypeDescription
 from hraftd.replicated.values import encoder_for, explain
 
@@ -29,6 +32,9 @@ MAX_RESULT_BYTES = 8 << 20
 #: Results of these types become lists.
 _VIEWS = KeysView, ValuesView, ItemsView, Iterator, Generator
 
+#: The kinds in a schema that may have a time zone.
+_MOMENTS = frozenset({"datetime", "time"})
+
 
 def result_type(command: Command) -> Any:
     """Return the type that a method's result has once it has been sent."""
@@ -40,16 +46,20 @@ def result_type(command: Command) -> Any:
 
 
 @lru_cache(1024)
-def _encoder_of(
+def _encoders_of(
     application: Application[Any], command: Command
-) -> Callable[[Any], bytes]:
+) -> tuple[Callable[[Any], bytes], Callable[[Any], bytes | None] | None]:
+    """Return an encoder of a result, and one of its zone tree if it may need that."""
     classes = [*application.checkpoints.description.classes, *command.classes]
     try:
-        classes += TypeDescription(result_type(command), command.name).classes
+        described = TypeDescription(result_type(command), command.name)
     except TypeError:
         # A result may have types that cannot be stored.
-        return encoder_for(None, json.encode)
-    return encoder_for(classes, json.encode)
+        return encoder_for(None, json.encode), tree_writer(None)
+    classes += described.classes
+    has_moments = any(_MOMENTS & kinds.keys() for kinds in described.schema.values())
+    write_tree = tree_writer(classes) if has_moments else None
+    return encoder_for(classes, json.encode), write_tree
 
 
 def encode_outcome(
@@ -61,8 +71,11 @@ def encode_outcome(
         try:
             if isinstance(result, _VIEWS):
                 result = list(result)
-            encoded = _encoder_of(application, command)(result)
+            write, write_tree = _encoders_of(application, command)
+            encoded = write(result)
             if len(encoded) <= MAX_RESULT_BYTES:
+                if write_tree and (tree := write_tree(result)):
+                    encoded += b', "zones": ' + tree
                 return RESULT + encoded
             problem = f"it has {len(encoded)} bytes; the limit is {MAX_RESULT_BYTES}"
         except BaseException as failure:

@@ -141,7 +141,8 @@ class _BaseRemote(Generic[_State]):
         if "result" not in reply.content:
             raise InvalidResponse("the response has no result")
         try:
-            return method.read_result(reply.content["result"]), None
+            content = reply.content
+            return method.read_result(content["result"], content.get("zones")), None
         except TypeError as error:
             return None, error
 

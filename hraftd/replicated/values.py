@@ -18,6 +18,8 @@ import attrs
 import msgspec
 from msgspec.msgpack import encode
 
+from hraftd.replicated.zones import MOMENTS, is_plain
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
@@ -85,8 +87,8 @@ def has_skipped_fields(cls: Any) -> bool:
 
 
 def encoder_for(
-    classes: Iterable[type] | None, encode: Callable[[Any], bytes] = encode
-) -> Callable[[Any], bytes]:
+    classes: Iterable[type] | None, encode: Callable[[Any], Any] = encode
+) -> Callable[[Any], Any]:
     """
     Return a function that encodes every field of a value made of these classes.
 
@@ -105,7 +107,8 @@ def _plain_type(cls: type) -> type:
     return next((base for base in _TO_PLAIN if issubclass(cls, base)), cls)
 
 
-def _plain_value(value: object) -> object:
+def plain_value(value: object) -> object:
+    """Return the built-in value of an instance of a subclass of a scalar type."""
     cls = type(value)
     if (convert := _TO_PLAIN.get(_plain_type(cls))) is None:
         raise TypeError(f"Encoding objects of type {cls.__name__} is unsupported")
@@ -114,7 +117,7 @@ def _plain_value(value: object) -> object:
 
 def encode_argument(value: object) -> bytes:
     """Encode a value in which subclasses of built-in types stand for their bases."""
-    return encode(value, enc_hook=_plain_value)
+    return encode(value, enc_hook=plain_value)
 
 
 def _complete(value: Any) -> Any:
@@ -128,11 +131,12 @@ def _complete(value: Any) -> Any:
         return {_complete(key): _complete(item) for key, item in value.items()}
     if not (names := field_names(cls)):
         return value
-    return _stand_in(cls)(*[_complete(getattr(value, name)) for name in names])
+    return stand_in(cls)(*[_complete(getattr(value, name)) for name in names])
 
 
 @cache
-def _stand_in(cls: Any) -> Any:
+def stand_in(cls: Any) -> Any:
+    """Return a struct that is encoded like a record, but skips none of its fields."""
     names = field_names(cls)
     options: dict[str, Any] = {}
     if config := getattr(cls, "__struct_config__", None):
@@ -181,12 +185,14 @@ def _children(value: Any) -> list[Any]:
     return [getattr(value, name, None) for name in field_names(cls)]
 
 
-def check_types(original: object, decoded: object, depth: int = 0) -> None:
+def check_types(original: Any, decoded: object, depth: int = 0) -> bool:
     """
     Raise :exc:`TypeError` if decoding changed the type of any part of an argument.
 
     A tuple may be decoded as a list, and a subclass of a built-in type like that type,
     since every member runs the command with the decoded value.
+
+    :return: whether plain MessagePack keeps the zone and fold of all its datetimes.
     """
     before, after = type(original), type(decoded)
     if before is not after and (_plain_type(before), after) not in _HARMLESS_CHANGES:
@@ -195,17 +201,22 @@ def check_types(original: object, decoded: object, depth: int = 0) -> None:
         if not is_container:
             raise TypeError(type_change(before, after))
     if after in ATOMS:
-        return
+        return True
     if depth >= MAX_DEPTH:
         raise TypeError(TOO_DEEP)
+    if after in MOMENTS:
+        return is_plain(original)
     if isinstance(original, dict) and isinstance(decoded, dict):
         if original.keys() == decoded.keys():
             # A TypedDict comes back in the order of its annotations.
             decoded = {key: decoded[key] for key in original}
         elif len(original) != len(decoded):
             raise TypeError(LOST_KEYS)
-    for pair in zip(_children(original), _children(decoded), strict=False):
-        check_types(*pair, depth + 1)
+    are_plain = True
+    for ours, theirs in zip(_children(original), _children(decoded), strict=False):
+        if not check_types(ours, theirs, depth + 1):
+            are_plain = False
+    return are_plain
 
 
 def type_change(before: type, after: type) -> str:
