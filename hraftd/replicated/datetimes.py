@@ -57,7 +57,7 @@ def decode_value(decoder: Decoder[Any], data: bytes) -> Any:
 
     :raises UnknownZone: if this machine lacks one of its zones.
     """
-    if not is_zoned(data):
+    if not data.startswith(_MARK):
         return decoder.decode(data)
     labels, body = _ENVELOPE.decode(memoryview(data)[1:])
     untyped = decode(body, ext_hook=partial(_read, [*map(zone_of, labels)]))

@@ -23,7 +23,7 @@ from hraftd.replicated.values import ATOMS, assign, field_names
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-_ARRAY = Decoder(list[Raw])
+_ARRAY, _FIELDS = Decoder(list[Raw]), Decoder(dict[str, Raw])
 
 # The first bytes of MessagePack's extension types.
 _EXTENSIONS = frozenset({*range(0xC7, 0xCA), *range(0xD4, 0xD9)})
@@ -56,14 +56,17 @@ def reread(readers: Readers, value: Any, data: bytes | Raw) -> Any:
         return getattr(cls, "_make", cls)(items)
     if field_names(cls) and not hasattr(cls, "__members__"):
         for name, item in _fields(cls, data):
-            assign(value, name, reread(readers, getattr(value, name), item))
+            field = getattr(value, name)
+            if (read := reread(readers, field, item)) is not field:
+                assign(value, name, read)
     return value
 
 
 def _reread_dict(
     readers: Readers, value: dict[Any, Any], data: bytes | Raw
 ) -> dict[Any, Any]:
-    pairs = _pairs(data)
+    items = items_of(data)
+    pairs = [*zip(items[::2], items[1::2], strict=True)]
     if all(type(key) is str for key in value):
         # A TypedDict may have other keys than the version that stored it.
         stored = {decode(key): item for key, item in pairs}
@@ -88,10 +91,5 @@ def _fields(cls: Any, data: bytes | Raw) -> list[tuple[str, Raw]]:
         if config.array_like:
             first = 0 if config.tag is None else 1
             return [*zip(names, _ARRAY.decode(data)[first:], strict=False)]
-    stored = {decode(key): item for key, item in _pairs(data)}
+    stored = _FIELDS.decode(data)
     return [(n, stored[k]) for n, k in zip(names, keys, strict=True) if k in stored]
-
-
-def _pairs(data: bytes | Raw) -> list[tuple[Raw, Raw]]:
-    items = items_of(data)
-    return [*zip(items[::2], items[1::2], strict=True)]

@@ -113,13 +113,22 @@ def from_text(cls: type[Moment], text: str) -> Moment:
     return cls.fromisoformat(wall).replace(tzinfo=zone_of(label), fold=int(fold))
 
 
-def visible_moment(moment: Moment) -> str:
-    """Return a text that is equal for two moments only if they behave alike."""
-    zone, text = moment.tzinfo, to_text(moment)
-    if zone is None or zone is UTC or _has_key(zone):
-        return text
-    # By convention, only a fixed offset is known without a date.
+def visible_moment(moment: Moment) -> Moment | str:
+    """Return a value that is equal for two moments only if they behave alike."""
+    zone = moment.tzinfo
+    if zone is None or zone is UTC:
+        return to_text(moment) if moment.fold else moment
+    if _has_key(zone):
+        return to_text(moment)
+    if not _is_fixed(zone):
+        return f"{type(zone).__name__} {to_text(moment)}"
+    if label_of(moment) == _UTC_LABEL:
+        return visible_moment(moment.replace(tzinfo=UTC))
+    return to_text(moment)
+
+
+def _is_fixed(zone: tzinfo) -> bool:
+    """By convention, only a fixed offset is known without a date."""
     with suppress(Exception):
-        if zone.utcoffset(None) is not None:
-            return text
-    return f"{type(zone).__name__} {text}"
+        return zone.utcoffset(None) is not None
+    return False

@@ -18,6 +18,7 @@ from hraftd.replicated import Remote, Unavailable, checkpoints, command, query, 
 from hraftd.replicated.batches import TIME_ZONES
 from hraftd.replicated.calls import CallSender
 from hraftd.replicated.classes import Application
+from hraftd.replicated.datetimes import encode_zoned
 from hraftd.replicated.outcomes import encode_outcome
 from hraftd.replicated.queries import RemoteInterface
 from tests.processes import DEADLINE
@@ -299,6 +300,8 @@ def test_zone_of_another_library_arrives_as_its_offset_and_name(zone, expected):
 
 def test_zone_of_another_library_is_stored_only_if_its_offset_is_fixed():
     cls = keeper(datetime)
+    utc = LATE_IN_UTC.replace(tzinfo=Foreign(0, "UTC", is_fixed=True))
+    assert reloaded(cls([utc])).kept[0].tzinfo is UTC
     fixed = LATE.replace(tzinfo=Foreign(2, "CEST", is_fixed=True))
     assert reloaded(cls([fixed])).kept[0].isoformat() == fixed.isoformat()
     with pytest.raises(TypeError, match="would be changed"):
@@ -344,6 +347,20 @@ def test_value_that_release_0_5_keeps_is_written_as_it_writes_it(value):
     assert invocation.arguments == {"value": msgspec.msgpack.encode(value)}
     *_, (_, data) = application.checkpoints.split(cls([value]))
     assert data == msgspec.msgpack.encode([value])
+
+
+def test_stored_forms_of_zones_never_change():
+    values = [LATE, time(1, tzinfo=timezone(timedelta(hours=-1), "X"))]
+    assert encode_zoned(values) == (
+        b"\xc1\x92\x92\xadEurope/Berlin\xad-3600000000 X\x92"
+        + bytes.fromhex("d800 07eb0a1f021e00 00000000 00000000 01")
+        + bytes.fromhex("c70c01 010000 00000000 00000001 00")
+    )
+    # These go into checksums. An offset would change with the tz database.
+    assert [*map(zones.visible_moment, values)] == [
+        "2027-10-31T02:30:00 1 Europe/Berlin",
+        "01:00:00 0 -3600000000 X",
+    ]
 
 
 def test_data_has_format_3_only_while_it_has_zones():

@@ -86,7 +86,7 @@ def test_inventory_has_the_values_that_are_stored_in_existing_checkpoints():
         "scalars": 3762355592,
         "scalars[]": 2546054512,
         "times": 2538065182,
-        "times[]": 3288054143,
+        "times[]": 2209855154,
     }
 
 
