@@ -13,19 +13,20 @@ Each description has a *basis*, which says what else it depends on:
 - The version of Python, if a function has no source and is described by its bytecode.
 - The version of a library, for the library's private details, such as class names.
 
+Each name that the code uses, and that is defined, also has an empty part with the basis
+:data:`DEFINED`. Without it, deleting the definition would change no description. Calls
+have parts with the basis :data:`CALL`, but only if the caller's source is available.
+
 Checksums of the descriptions are stored, so they must not change.
 """
 
 from __future__ import annotations
 
-import dataclasses
-import dis
 import inspect
 import sys
 import zlib
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import suppress
-from dataclasses import MISSING
 from datetime import date, time, timedelta
 from enum import Enum
 from numbers import Number
@@ -40,18 +41,30 @@ from types import (
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
-from attrs import NOTHING
-from msgspec import NODEFAULT
-
+from hraftd.replicated.reflection import (
+    attributes_of,
+    binding_of,
+    closure_of,
+    field_defaults,
+    fields_of,
+    globals_read,
+    parameter_defaults,
+    state_of,
+)
 from hraftd.replicated.sources import code_within, definition_of
-from hraftd.replicated.syntax import canonical_text
+from hraftd.replicated.syntax import calls_in, canonical_text
 from hraftd.replicated.values import MAX_DEPTH, field_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from hraftd.replicated.sources import Definition
+
 #: By key and basis, the descriptions of the values that have that key.
 Parts: TypeAlias = dict[tuple[str, str], set[str]]
+
+DEFINED = "defined"
+CALL = "call"
 
 _PYTHON = f"{sys.implementation.cache_tag}.{sys.version_info.micro}"
 
@@ -94,10 +107,13 @@ class _Search:
         #: Every value found, by key and id. Holding the value keeps its id unique.
         self._found: dict[tuple[str, int], object] = {}
         self._pending: list[tuple[str, object]] = []
+        #: The global names that the code reads, and that are defined.
+        self._globals: set[str] = set()
+        self._parts: Parts = defaultdict(set)
 
     def run(self) -> Parts:
         """Describe the values that were added, until they lead to no others."""
-        parts: Parts = defaultdict(set)
+        parts = self._parts
         while self._pending:
             key, value = self._pending.pop()
             description = _Description(self, key)
@@ -107,6 +123,8 @@ class _Search:
                 parts[key, library].add(detail)
             if not self._pending:
                 self._add_members()
+        for name in (*self._globals, *self._defined_members()):
+            parts[name, DEFINED] = set()
         return parts
 
     def add(self, key: str, value: object) -> None:
@@ -125,8 +143,9 @@ class _Search:
         for code in code_within(function.__code__):
             self._names.update(code.co_names)
         module = _module_of(function)
-        for name in _globals_read(function.__code__) & function.__globals__.keys():
+        for name in globals_read(function.__code__) & function.__globals__.keys():
             value = function.__globals__[name]
+            self._globals.add(name)
             is_class = issubclass(type(value), type)
             is_code = is_class or type(value) is FunctionType
             if is_class and (value in self._classes or value.__module__ == module):
@@ -135,6 +154,15 @@ class _Search:
                 continue
             elif not _is_variable(name, value):
                 self.add(name, value)
+
+    def add_calls(self, function: FunctionType, definition: Definition) -> None:
+        """Add how a function's calls meet the classes and functions that it names."""
+        for name, count, keywords in calls_in(definition):
+            callee: Any = function.__globals__.get(name)
+            is_code = issubclass(type(callee), type | FunctionType)
+            if is_code and not self.is_library(callee.__module__ or ""):
+                binding = binding_of(callee, count, keywords)
+                self._parts[f"{name}{count, keywords}", CALL].add(ascii(binding))
 
     def is_library(self, module: str) -> bool:
         """Return whether a module is installed, and is not part of the program."""
@@ -147,19 +175,34 @@ class _Search:
         """Add the members of the known classes that the code may use."""
         for cls, is_created in self._classes.items():
             label = getattr(cls, "hraftd_name", cls.__name__)
-            defaults = _field_defaults(cls)
+            defaults = field_defaults(cls)
             for name, default in defaults.items():
                 if is_created or name in self._names:
                     self.add(f"{label}.{name}", default)
             for field in getattr(cls, "__attrs_attrs__", ()) if is_created else ():
                 self.add(f"{label}.{field.name} converter", field.converter)
-            fields = {*field_names(cls), *getattr(cls, "_fields", ()), *defaults}
+            fields = {*fields_of(cls), *defaults}
             # Any definition of a name may be reached through ``super()``.
-            for base in cls.__mro__:
-                if not self.is_library(base.__module__):
-                    for name, member in vars(base).items():
-                        if name not in fields and self._may_use(name, member):
-                            self.add(f"{label}.{name}", member)
+            for name, member in self._members(cls):
+                if name not in fields and self._may_use(name, member):
+                    self.add(f"{label}.{name}", member)
+
+    def _members(self, cls: type) -> Iterator[tuple[str, object]]:
+        """Yield what a class and its bases define, except for those of libraries."""
+        for base in cls.__mro__:
+            if not self.is_library(base.__module__):
+                yield from vars(base).items()
+
+    def _defined_members(self) -> Iterator[str]:
+        """Yield a key for each class that has a name. A class may be renamed freely."""
+        counts: Counter[str] = Counter()
+        for cls in self._classes:
+            names = {*fields_of(cls), *field_defaults(cls), *dict(self._members(cls))}
+            for name in names & self._names:
+                # Python and libraries add such names as they like.
+                if not (name.startswith("_") and name.endswith("_")):
+                    counts[name] += 1
+                    yield f".{name} {counts[name]}"
 
     def _may_use(self, name: str, member: object) -> bool:
         """Return whether the code may depend on a method or constant of a class."""
@@ -235,11 +278,11 @@ class _Description:
             return [value.__name__] if value.__module__ == "builtins" else []
         if not self._search.is_library(cls.__module__):
             self._search.add_class(cls)
-            return [self.of(_state(value))]
+            return [self.of(state_of(value))]
         if field_names(cls):
             self._add_detail(cls.__module__, cls.__name__)
-            return self._settings(_state(value).values())
-        return filter(None, map(self.of, _attributes(value, _CONTENTS).values()))
+            return self._settings(state_of(value).values())
+        return filter(None, map(self.of, attributes_of(value, _CONTENTS).values()))
 
     def _settings(self, values: Iterable[object]) -> list[str]:
         """Describe the settings of a library's object, but not how it holds them."""
@@ -261,21 +304,22 @@ class _Description:
         """Describe only the program's functions that a library's function wraps."""
         if hasattr(function, "__wrapped__"):
             return [self.of(function.__wrapped__)]
-        captured = [*_unpacked(_closure(function).values())]
+        captured = [*_unpacked(closure_of(function).values())]
         self._add_detail(_module_of(function), _joined(self._settings(captured)))
         return self._settings(filter(self._is_own, captured))
 
     def _own_function(self, function: FunctionType) -> Iterator[str]:
         self._search.add_names(function)
-        for name, default in _defaults(function).items():
+        for name, default in parameter_defaults(function).items():
             self._search.add(f"{self._key.partition('(')[0]}({name})", default)
         yield self._body(function)
-        yield self.of(_closure(function))
+        yield self.of(closure_of(function))
 
     def _body(self, function: FunctionType) -> str:
         # An expression may be nested too deeply to write out.
         with suppress(RecursionError):
             if (definition := definition_of(function)) is not None:
+                self._search.add_calls(function, definition)
                 return canonical_text(definition)
         self.basis = _PYTHON
         return _joined(self._bytecode(function.__code__, function.__doc__))
@@ -314,86 +358,5 @@ def _is_variable(name: str, value: Any) -> bool:
     is_code = callable(value) or hasattr(cls, "__get__")
     is_immutable = issubclass(cls, (*_CONSTANTS, str, bytes, tuple, frozenset, Enum))
     return not (
-        name.isupper() or is_code or is_immutable or _attributes(value, _CONTENTS)
+        name.isupper() or is_code or is_immutable or attributes_of(value, _CONTENTS)
     )
-
-
-def _globals_read(code: CodeType) -> set[str]:
-    """Return the global names that some code reads, and never assigns."""
-    read, assigned = set(), set()
-    for each in code_within(code):
-        for instruction in dis.get_instructions(each):
-            if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
-                read.add(instruction.argval)
-            elif instruction.opname == "STORE_GLOBAL":
-                assigned.add(instruction.argval)
-    return read - assigned
-
-
-def _closure(function: FunctionType) -> dict[str, object]:
-    """Return the variables that a function has captured, except for ``super()``."""
-    variables = {}
-    cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
-    for name, cell in cells:
-        # A variable may not have been assigned yet.
-        with suppress(ValueError):
-            variables[name] = cell.cell_contents
-    variables.pop("__class__", None)
-    return variables
-
-
-def _defaults(function: FunctionType) -> dict[str, object]:
-    """Return the default values of a function's parameters."""
-    code = function.__code__
-    names = code.co_varnames[: code.co_argcount]
-    return _last(names, function.__defaults__ or ()) | (function.__kwdefaults__ or {})
-
-
-def _last(names: Sequence[str], defaults: Sequence[object]) -> dict[str, object]:
-    """Pair some defaults with the last of some names."""
-    return dict(zip(reversed(names), reversed(defaults), strict=False))
-
-
-def _field_defaults(cls: Any) -> dict[str, object]:
-    """Return the defaults or factories of a record, or the members of an enum."""
-    if issubclass(cls, Enum):
-        return dict(cls.__members__)
-    if hasattr(cls, "__attrs_attrs__"):
-        found = {field.name: field.default for field in cls.__attrs_attrs__}
-    elif dataclasses.is_dataclass(cls):
-        found = {
-            field.name: field.default_factory
-            if field.default is MISSING
-            else field.default
-            for field in dataclasses.fields(cls)
-        }
-    elif hasattr(cls, "__struct_defaults__"):
-        found = _last(field_names(cls), cls.__struct_defaults__)
-    else:
-        found = getattr(cls, "_field_defaults", {})
-    return {
-        name: _attributes(default, ["factory"]).get("factory", default)
-        for name, default in found.items()
-        if not any(default is absent for absent in (MISSING, NOTHING, NODEFAULT))
-    }
-
-
-def _state(value: object) -> dict[str, object]:
-    """Return an object's attributes, except for the fields that hold their default."""
-    cls: Any = type(value)
-    names = field_names(cls) or _attributes(value, ["__dict__"]).get("__dict__", ())
-    defaults = _field_defaults(cls)
-    return {
-        name: item
-        for name, item in _attributes(value, names).items()
-        if name not in defaults or item is not defaults[name]
-    }
-
-
-def _attributes(value: object, names: Iterable[str]) -> dict[str, Any]:
-    """Return those of some attributes that an object has, ignoring ``__getattr__``."""
-    found = {}
-    for name in names:
-        with suppress(Exception):
-            found[name] = object.__getattribute__(value, name)
-    return found

@@ -33,6 +33,14 @@ def canonical_text(function: Definition) -> str:
     return _Writer(_variables(function)).write(function.body)
 
 
+def calls_in(function: Definition) -> Iterator[tuple[str, int, list[str]]]:
+    """Yield each call of a plain name: that name, its argument count and keywords."""
+    for node in ast.walk(function):
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
+            keywords = [each.arg for each in node.keywords if each.arg]
+            yield node.func.id, len(node.args), keywords
+
+
 def _variables(function: Definition) -> dict[str, str]:
     """Return what to write for each parameter and local variable."""
     given = function.args
