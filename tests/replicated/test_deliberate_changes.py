@@ -9,6 +9,7 @@ import pytest
 
 from hraftd.replicated import command
 from hraftd.replicated.classes import Application
+from tests.processes import ROOT
 from tests.replicated.virtual import VirtualCluster
 
 ORIGINAL = Enum("State", "HELD PAID")
@@ -165,6 +166,16 @@ def test_accepting_replays_does_not_accept_changes_of_stored_values():
     cluster.stop("a")
     cluster.restart("a", holding(Decimal, str, hraftd_accept_replay=True))
     assert "would change the stored pairs[].a;" in cluster.stopped["a"]
+
+
+def test_manual_shows_the_entry_that_its_example_needs():
+    def version(states):
+        seats = "seats", dict[str, states], field(default_factory=dict)
+        return Application(make_dataclass("Theatre", [seats])).stored_version
+
+    [entry] = suggested(version(RENAMED).advice(["seats[]"], version(ORIGINAL)))
+    manual = (ROOT / "docs" / "replicated-classes.rst").read_text("utf-8")
+    assert f'hraftd_accept_changes = ["{entry}"]' in manual
 
 
 @pytest.mark.parametrize(
