@@ -5,7 +5,7 @@ Commands wait while the object is encoded, because there is no cheap way to free
 state of an arbitrary object. Encoding only reads the object, so queries run alongside
 it. Both encoding and loading are generators that yield after each small step.
 
-A checkpoint is a list of *records*, each split into chunks: a header
+A checkpoint is a list of *blocks*, each split into chunks: a header
 (:mod:`hraftd.replicated.batches`), the segments of remote calls, and then the parts of
 the object (:mod:`hraftd.replicated.checkpoints`).
 """
@@ -30,7 +30,7 @@ from hraftd.replicated.batches import (
 from hraftd.replicated.checkpoints import Part, from_chunks, to_chunks
 from hraftd.replicated.datetimes import is_zoned
 from hraftd.replicated.edits import Incompatible, Report, changes, dropped_fields
-from hraftd.replicated.inlining import Record, group, inline, take_apart
+from hraftd.replicated.inlining import Block, group, inline, take_apart
 from hraftd.replicated.remote_calls import RemoteCalls
 from hraftd.replicated.schemas import lost_fields
 from hraftd.replicated.versions import zones_missing_on
@@ -161,7 +161,7 @@ class Checkpointer(Generic[_State]):
     def _encode_object(
         self, state: _State
     ) -> Generator[None, None, tuple[list[bytes], dict[int, list[Recipe]], bool]]:
-        """Return the records' chunks, their recipes by number, and if any is zoned."""
+        """Return the chunks, the recipes by block, and whether any part is zoned."""
         codec = self._application.checkpoints
         parts = []
         for part in codec.split(state):
@@ -170,13 +170,13 @@ class Checkpointer(Generic[_State]):
         # Earlier releases cannot load zoned parts, so there is no need to inline any.
         zoned = any(is_zoned(data) for _, data in parts)
         cls = self._application.cls
-        # Each record is dropped once it has been copied, to save memory.
-        records = deque(starmap(Record, parts) if zoned else group(parts, cls))
+        # Each block is dropped once it has been copied, to save memory.
+        blocks = deque(starmap(Block, parts) if zoned else group(parts, cls))
         parts.clear()
         chunks: list[bytes] = []
         recipes = {}
-        for number in range(len(records)):
-            part, inlined = yield from inline(records.popleft(), codec)
+        for number in range(len(blocks)):
+            part, inlined = yield from inline(blocks.popleft(), codec)
             if inlined:
                 recipes[number] = inlined
             yield
@@ -217,17 +217,17 @@ class Checkpointer(Generic[_State]):
         return contents
 
     def _decode(self, chunks: list[bytes]) -> Generator[None, None, Contents[_State]]:
-        codec, records = self._application.checkpoints, from_chunks(chunks)
-        header = decode_header(next(records))
+        codec, blocks = self._application.checkpoints, from_chunks(chunks)
+        header = decode_header(next(blocks))
         self._application.check_supports(header.ledger.used)
         remote_calls = RemoteCalls(self._seconds)
-        for record in islice(records, header.segments):
-            remote_calls.load(record)
+        for block in islice(blocks, header.segments):
+            remote_calls.load(block)
             yield
         remote_calls.finish_loading(header.ages)
         state: Any = None
         try:
-            for part in _parts_in(records, header):
+            for part in _parts_in(blocks, header):
                 state = codec.merge(state, part)
                 yield
             checksums = yield from codec.inventory(state)
@@ -266,6 +266,6 @@ class Checkpointer(Generic[_State]):
             raise Incompatible("; ".join([*found, remedy]) + advice)
 
 
-def _parts_in(records: Iterator[bytes], header: CheckpointHeader) -> Iterator[Part]:
-    for number, record in enumerate(records):
-        yield from take_apart(_PART.decode(record), header.recipes.get(number, []))
+def _parts_in(blocks: Iterator[bytes], header: CheckpointHeader) -> Iterator[Part]:
+    for number, block in enumerate(blocks):
+        yield from take_apart(_PART.decode(block), header.recipes.get(number, []))

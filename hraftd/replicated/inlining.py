@@ -8,8 +8,8 @@ parts are encoded as usual, and their bytes are then *inlined*: written in place
 empty container in the part that encloses it. The result is what those releases would
 have written.
 
-The checkpoint's header has a *recipe* for each part that went into such a record, with
-which this release takes the record apart again, and decodes it in steps.
+The checkpoint's header has a *recipe* for each part that went into such a block, with
+which this release takes the block apart again, and decodes it in steps.
 """
 
 from __future__ import annotations
@@ -28,31 +28,31 @@ if TYPE_CHECKING:
 
     from hraftd.replicated.checkpoints import CheckpointCodec
 
-#: A part's path, and the pieces of its data: bytes, or a range of the record's data.
+#: A part's path, and the pieces of its data: bytes, or a range of the block's data.
 Recipe: TypeAlias = tuple[Path, list[bytes | tuple[int, int]]]
 
 
 @define(eq=False)
-class Record:
+class Block:
     """A part, and the parts that will be inlined in it."""
 
     path: Path
     data: bytes
     #: By path, the parts that fill each of this part's empty containers.
-    inner: dict[Path, list[Record]] = Factory(dict)
+    inner: dict[Path, list[Block]] = Factory(dict)
 
 
-def group(parts: Iterable[Part], cls: type) -> list[Record]:
+def group(parts: Iterable[Part], cls: type) -> list[Block]:
     """Return the parts that earlier releases can find, with the others inside them."""
-    records = []
-    latest: dict[Path, Record] = {}
+    blocks = []
+    latest: dict[Path, Block] = {}
     for path, data in parts:
-        record = latest[path] = Record(path, data)
+        block = latest[path] = Block(path, data)
         if _is_bare(cls, path):
-            records.append(record)
+            blocks.append(block)
         else:
-            latest[_enclosing(path)].inner.setdefault(path, []).append(record)
-    return records
+            latest[_enclosing(path)].inner.setdefault(path, []).append(block)
+    return blocks
 
 
 def _enclosing(path: Path) -> Path:
@@ -80,14 +80,14 @@ def _is_bare(cls: type, path: Path) -> bool:
 
 
 def inline(
-    record: Record, codec: CheckpointCodec[Any]
+    block: Block, codec: CheckpointCodec[Any]
 ) -> Generator[None, None, tuple[Part, list[Recipe]]]:
-    """Return a record as one part, and the recipes of the parts in it, in steps."""
-    if not record.inner:
-        return (record.path, record.data), []
+    """Return a block as one part, and the recipes of the parts in it, in steps."""
+    if not block.inner:
+        return (block.path, block.data), []
     writer = _Writer(codec)
-    yield from writer.write(record, 0)
-    return (record.path, b"".join(writer.pieces)), writer.recipes
+    yield from writer.write(block, 0)
+    return (block.path, b"".join(writer.pieces)), writer.recipes
 
 
 def take_apart(part: Part, recipes: list[Recipe]) -> Iterator[Part]:
@@ -102,19 +102,19 @@ def take_apart(part: Part, recipes: list[Recipe]) -> Iterator[Part]:
 
 @define(eq=False)
 class _Writer:
-    """Collects the bytes of one record, and the recipes of its parts."""
+    """Collects the bytes of one block, and the recipes of its parts."""
 
     _codec: CheckpointCodec[Any]
     pieces: list[bytes] = Factory(list)
     recipes: list[Recipe] = Factory(list)
     _size: int = 0
 
-    def write(self, record: Record, start: int) -> Iterator[None]:
+    def write(self, block: Block, start: int) -> Iterator[None]:
         """Write a part's data from an offset on, with its empty containers filled."""
-        data = record.data
+        data = block.data
         pieces: list[bytes | tuple[int, int]] = [data[:start]]
-        self.recipes.append((record.path, pieces))
-        holes = {self._offset(record, path): it for path, it in record.inner.items()}
+        self.recipes.append((block.path, pieces))
+        holes = {self._offset(block, path): it for path, it in block.inner.items()}
         for offset, contents in sorted(holes.items()):
             # An empty container takes up one byte.
             pieces += self._add(data[start:offset]), data[offset : offset + 1]
@@ -132,11 +132,11 @@ class _Writer:
         self._size += len(data)
         return self._size - len(data), self._size
 
-    def _offset(self, record: Record, path: Path) -> int:
+    def _offset(self, block: Block, path: Path) -> int:
         """Return where the empty container at a path is in a part's data."""
-        value: bytes | msgspec.Raw = record.data
+        value: bytes | msgspec.Raw = block.data
         end = len(value)
-        for depth in range(len(record.path), len(path)):
+        for depth in range(len(block.path), len(path)):
             items = items_of(value)
             cls = self._codec.class_at(path[:depth])
             index = _index_of(path[depth], cls, items)
