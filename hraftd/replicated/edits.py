@@ -156,10 +156,11 @@ def differences(own: Report, other: Report) -> dict[str, int]:
     """
     Return the checksums of another member that differ from this member's.
 
-    Either member may have the newer class, so only the paths of both are compared.
+    Either member may have the newer class. A path that only one of them has counts if
+    it is a field in which the other member holds data, and this one would lose it.
     """
     return {
         path: other.checksums[path]
-        for path in _altered(own, other)
+        for path in [*dropped_fields(other.in_use, own), *_altered(own, other)]
         if not own.version.excuses(path, other.version)
     }

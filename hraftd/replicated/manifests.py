@@ -9,6 +9,7 @@ manifest itself. The line starts with the number of its format.
 from __future__ import annotations
 
 import json
+import zlib
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
@@ -64,6 +65,15 @@ class Manifest(msgspec.Struct, frozen=True):
             if written != read:
                 for moved in moved_fields(written, read):
                     yield f"{name}({parameter})", moved
+
+    @property
+    def interface(self) -> int:
+        """A checksum of the commands' parameters, which does not cover any code."""
+        parameters = {
+            name: (signature.parameters, signature.required)
+            for name, signature in self.commands.items()
+        }
+        return zlib.crc32(json.dumps(msgspec.to_builtins(parameters)).encode())
 
     @property
     def line(self) -> str:
