@@ -165,7 +165,6 @@ class PeersTestCase(SynchronousTestCase):
     def tearDown(self) -> None:
         """Check for unexpected failures."""
         gc.collect()
-        gc.unfreeze()
         failures = [
             formatEvent(event)
             for event in self.events

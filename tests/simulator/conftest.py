@@ -2,30 +2,13 @@
 
 from __future__ import annotations
 
-import gc
 from itertools import permutations
-from typing import TYPE_CHECKING
 
 import pytest
 from twisted.logger import globalLogBeginner
 
 from hraftd.simulator.recording import Recording
 from hraftd.simulator.schedule import Schedule
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-
-@pytest.fixture(autouse=True, scope="module")
-def _collect_own_garbage_only() -> Iterator[None]:
-    """
-    Keep the garbage collection at the end of each schedule quick.
-
-    Otherwise it would scan everything that was imported for the tests.
-    """
-    gc.freeze()
-    yield
-    gc.unfreeze()
 
 
 @pytest.fixture
