@@ -347,6 +347,7 @@ def imported_by(*arguments: str) -> set[str]:
     return {".".join(name.split(".")[:2]) for name in names}
 
 
+@pytest.mark.slow
 def test_commands_import_only_what_they_use() -> None:
     """Imports account for most of a short command's run time."""
     imported = imported_by("get", "a", "--endpoint", "localhost:1")
@@ -356,6 +357,7 @@ def test_commands_import_only_what_they_use() -> None:
         assert not imported_by(*words) & {"twisted.web", "zope", "hraftd.client"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("word", ["--help", "-h", "-help", "help"])
 def test_help_imports_neither_a_node_nor_a_reactor(word: str) -> None:
     imported = imported_by(word)

@@ -151,7 +151,11 @@ def check_cluster_routes(node: Node) -> None:
         assert node.get(path).code == 200
 
 
-@pytest.mark.parametrize("fast_path", [True, False], ids=["fast path", "without"])
+@pytest.mark.parametrize(
+    "fast_path",
+    [True, pytest.param(False, marks=pytest.mark.slow)],
+    ids=["fast path", "without"],
+)
 @pytest.mark.parametrize(
     "happens", [nothing, failover, restart, restart_from_snapshots, installed_snapshot]
 )
