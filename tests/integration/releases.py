@@ -58,8 +58,12 @@ def released(
 ) -> Path:
     """Return a program that runs the command after it with a released version."""
     commit = RELEASED[request.param]
-    folder = tmp_path_factory.mktemp("released") / request.param
-    folder.mkdir()
+    # Tests share the folder, so that each release is unpacked and compiled only once.
+    folder = tmp_path_factory.getbasetemp() / "released" / request.param
+    launcher = folder / "launcher.py"
+    if launcher.exists():
+        return launcher
+    folder.mkdir(parents=True, exist_ok=True)
     archive = folder / "source.tar"
     git = ["git", "-C", str(ROOT), "archive", f"--output={archive}"]
     try:
@@ -78,7 +82,6 @@ def released(
         # Python before 3.11.4, as in Debian 12, has no extraction filters.
         source.extraction_filter = getattr(tarfile, "data_filter", None)
         source.extractall(folder)
-    launcher = folder / "launcher.py"
     launcher.write_text(LAUNCHER)
     return launcher
 

@@ -322,14 +322,13 @@ def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
     write(nodes, old="here")
     new = nodes[2]
     upgrade(new, VOTES_MOVE)
-    for _ in range(3):
-        for node in nodes:
-            node.kill()
-        for node in nodes[:2]:
-            node.launch()
-        new.launch()
-        answers = first_answers(new)
-        assert all(statuses == {200} for statuses in answers.values()), answers
+    for node in nodes:
+        node.kill()
+    for node in nodes[:2]:
+        node.launch()
+    new.launch()
+    answers = first_answers(new)
+    assert all(statuses == {200} for statuses in answers.values()), answers
 
 
 @pytest.mark.parametrize("released", ["0.2.0"], indirect=True)

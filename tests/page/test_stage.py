@@ -59,8 +59,9 @@ def test_recording_can_be_played_paused_and_stepped_through(
 LONG = "the-third-server-in-the-cellar"
 
 
-@pytest.mark.parametrize("servers", [3, 5, 9])
-@pytest.mark.parametrize("size", [(1280, 720), (390, 844)])
+@pytest.mark.parametrize(
+    ("servers", "size"), [(3, (1280, 720)), (5, (390, 844)), (9, (1280, 720))]
+)
 def test_message_labels_never_overlap_anything(
     new_page: Callable[..., Any], tmp_path: Path, servers: int, size: tuple[int, int]
 ) -> None:

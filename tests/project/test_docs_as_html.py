@@ -26,11 +26,22 @@ pytestmark = pytest.mark.skipif(
 )
 
 
-def build(docs: Path, html: Path) -> subprocess.CompletedProcess[str]:
+def build(
+    docs: Path, html: Path, builder: str = "html"
+) -> subprocess.CompletedProcess[str]:
     """Build the documents in a folder, with Sphinx's strictest settings."""
     strictly = ("-q", "-W", "--keep-going", "-n", "-E", "-d", str(html) + "-parsed")
     return subprocess.run(
-        [sys.executable, "-m", "sphinx", *strictly, str(docs), str(html)],
+        [
+            sys.executable,
+            "-m",
+            "sphinx",
+            "-b",
+            builder,
+            *strictly,
+            str(docs),
+            str(html),
+        ],
         cwd=ROOT,
         capture_output=True,
         text=True,
@@ -127,7 +138,8 @@ def test_outdated_code_reference_fails_the_docs_build(tmp_path: Path) -> None:
         "Path(__file__).parent.parent", f"Path({str(ROOT)!r})"
     )
     conf.write_text(text.replace('["static"]', "[]"))
-    built = build(tmp_path, tmp_path / "build" / "html")
+    # This builder resolves references, but writes no page for each module.
+    built = build(tmp_path, tmp_path / "build" / "html", "dummy")
     assert built.returncode != 0
     for said in ("no_such_words", "hraftd.no_such_module", "no-such-document.rst"):
         assert said in built.stderr, built.stderr

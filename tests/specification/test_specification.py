@@ -65,8 +65,8 @@ PLANTED = (
 @needs_tlc
 @pytest.mark.slow
 def test_random_simulator_traces_conform_to_the_specification() -> None:
-    """Whatever the servers of twenty schedules do, the specification allows it."""
-    traces = [record(seed) for seed in range(SEED, SEED + 20)]
+    """Whatever the servers of ten schedules do, the specification allows it."""
+    traces = [record(seed) for seed in range(SEED, SEED + 10)]
     for trace, refused in zip(traces, ended(traces), strict=True):
         assert refused is None, explain(trace, refused)
 

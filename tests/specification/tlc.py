@@ -48,7 +48,8 @@ def java_command(*, is_short: bool = True) -> list[str]:
             f"to check traces against the specification, install {missing}"
         )
     jar = Path(found.origin).with_name("tla2tools.jar")
-    niced = ["nice", "-n", "15"] if shutil.which("nice") else []
+    # At a low priority, a short run takes ten times as long beside other tests.
+    niced = ["nice", "-n", "15"] if not is_short and shutil.which("nice") else []
     # In a half-minute run, Java's second compiler costs three times what it saves.
     compilers = ["-XX:TieredStopAtLevel=1"] if is_short else []
     options = ["-XX:+UseSerialGC", "-Xss64m", "-Xmx1g", *compilers]
