@@ -17,11 +17,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, Flag
 from functools import cache
 from itertools import chain, islice
 from operator import attrgetter, is_not, le
 from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec import UnsetType
 
 from hraftd.replicated.values import (
     LOST_KEYS,
@@ -151,6 +153,12 @@ def visible(cls: Any, values: list[Any]) -> tuple[str, list[Any]]:
     """Return a name for a kind, and what its values show apart from their insides."""
     if is_record(cls):
         return "record", [len(values)]
+    if cls is UnsetType:
+        return "unset", [len(values)]
+    if issubclass(cls, Flag):
+        # The name of a combination depends on the order of the members, and on aliases.
+        names = {flag: sorted(bit._name_ for bit in flag) for flag in set(values)}
+        return "flag", [(names[flag], flag._value_) for flag in values]
     if issubclass(cls, Enum):
         return "enum", [*map(attrgetter("_name_", "_value_"), values)]
     if issubclass(cls, list | tuple | dict):
