@@ -8,6 +8,7 @@ checkpoint would have lost them.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from copy import deepcopy
 from functools import cache, cached_property
 from itertools import repeat
@@ -70,6 +71,17 @@ class Audit:
                 self.in_use[field] = cls, name
 
 
+class VaryingDefaults:
+    """Collects the paths of the fields in an object whose defaults are not constant."""
+
+    def __init__(self) -> None:
+        self.paths: set[str] = set()
+
+    def inspect(self, cls: Any, values: list[Any], path: str) -> None:
+        if is_record(cls):
+            self.paths.update(field_path(path, name) for name in varying_defaults(cls))
+
+
 class ClassAttributes:
     """Notices changes to an unannotated ``items = []``, which looks like a field."""
 
@@ -119,6 +131,20 @@ def _defaults(cls: Any) -> dict[str, Any]:
     for name, (_, convert) in converted_defaults(cls).items():
         defaults[name] = convert(defaults[name])
     return defaults
+
+
+@cache
+def varying_defaults(cls: Any) -> list[str]:
+    """Return the fields of a record whose default differs from one time to the next."""
+    info: Any = types.type_info(cls)
+    varying = []
+    for field in info.fields:
+        # A factory that fails is reported when it is needed.
+        with suppress(Exception):
+            make = field.default_factory
+            if make is not NODEFAULT and first_change([make()], [make()], ""):
+                varying.append(field.name)
+    return varying
 
 
 def _default(field: types.Field) -> Any:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from attrs import define, field, frozen
 from msgspec.msgpack import Decoder, encode
 
-from hraftd.replicated.audits import Audit
+from hraftd.replicated.audits import Audit, VaryingDefaults
 from hraftd.replicated.batches import (
     CheckpointHeader,
     Ledger,
@@ -141,7 +141,7 @@ class Checkpointer(Generic[_State]):
             segments.append(segment)
             yield
         chunks, recipes, zoned = yield from self._encode_object(contents.state)
-        checksums = yield from codec.inventory(contents.state, audit)
+        checksums = yield from codec.inventory(contents.state, audit.inspect)
         version = self._application.stored_version
         report = Report(position, checksums, [*audit.in_use], version)
         self._versions.forget_retired(contents.ledger)
@@ -226,15 +226,22 @@ class Checkpointer(Generic[_State]):
             yield
         remote_calls.finish_loading(header.ages)
         state: Any = None
+        varying = VaryingDefaults()
         try:
             for part in _parts_in(blocks, header):
                 state = codec.merge(state, part)
                 yield
-            checksums = yield from codec.inventory(state)
+            checksums = yield from codec.inventory(state, varying.inspect)
         except TypeError as error:
             raise Incompatible(f"the stored {error}") from None
         loaded = Report(0, checksums, version=self._application.stored_version)
         self._check(header, loaded)
+        if header.report and (added := varying.paths - header.report.checksums.keys()):
+            raise Incompatible(
+                f"the default of the new field {min(added)} is not constant, so each "
+                "member would give the stored data other values; use a constant "
+                "default, and set the field in a command"
+            )
         return Contents(state, header.ledger, remote_calls)
 
     def _check(self, header: CheckpointHeader, loaded: Report) -> None:

@@ -21,7 +21,7 @@ from enum import Enum, Flag
 from functools import cache
 from itertools import chain, islice
 from operator import attrgetter, is_not, le
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from msgspec import UnsetType
 
@@ -43,6 +43,9 @@ _COLUMN_VALUES = 1000
 #: An integer may be in a ``float`` field, so both are one kind of value.
 _NUMBERS = {int: float}
 
+#: Called with a class, some values of that class, and their path.
+OnGroup: TypeAlias = "Callable[[Any, list[Any], str], None]"
+
 
 class Column(NamedTuple):
     """Some of the values at one path."""
@@ -58,10 +61,7 @@ class Column(NamedTuple):
 class Walk:
     """Splits the values of one object into columns."""
 
-    def __init__(
-        self, on_group: Callable[[Any, list[Any], str], None] = lambda *_: None
-    ) -> None:
-        """:param on_group: called with a class, some values of it, and their path."""
+    def __init__(self, on_group: OnGroup = lambda *_: None) -> None:
         self._on_group = on_group
         #: By path, a number for each class. Classes may be renamed, so they are told
         #: apart by the order in which they appear.
@@ -152,15 +152,15 @@ def record_fields(cls: Any) -> tuple[str, ...]:
 def visible(cls: Any, values: list[Any]) -> tuple[str, list[Any]]:
     """Return a name for a kind, and what its values show apart from their insides."""
     if is_record(cls):
-        return "record", [len(values)]
+        return "named tuple" if issubclass(cls, tuple) else "record", [len(values)]
     if cls is UnsetType:
         return "unset", [len(values)]
     if issubclass(cls, Flag):
         # The name of a combination depends on the order of the members, and on aliases.
         names = {flag: sorted(bit._name_ for bit in flag) for flag in set(values)}
-        return "flag", [(names[flag], flag._value_) for flag in values]
+        return enum_family(cls), [(names[flag], flag._value_) for flag in values]
     if issubclass(cls, Enum):
-        return "enum", [*map(attrgetter("_name_", "_value_"), values)]
+        return enum_family(cls), [*map(attrgetter("_name_", "_value_"), values)]
     if issubclass(cls, list | tuple | dict):
         values = [*map(len, values)]
     elif cls is Decimal:
@@ -168,6 +168,12 @@ def visible(cls: Any, values: list[Any]) -> tuple[str, list[Any]]:
     elif cls in MOMENTS:
         values = [*map(visible_moment, values)]
     return cls.__name__, values
+
+
+def enum_family(cls: type[Enum]) -> str:
+    """Return a name that says if an enum's members are also numbers or strings."""
+    bases = (base.__name__ for base in (int, float, str, Flag) if issubclass(cls, base))
+    return " ".join([*bases, "enum"])
 
 
 def first_change(values: Iterable[Any], copies: Iterable[Any], path: str) -> str | None:

@@ -103,6 +103,67 @@ def test_old_member_that_was_down_is_not_sent_the_changed_data():
     assert "does not have the change of note" in cluster.warnings("a")
 
 
+def paying(states, accepted=()):
+    """Return a class whose command names an enum member in its code."""
+
+    def pay(self) -> None:
+        self.states.append(states.PAID)
+
+    fields = [("states", list[states], field(default_factory=list))]
+    members = {"pay": command(pay), "hraftd_accept_changes": accepted}
+    return make_dataclass("Shop", fields, namespace=members)
+
+
+def with_first_member_shifted():
+    """Return a cluster in which ``a`` reads the stored PAID as RESERVED."""
+    cluster = VirtualCluster(paying(ORIGINAL))
+    cluster.call("a", "pay")
+    cluster.stop("a")
+    shifted = Enum("State", "HELD RESERVED PAID")
+    accepted = follow_advice(cluster, "a", lambda entries: paying(shifted, entries))
+    return cluster, paying(shifted, accepted)
+
+
+def names(cluster):
+    return [[state.name for state in cluster.state(name).states] for name in "abc"]
+
+
+def test_members_of_an_idle_cluster_all_make_the_change_in_the_same_data():
+    cluster, new = with_first_member_shifted()
+    for name in "bc":
+        cluster.stop(name)
+        cluster.restart(name, new)
+    cluster.until_checkpoint()
+    assert names(cluster) == [["RESERVED"]] * 3
+
+
+def test_change_that_depends_on_its_timing_stops_a_member_whose_advice_works():
+    cluster, new = with_first_member_shifted()
+    cluster.call("c", "pay")
+    cluster.stop("b")
+    cluster.restart("b", new)
+    cluster.until(lambda: cluster.stopped)
+    assert "depends on when it is made" in cluster.stopped["b"]
+    for name in "ba":
+        cluster.restart(name, paying(ORIGINAL))
+    assert names(cluster) == [["PAID", "PAID"]] * 3
+    for name in "abc":
+        cluster.stop(name)
+    cluster.restart_all(new)
+    cluster.until_checkpoint()
+    assert names(cluster) == [["RESERVED", "RESERVED"]] * 3
+
+
+def test_old_member_replays_the_calls_of_an_upgraded_one_after_a_crash():
+    cluster = VirtualCluster(shop(ORIGINAL))
+    cluster.call("a", "add", ORIGINAL.PAID)
+    cluster.stop("a")
+    follow_advice(cluster, "a", lambda entries: shop(RENAMED, entries))
+    cluster.call("a", "add", RENAMED.SOLD)
+    cluster.restart("b", shop(ORIGINAL))
+    assert cluster.state("b").states == [ORIGINAL.PAID] * 2
+
+
 def renamed_alone():
     """Return a cluster of one member that is still to be restarted, and the switch."""
     trial, cluster = (VirtualCluster(shop(ORIGINAL), "a") for _ in range(2))

@@ -77,7 +77,7 @@ def test_inventory_has_the_values_that_are_stored_in_existing_checkpoints():
         "bookings[].payment": 3664996412,
         "bookings[].payment.amount": 2879047875,
         "bookings[].payment#2.digits": 387087274,
-        "bookings[].place": 2158098163,
+        "bookings[].place": 2668892131,
         "bookings[].place.row": 572220630,
         "bookings[].place.seat": 3134218075,
         "bookings[].state": 4135036747,
@@ -92,7 +92,7 @@ def test_inventory_has_the_values_that_are_stored_in_existing_checkpoints():
 
 def test_types_have_the_checksums_that_are_stored_in_existing_checkpoints():
     assert Application(Shop).stored_version.types == {
-        "bookings": 3856528297,
+        "bookings": 1918077763,
         "numbers": 1425100364,
         "scalars": 2395835304,
         "times": 2689290545,

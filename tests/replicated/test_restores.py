@@ -38,8 +38,9 @@ def test_retirement_starts_over_after_an_earlier_backup_is_restored(members, tmp
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_alone", [True, False])
 def test_member_with_another_id_does_not_replay_a_backup_with_changed_code(
-    members, tmp_path
+    members, tmp_path, is_alone
 ):
     a, backup = members.start(Account, "a"), tmp_path / "backup"
     # A checkpoint would leave the backup without a call to replay.
@@ -48,6 +49,8 @@ def test_member_with_another_id_does_not_replay_a_backup_with_changed_code(
     a.call(Account.pay, 100)
     assert hraftd("backup", backup, "--endpoint", a.address).returncode == 0
     z = members.start(Charging, "z")
+    if not is_alone:
+        members.start(Charging, "y", z).read(repr)
     z.read(repr)
     hraftd("restore", backup, "--yes", "--endpoint", z.address)
     with pytest.raises(Closed, match=r"the code of Account\.pay was changed"):

@@ -98,6 +98,15 @@ class VirtualCluster:
         self.until(lambda: self._has_settled(name))
         self.run(0.1)
 
+    def restart_all(self, cls):
+        """Kill all members, and start them together with a class."""
+        for name, machine in self.machines.items():
+            machine.kill()
+            self._classes[name] = cls
+        for machine in self.machines.values():
+            machine.start()
+        self.until(lambda: all(map(self._has_settled, self.machines)))
+
     def add(self, name, cls):
         """Start a new member with an empty disk."""
         machine = self._cluster.add(name)

@@ -45,7 +45,8 @@ def changes(old, new, path=""):
 
     Classes may be renamed and gain fields, and lose fields that hold their defaults.
     """
-    if None not in (fields(old), fields(new)):
+    are_records = None not in (fields(old), fields(new))
+    if are_records and isinstance(old, tuple) == isinstance(new, tuple):
         kept = [name for name in fields(old) if name in fields(new)]
         lost = [n for n in fields(old) if n not in kept]
         found = [f"{path}.{n} is lost" for n in lost if not _holds_default(old, n)]
@@ -62,7 +63,7 @@ def changes(old, new, path=""):
 
 def _surface(value):
     if isinstance(value, enum.Enum):
-        return value.name, value.value
+        return value.name, value.value, isinstance(value, int), isinstance(value, str)
     if type(value) in (list, tuple, dict):
         return type(value), len(value)
     return type(value), repr(value)
