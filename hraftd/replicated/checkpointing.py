@@ -132,6 +132,20 @@ class Checkpointer(Generic[_State]):
         finally:
             self.is_encoding = False
 
+    def inspect(
+        self, contents: Contents[_State], position: int
+    ) -> Generator[None, None, Report | None]:
+        """Return a report on an object that cannot be stored, if even that works."""
+        application = self._application
+        self.is_encoding = True
+        try:
+            checksums = yield from application.checkpoints.inventory(contents.state)
+        except TypeError:
+            return None
+        finally:
+            self.is_encoding = False
+        return Report(position, checksums, version=application.stored_version)
+
     def _encode(
         self, contents: Contents[_State], position: int
     ) -> Generator[None, None, Checkpoint]:

@@ -5,7 +5,7 @@ import re
 from contextlib import suppress
 from difflib import unified_diff
 
-from hraftd.replicated import Unavailable
+from hraftd.replicated import Closed, Unavailable
 from hraftd.replicated.classes import Application
 from tests.replicated.edits.editing import edit
 from tests.replicated.edits.judge import Judge, application, arguments, changes
@@ -65,7 +65,7 @@ class Deployment:
         self.calls.append(call)
         try:
             self.cluster.call(member, call.command, **given)
-        except (Unavailable, TypeError):
+        except (Unavailable, Closed, TypeError):
             self.calls.pop()
             raise
 

@@ -80,11 +80,13 @@ class OneMember(Deployment):
         )
 
     def _edit_again(self):
-        """Undo the edit and try others, with the switch left on."""
+        """Make another edit, and then undo both, with the switch left on."""
         cluster = self.cluster
-        others = [self.valid_edit(self.edit.program)[1] for _ in range(2)]
-        for module in self.load(self.program), *others:
+        for module in self.valid_edit(self.edit.program)[1], self.load(self.program):
             if not cluster.stopped:
+                if cluster.warnings("a"):
+                    # The disk still has the data from before the change.
+                    return
                 before = cluster.state("a")
                 cluster.stop("a")
             self.restart("a", module)

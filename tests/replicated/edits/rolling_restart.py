@@ -77,11 +77,8 @@ class RollingRestart(Deployment):
         self.follow_advice(member)
         for each in old:
             self._call_from_old(each)
-        call = self._repeat()
-        if old and not cluster.stopped and self.judge.means_the_same(call):
-            # An upgraded member may have to wait for the others.
-            with suppress(Unavailable, TypeError, Closed, OutcomeUnknown):
-                self.send(member, self.new, call)
+        if old and not cluster.stopped:
+            self._call_from_upgraded(member, witness=old[0])
         cluster.until_checkpoint()
 
     def _repeat(self):
@@ -96,6 +93,20 @@ class RollingRestart(Deployment):
         except (Unavailable, Closed, OutcomeUnknown) as error:
             if member not in self.cluster.stopped:
                 raise AssertionError(f"old member blocked: {error}") from None
+
+    def _call_from_upgraded(self, member, witness):
+        """Make a call, which may have to wait until the others are upgraded."""
+        call = self._repeat()
+        if not self.judge.means_the_same(call):
+            return
+        before = self.judge.state_after(self.calls)
+        try:
+            with suppress(Unavailable, Closed, TypeError):
+                self.send(member, self.new, call)
+        except OutcomeUnknown:
+            # The member has stopped during the call.
+            if not changes(before, self.cluster.state(witness)):
+                self.calls.pop()
 
     def _differences(self, members):
         first, *others = map(self.cluster.state, members)
