@@ -41,6 +41,7 @@ from types import (
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
+from hraftd.replicated.columns import enum_family
 from hraftd.replicated.reflection import (
     attributes_of,
     binding_of,
@@ -241,7 +242,7 @@ class _Description:
         # Unlike ``isinstance``, this runs no code of a lazy proxy.
         cls = type(value)
         if issubclass(cls, Enum):
-            return f"{value.name}={self.of(value.value)}"
+            return f"{enum_family(cls)} {value.name}={self.of(value.value)}"
         if issubclass(cls, int) and cls is not bool:
             return hex(value)
         if issubclass(cls, str | bytes):

@@ -12,7 +12,7 @@ import dis
 from contextlib import suppress
 from dataclasses import MISSING
 from enum import Enum
-from typing import TYPE_CHECKING, Any, is_typeddict
+from typing import TYPE_CHECKING, Any
 
 from attrs import NOTHING
 from msgspec import NODEFAULT
@@ -72,7 +72,7 @@ def binding_of(callee: Any, count: int, keywords: list[str]) -> list[object]:
     Describe how a call meets the parameters of a function, or the fields of a record.
 
     The result has the names that the call fills by position, those that it lacks, those
-    that the callee lacks, and whether the callee is a ``TypedDict``.
+    that the callee lacks, and whether the callee makes a dict or a tuple.
     """
     if isinstance(callee, type):
         order = getattr(callee, "__match_args__", ())
@@ -84,7 +84,9 @@ def binding_of(callee: Any, count: int, keywords: list[str]) -> list[object]:
         defaults = parameter_defaults(callee)
     given = {*order[:count], *keywords}
     missing, unknown = {*names} - given - {*defaults}, given - {*names}
-    return [order[:count], sorted(missing), sorted(unknown), is_typeddict(callee)]
+    bases = (dict, tuple) if isinstance(callee, type) else ()
+    made = [base.__name__ for base in bases if issubclass(callee, base)]
+    return [order[:count], sorted(missing), sorted(unknown), made]
 
 
 def field_defaults(cls: Any) -> dict[str, object]:

@@ -45,8 +45,7 @@ def changes(old, new, path=""):
 
     Classes may be renamed and gain fields, and lose fields that hold their defaults.
     """
-    are_records = None not in (fields(old), fields(new))
-    if are_records and isinstance(old, tuple) == isinstance(new, tuple):
+    if None not in (fields(old), fields(new)) and _bases(old) == _bases(new):
         kept = [name for name in fields(old) if name in fields(new)]
         lost = [n for n in fields(old) if n not in kept]
         found = [f"{path}.{n} is lost" for n in lost if not _holds_default(old, n)]
@@ -61,9 +60,14 @@ def changes(old, new, path=""):
     return found
 
 
+def _bases(value):
+    """Return the built-in types as which a record or an enum member can be used."""
+    return [base for base in (tuple, int, str, enum.Flag) if isinstance(value, base)]
+
+
 def _surface(value):
     if isinstance(value, enum.Enum):
-        return value.name, value.value, isinstance(value, int), isinstance(value, str)
+        return value.name, value.value, _bases(value)
     if type(value) in (list, tuple, dict):
         return type(value), len(value)
     return type(value), repr(value)

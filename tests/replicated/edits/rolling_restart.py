@@ -12,7 +12,8 @@ Three members are upgraded one at a time, while calls go on.
 
 An edit may make a later call behave differently, which no member can foresee. Then the
 promise is weaker: the minority stops at the next checkpoint. That is the upgraded
-member while it is the only one, but the old member once it is the last.
+member while it is the only one, but the old member once it is the last. If the
+upgraded majority cannot even store its copies, it does not vote, and only warns.
 """
 
 from contextlib import suppress
@@ -53,6 +54,9 @@ class RollingRestart(Deployment):
             if self.cluster.stopped:
                 yield f"rolling: refused: {self._reason_to_refuse()}"
                 self._check_refusal(member, old)
+                return
+            if len(old) == 1 and self._is_majority_unstorable(upgraded, began):
+                yield "rolling: majority warns that it differs and cannot be stored"
                 return
             for each in upgraded:
                 self.assert_unchanged(each, self.accepted)
@@ -119,6 +123,14 @@ class RollingRestart(Deployment):
             assert not (found := self._differences(upgraded)), (
                 f"members differ: {found}"
             )
+
+    def _is_majority_unstorable(self, upgraded, began):
+        warnings = [*map(self.cluster.warnings, upgraded)]
+        return (
+            all("differs from" in each for each in warnings)
+            and all("does not match its annotation" in each for each in warnings)
+            and self.judge.restart_changes(self.calls, began)
+        )
 
     def _reason_to_refuse(self):
         """Return why an upgraded member had to stop, or fail if it did not have to."""
