@@ -192,6 +192,14 @@ def test_switch_that_is_left_on_does_not_accept_undoing_the_edit():
     assert "would change the stored states[]" in cluster.stopped["a"]
 
 
+def test_calls_since_a_finished_change_are_not_replayed_with_the_former_type():
+    cluster, accepted = renamed_alone()
+    cluster.restart("a", shop(RENAMED, accepted))
+    cluster.call("a", "add", RENAMED.SOLD)
+    cluster.restart("a", shop(ORIGINAL))
+    assert "has already used add(state): SOLD" in cluster.stopped["a"]
+
+
 def test_switch_survives_an_edit_of_another_field():
     cluster, accepted = renamed_alone()
     cluster.restart("a", shop(RENAMED, accepted, has_note=False))

@@ -31,6 +31,8 @@ RARE = {
 }
 
 
+# A blind edit may mix strings with numbers from ``auto()``.
+@pytest.mark.filterwarnings("ignore:In 3.13 the default:DeprecationWarning")
 @pytest.mark.parametrize(
     ("seeds", "expected"),
     [
