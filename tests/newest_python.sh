@@ -32,5 +32,5 @@ install() {
 cmp -s setup.py "$where/installed" || { install; cp setup.py "$where/installed"; }
 "$where/venv/bin/python" -m pytest -p no:cacheprovider -m "not slow" \
     tests/replicated/edits \
-    tests/replicated/test_{classes,deliberate_changes,fingerprints,inlining}.py \
+    tests/replicated/test_{classes,datetimes,deliberate_changes,fingerprints,inlining}.py \
     tests/replicated/test_{inventories,properties,upgrade_check,upgrades,values}.py "$@"

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from attrs import define, field, frozen
 from msgspec.msgpack import Decoder, encode
 
-from hraftd.replicated.audits import Audit, VaryingDefaults
 from hraftd.replicated.batches import (
     CheckpointHeader,
     Ledger,
@@ -28,8 +27,9 @@ from hraftd.replicated.batches import (
     has_zones,
 )
 from hraftd.replicated.checkpoints import Part, from_chunks, to_chunks
-from hraftd.replicated.datetimes import is_zoned
 from hraftd.replicated.edits import Incompatible, Report, changes, dropped_fields
+from hraftd.replicated.encoding.audits import Audit, VaryingDefaults
+from hraftd.replicated.encoding.datetimes import is_zoned
 from hraftd.replicated.inlining import Block, group, inline, take_apart
 from hraftd.replicated.remote_calls import RemoteCalls
 from hraftd.replicated.schemas import lost_fields

@@ -91,7 +91,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     """
 
     position: int
-    #: By path; see :mod:`hraftd.replicated.inventories`.
+    #: By path; see :mod:`hraftd.replicated.encoding.inventories`.
     checksums: dict[str, int]
     #: The path of each field that has a value other than its default somewhere.
     in_use: list[str] = []

@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from hraftd.client.errors import HraftdError
-from hraftd.replicated.values import explain
+from hraftd.replicated.encoding.values import explain
 
 #: The limits for an exception's message in characters, and for the rest in bytes.
 _MAX_MESSAGE, _MAX_BYTES = 1000, 1 << 20

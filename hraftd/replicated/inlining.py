@@ -21,7 +21,11 @@ import msgspec
 from attrs import Factory, define
 
 from hraftd.replicated.checkpoints import LAST_ITEM, Part, Path
-from hraftd.replicated.msgpack_items import decode_header, encode_header, items_of
+from hraftd.replicated.encoding.msgpack_items import (
+    decode_header,
+    encode_header,
+    items_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator

@@ -18,7 +18,9 @@ from msgspec import json
 
 from hraftd.common.parsing import quote_briefly
 from hraftd.replicated.classes import MAX_ARGUMENT_BYTES
-from hraftd.replicated.datetimes import encode_zoned
+from hraftd.replicated.encoding.datetimes import encode_zoned
+from hraftd.replicated.encoding.values import encoder_for, field_names
+from hraftd.replicated.encoding.zones import UnknownZone
 from hraftd.replicated.json_zones import (
     attach_tree,
     detach_tree,
@@ -26,8 +28,6 @@ from hraftd.replicated.json_zones import (
     with_zones,
 )
 from hraftd.replicated.outcomes import result_type
-from hraftd.replicated.values import encoder_for, field_names
-from hraftd.replicated.zones import UnknownZone
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

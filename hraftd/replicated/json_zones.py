@@ -3,9 +3,9 @@ Carries the zones and folds of a remote call's datetimes, which RFC 3339 lacks.
 
 The arguments and the result are the same JSON as in release 0.5.0. If that would lose
 something, a *zone tree* goes with it. The tree has the structure of that JSON, with
-:func:`hraftd.replicated.zones.to_text` for each datetime and time, and ``null`` for
-each other scalar. A reader takes a value from the tree only where its own annotations
-have produced a datetime or a time, so text always stays text.
+:func:`hraftd.replicated.encoding.zones.to_text` for each datetime and time, and
+``null`` for each other scalar. A reader takes a value from the tree only where its own
+annotations have produced a datetime or a time, so text always stays text.
 
 A response has the tree in its field ``zones``. Release 0.5.0 refuses unknown fields in
 a request, and a retry must have the same body at every member. So a request has the
@@ -27,14 +27,20 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Raw, json, to_builtins
 from msgspec.msgpack import decode, encode
 
-from hraftd.replicated.integers import reread
-from hraftd.replicated.values import encoder_for
-from hraftd.replicated.zones import MOMENTS, Moment, from_text, is_plain, to_text
+from hraftd.replicated.encoding.integers import reread
+from hraftd.replicated.encoding.values import encoder_for
+from hraftd.replicated.encoding.zones import (
+    MOMENTS,
+    Moment,
+    from_text,
+    is_plain,
+    to_text,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from hraftd.replicated.integers import Readers
+    from hraftd.replicated.encoding.integers import Readers
 
 _PREFIX = re.compile(rb'\{("[^"]++":)"zones ([\w+/=]++)",(?=\1)')
 _CONTAINERS = frozenset({dict, list, tuple})
@@ -51,7 +57,7 @@ def tree_writer(classes: Iterable[type] | None) -> Callable[[Any], bytes | None]
     """
     Return a function that gives the JSON of a value's zone tree, if it needs one.
 
-    :param classes: see :func:`hraftd.replicated.values.encoder_for`.
+    :param classes: see :func:`hraftd.replicated.encoding.values.encoder_for`.
     """
     flatten = encoder_for(classes, _to_builtins)
 

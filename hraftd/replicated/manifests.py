@@ -29,7 +29,7 @@ class Signature(msgspec.Struct, frozen=True):
 
     parameters: dict[str, Schema]
     required: list[str]
-    #: See :mod:`hraftd.replicated.fingerprints`.
+    #: See :mod:`hraftd.replicated.code.fingerprints`.
     code: str
     is_retired: bool
 

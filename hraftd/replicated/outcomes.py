@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, get_args, get_origin, get_type_hints
 
 from msgspec import json
 
+from hraftd.replicated.encoding.values import encoder_for, explain
 from hraftd.replicated.exceptions import encode_exception
 from hraftd.replicated.json_zones import tree_writer
 from hraftd.replicated.schemas import TypeDescription
-from hraftd.replicated.values import encoder_for, explain
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,7 +14,7 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from hraftd.replicated.values import ATOMS, explain
+from hraftd.replicated.encoding.values import ATOMS, explain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

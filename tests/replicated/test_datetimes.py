@@ -14,11 +14,12 @@ import attrs
 import msgspec
 import pytest
 
-from hraftd.replicated import Remote, Unavailable, checkpoints, command, query, zones
+from hraftd.replicated import Remote, Unavailable, checkpoints, command, query
 from hraftd.replicated.batches import TIME_ZONES
 from hraftd.replicated.calls import CallSender
 from hraftd.replicated.classes import Application
-from hraftd.replicated.datetimes import encode_zoned
+from hraftd.replicated.encoding import zones
+from hraftd.replicated.encoding.datetimes import encode_zoned
 from hraftd.replicated.outcomes import encode_outcome
 from hraftd.replicated.queries import RemoteInterface
 from tests.processes import DEADLINE

@@ -13,7 +13,7 @@ import msgspec
 from hraftd.common.steps import run_to_completion
 from hraftd.replicated.classes import Application
 from hraftd.replicated.edits import ClassVersion
-from hraftd.replicated.inventories import take_inventory
+from hraftd.replicated.encoding.inventories import take_inventory
 
 
 class State(enum.Enum):

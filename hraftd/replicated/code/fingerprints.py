@@ -2,9 +2,9 @@
 Computes and compares fingerprints of code, to notice that it has been edited.
 
 A fingerprint has a checksum for each *part* of the code, such as a function, a default
-or a constant; :mod:`hraftd.replicated.dependencies` finds them. Adding a parameter, a
-field or a method only adds a part. Not all code is covered, so equal fingerprints are
-no proof of equal behaviour.
+or a constant; :mod:`hraftd.replicated.code.dependencies` finds them. Adding a
+parameter, a field or a method only adds a part. Not all code is covered, so equal
+fingerprints are no proof of equal behaviour.
 
 Fingerprints are stored in manifests. Their text is the name of the format, followed by
 ``key:basis:checksum`` for each part. Fingerprints of different formats are never called
@@ -16,7 +16,7 @@ from __future__ import annotations
 import zlib
 from typing import TYPE_CHECKING
 
-from hraftd.replicated.dependencies import CALL, DEFINED, parts_of
+from hraftd.replicated.code.dependencies import CALL, DEFINED, parts_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

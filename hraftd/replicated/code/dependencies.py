@@ -41,8 +41,7 @@ from types import (
 from typing import TYPE_CHECKING, Any, TypeAlias
 from uuid import UUID
 
-from hraftd.replicated.columns import enum_family
-from hraftd.replicated.reflection import (
+from hraftd.replicated.code.reflection import (
     attributes_of,
     binding_of,
     closure_of,
@@ -52,14 +51,15 @@ from hraftd.replicated.reflection import (
     parameter_defaults,
     state_of,
 )
-from hraftd.replicated.sources import code_within, definition_of
-from hraftd.replicated.syntax import calls_in, canonical_text
-from hraftd.replicated.values import MAX_DEPTH, field_names
+from hraftd.replicated.code.sources import code_within, definition_of
+from hraftd.replicated.code.syntax import calls_in, canonical_text
+from hraftd.replicated.encoding.columns import enum_family
+from hraftd.replicated.encoding.values import MAX_DEPTH, field_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from hraftd.replicated.sources import Definition
+    from hraftd.replicated.code.sources import Definition
 
 #: By key and basis, the descriptions of the values that have that key.
 Parts: TypeAlias = dict[tuple[str, str], set[str]]

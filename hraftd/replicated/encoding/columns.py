@@ -9,8 +9,8 @@ Each column has a *path*, such as ``jobs[].owner``. ``[]`` stands for the items 
 list or a tuple, or for the keys and values of a dict. If records of several classes
 share a path, the second class adds ``#2`` to it, and so on.
 
-Checksums of the columns are stored (:mod:`hraftd.replicated.inventories`), so their
-paths, their order and the result of :func:`visible` are all part of a format.
+Checksums of the columns are stored (:mod:`hraftd.replicated.encoding.inventories`), so
+their paths, their order and the result of :func:`visible` are all part of a format.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from msgspec import UnsetType
 
-from hraftd.replicated.values import (
+from hraftd.replicated.encoding.values import (
     LOST_KEYS,
     MAX_DEPTH,
     TOO_DEEP,
     field_names,
     type_change,
 )
-from hraftd.replicated.zones import MOMENTS, visible_moment
+from hraftd.replicated.encoding.zones import MOMENTS, visible_moment
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

@@ -2,9 +2,9 @@
 Computes an object's *inventory*: a checksum of what a program can see at each path.
 
 It covers types, values and the order of lists and dicts, and knows fields and enum
-members by name (:mod:`hraftd.replicated.columns`). It does not depend on the encoding,
-on the record library or on the version of Python. So the inventories of two copies can
-be compared even if they belong to different versions of the class
+members by name (:mod:`hraftd.replicated.encoding.columns`). It does not depend on the
+encoding, on the record library or on the version of Python. So the inventories of two
+copies can be compared even if they belong to different versions of the class
 (:mod:`hraftd.replicated.edits`).
 
 Inventories are stored. Every detail of how they are computed is therefore part of a
@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING
 
 from msgspec.msgpack import encode
 
-from hraftd.replicated.columns import Walk, visible
+from hraftd.replicated.encoding.columns import Walk, visible
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from hraftd.replicated.columns import Column, OnGroup
+    from hraftd.replicated.encoding.columns import Column, OnGroup
 
 
 def take_inventory(

@@ -6,9 +6,9 @@ would change it. Release 0.5.0 cannot read it, so such data has format 3
 (:mod:`hraftd.replicated.batches`).
 
 It is one byte that MessagePack never uses, and an array of two items: the labels of the
-zones (:mod:`hraftd.replicated.zones`), and the value. That value differs from the plain
-one only in its extension types, so it survives the same edits of the class. It is
-decoded without types and then converted, so validators see the exact values.
+zones (:mod:`hraftd.replicated.encoding.zones`), and the value. That value differs from
+the plain one only in its extension types, so it survives the same edits of the class.
+It is decoded without types and then converted, so validators see the exact values.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from typing import Any
 from msgspec import Raw, convert
 from msgspec.msgpack import Decoder, Ext, decode, encode
 
-from hraftd.replicated.values import ATOMS, field_names, plain_value, stand_in
-from hraftd.replicated.zones import label_of, zone_of
+from hraftd.replicated.encoding.values import ATOMS, field_names, plain_value, stand_in
+from hraftd.replicated.encoding.zones import label_of, zone_of
 
 _MARK = b"\xc1"
 _ENVELOPE = Decoder(tuple[list[str], Raw])

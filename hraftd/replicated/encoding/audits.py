@@ -19,8 +19,13 @@ from typing import TYPE_CHECKING, Any
 from msgspec import NODEFAULT, UNSET
 from msgspec import inspect as types
 
-from hraftd.replicated.columns import field_path, first_change, is_record, record_fields
-from hraftd.replicated.values import converted_defaults, field_names
+from hraftd.replicated.encoding.columns import (
+    field_path,
+    first_change,
+    is_record,
+    record_fields,
+)
+from hraftd.replicated.encoding.values import converted_defaults, field_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -18,7 +18,7 @@ import attrs
 import msgspec
 from msgspec.msgpack import encode
 
-from hraftd.replicated.zones import MOMENTS, is_plain
+from hraftd.replicated.encoding.zones import MOMENTS, is_plain
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

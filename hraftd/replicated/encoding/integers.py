@@ -17,8 +17,8 @@ import msgspec
 from msgspec import Raw
 from msgspec.msgpack import Decoder, decode
 
-from hraftd.replicated.msgpack_items import items_of
-from hraftd.replicated.values import ATOMS, assign, field_names
+from hraftd.replicated.encoding.msgpack_items import items_of
+from hraftd.replicated.encoding.values import ATOMS, assign, field_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from hraftd.replicated.sources import Definition
+    from hraftd.replicated.code.sources import Definition
 
 #: The fields that hold annotations, or only record how something was spelled.
 _IGNORED = {"annotation", "returns", "type_params", "ctx", "kind", "str"}

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 from attrs import NOTHING
 from msgspec import NODEFAULT
 
-from hraftd.replicated.sources import code_within
-from hraftd.replicated.values import field_names
+from hraftd.replicated.code.sources import code_within
+from hraftd.replicated.encoding.values import field_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

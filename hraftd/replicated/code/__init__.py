@@ -1,0 +1,1 @@
+"""Notices edits of a command's code; start with :mod:`.fingerprints`."""

@@ -1,0 +1,1 @@
+"""Encodes values exactly, and describes what a program can see in them."""
