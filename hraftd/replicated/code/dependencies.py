@@ -110,6 +110,9 @@ class _Search:
         self._pending: list[tuple[str, object]] = []
         #: The global names that the code reads, and that are defined.
         self._globals: set[str] = set()
+        #: By the name of a method, the argument count and keywords of its calls.
+        self._method_calls: defaultdict[str, list[tuple[int, list[str]]]]
+        self._method_calls = defaultdict(list)
         self._parts: Parts = defaultdict(set)
 
     def run(self) -> Parts:
@@ -124,6 +127,7 @@ class _Search:
                 parts[key, library].add(detail)
             if not self._pending:
                 self._add_members()
+        self._add_method_calls()
         for name in (*self._globals, *self._defined_members()):
             parts[name, DEFINED] = set()
         return parts
@@ -159,11 +163,31 @@ class _Search:
     def add_calls(self, function: FunctionType, definition: Definition) -> None:
         """Add how a function's calls meet the classes and functions that it names."""
         for name, count, keywords in calls_in(definition):
+            if name.startswith("."):
+                self._method_calls[name[1:]].append((count, keywords))
+                continue
             callee: Any = function.__globals__.get(name)
             is_code = issubclass(type(callee), type | FunctionType)
             if is_code and not self.is_library(callee.__module__ or ""):
                 binding = binding_of(callee, count, keywords)
                 self._parts[f"{name}{count, keywords}", CALL].add(ascii(binding))
+
+    def _add_method_calls(self) -> None:
+        """Add how the calls of methods meet each known method of that name."""
+        for cls in self._classes:
+            label = getattr(cls, "hraftd_name", cls.__name__)
+            for name, member in self._members(cls):
+                # The instance or the class is passed without being written out.
+                hidden = 0 if isinstance(member, staticmethod) else 1
+                callee = member
+                if isinstance(member, staticmethod | classmethod):
+                    callee = member.__func__
+                if type(callee) is not FunctionType:
+                    continue
+                for count, keywords in self._method_calls.get(name, ()):
+                    binding = binding_of(callee, hidden + count, keywords)
+                    key = f"{label}.{name}{count, keywords}"
+                    self._parts[key, CALL].add(ascii(binding))
 
     def is_library(self, module: str) -> bool:
         """Return whether a module is installed, and is not part of the program."""

@@ -34,11 +34,18 @@ def canonical_text(function: Definition) -> str:
 
 
 def calls_in(function: Definition) -> Iterator[tuple[str, int, list[str]]]:
-    """Yield each call of a plain name: that name, its argument count and keywords."""
+    """
+    Yield the name, the number of positional arguments and the keywords of each call.
+
+    The name of a method starts with a dot.
+    """
     for node in ast.walk(function):
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
+        if isinstance(node, ast.Call):
             keywords = [each.arg for each in node.keywords if each.arg]
-            yield node.func.id, len(node.args), keywords
+            if isinstance(node.func, ast.Name):
+                yield node.func.id, len(node.args), keywords
+            elif isinstance(node.func, ast.Attribute):
+                yield f".{node.func.attr}", len(node.args), keywords
 
 
 def _variables(function: Definition) -> dict[str, str]:
