@@ -127,6 +127,8 @@ def test_wheel_has_the_right_version_and_dependencies(built: Path) -> None:
     imported = {name for row in section("libraries").values() for name in row}
     # Only pytest itself loads the plugin.
     imported.discard("pytest")
+    # The standard library's zoneinfo imports this if the system has no tz database.
+    imported.add("tzdata")
     distributions = {"yaml": "pyyaml"}
     assert required == {distributions.get(name, name) for name in imported}
 
