@@ -100,7 +100,10 @@ class Walkthrough(SynchronousTestCase):
             node.terminate()
         assert {node.ended() for node in (node0, node1, node2)} == {TERMINATED}
         for node in (node0, node1, node2):
-            assert "Traceback" not in node.log
+            # Under Wine, Twisted logs a traceback, and keeps listening, if a peer gave
+            # up its connection before the restarted node could accept it.
+            abandoned = node.log.count("OSError: [WinError 10057]")
+            assert node.log.count("Traceback") == abandoned
 
     @with_nodes
     def test_single_dash_options_of_the_original_hraftd_are_accepted(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 import time
 from itertools import pairwise
 from typing import TYPE_CHECKING
@@ -153,6 +154,10 @@ SLOW = {
     "spaces": (b"{" + b" " * 8_000_000 + b"}", 400),
 }
 
+#: The longest step takes 30 ms on an idle machine, and up to three times as long under
+#: Wine, where the tests for Windows run.
+STEP_SECONDS = 0.3 if sys.platform == "win32" else 0.1
+
 
 @pytest.mark.parametrize("case", SLOW)
 @pytest.mark.parametrize("read", [pairs_in_steps, transaction_in_steps])
@@ -173,10 +178,9 @@ def test_pathological_body_is_refused_without_blocking_other_requests(
         times.append(time.process_time())
         assert times[-1] - times[0] < 2
         longest.append(max(after - before for before, after in pairwise(times)))
-        # This takes 30 ms on an idle machine.
-        if longest[-1] < 0.1:
+        if longest[-1] < STEP_SECONDS:
             break
-    assert longest[-1] < 0.1, longest
+    assert longest[-1] < STEP_SECONDS, longest
     assert refused.value.status in (code, 400, 413)
 
 
