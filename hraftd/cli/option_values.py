@@ -56,9 +56,14 @@ def new_ttl(text: str) -> float:
     return inf if text.lower() == "none" else seconds(text)
 
 
+def whole_number(text: str) -> int:
+    """Parse an integer that is not negative."""
+    return _read(parse_whole_number, text)
+
+
 def count(text: str) -> int:
     """Parse a positive integer."""
-    number = _read(parse_whole_number, text)
+    number = whole_number(text)
     if not number:
         raise ArgumentTypeError(f"{text!r} is not a positive integer")
     return number

@@ -25,6 +25,7 @@ from hraftd.cli.option_values import (
     seconds,
     seconds_or_zero,
     text,
+    whole_number,
 )
 from hraftd.common.environment import client_warnings
 from hraftd.common.parsing import READ_LEVELS
@@ -123,6 +124,14 @@ def _client_options(parser: ArgumentParser, json: str | None) -> None:
 def _if_index(parser: Any) -> None:
     about = "proceed only if the key still has this index"
     _option(parser, "--if-index", "INDEX", index, about)
+
+
+def _bump_index(parser: ArgumentParser) -> None:
+    about = (
+        "raise the index by at least N, in case clients have seen indexes that are "
+        "ahead of the clock"
+    )
+    _option(parser, "--bump-index", "N", whole_number, about, default=0)
 
 
 def _level(parser: ArgumentParser, default: str | None = None) -> None:
@@ -366,6 +375,7 @@ def recover_options(parser: ArgumentParser) -> None:
     _flag(parser, "--yes", about="do not ask for confirmation")
     about = "continue even if the other members have a leader"
     _flag(parser, "--despite-leader", about=about)
+    _bump_index(parser)
     parser.add_argument("--version", action="version", version=version_line())
 
 

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.common.addresses import parse_address
 from hraftd.interfaces import StorageError
-from hraftd.kv.indexes import seconds_ahead
 from hraftd.node.recovery import CannotRecover, read_members, source_of, stopped_node
 
 if TYPE_CHECKING:
@@ -48,11 +47,6 @@ Before you continue:
   that node joins with an empty data directory. A majority of such nodes can still form
   a separate cluster, so stop them if you can."""
 
-_CLOCK_BEHIND = """\
-- The clock of this machine is behind the indexes in this data, so they will rise by
-  only a billion. If this data is an old copy, or was recovered before, fencing tokens
-  may fall."""
-
 #: Timeout in seconds for probing a member, slightly longer than a member takes to
 #: respond.
 _PROBE_TIMEOUT = 1.0
@@ -64,13 +58,16 @@ def recover(options: Namespace, screen: Screen) -> int:
         members = read_members(options.members_file)
         with stopped_node(options.data_dir) as node:
             node.check_is_member(members)
+            warnings = node.index_warnings(members, time.time(), options.bump_index)
             for line in _plan(node, members):
                 screen.line(line)
+            for warning in warnings:
+                screen.line(f"- Warning: {warning}.")
             if not options.despite_leader:
                 _check_leaderless(node)
             if not options.yes and not screen.confirm(""):
                 raise CannotRecover("nothing was changed")
-            node.replace_members(members, time.time())
+            node.replace_members(members, time.time(), bump_index=options.bump_index)
     except (CannotRecover, StorageError) as error:
         raise CommandError(FAILED, str(error)) from error
     others = [server.id for server in members if server.id != node.id]
@@ -131,8 +128,6 @@ def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:
     yield from WARNING.splitlines()
     if (source := source_of(members)) != node.id:
         yield f"- {source} is the first voter, so its data will replace this node's."
-    elif seconds_ahead(node.client_index, time.time()) >= 0:
-        yield from _CLOCK_BEHIND.splitlines()
 
 
 def _lines(members: Sequence[Server]) -> list[str]:

@@ -13,6 +13,9 @@ second, so its index never catches up with the clock. The count stays below 10**
 
 Recoveries by hraftd 0.4.0 counted microseconds since 1970, which gives 16 digits. A
 cluster with such indexes cannot go back, so it stays on that clock.
+
+If indexes have got ahead of the clock, only the operator can know how far. The operator
+then states a *bump*: the least that the index must rise by.
 """
 
 from __future__ import annotations
@@ -22,6 +25,17 @@ from typing import NamedTuple
 #: An upper bound on the entries that clients may have seen but that no backup or node
 #: has: half a day's worth under full load. It is used only if the clock is behind.
 MAY_BE_LOST = 1_000_000_000
+
+#: The highest index that a bump may lead to. JavaScript and jq read integers exactly up
+#: to 2**53, so this leaves the cluster as many indexes again.
+MAX_BUMPED_INDEX = 2**52
+
+#: The lowest index that Lua's JSON library rounds.
+_TOO_LONG_FOR_LUA = 10**14
+
+
+class BumpTooLarge(ValueError):
+    """A bump would raise the index beyond what clients can hold."""
 
 
 class _IndexClock(NamedTuple):
@@ -48,13 +62,47 @@ def seconds_ahead(index: int, now: float) -> float:
     return index / clock.per_second - (now - clock.epoch)
 
 
-def continue_index(known: int, now: float) -> int:
+def continue_index(known: int, now: float, bump: int = 0) -> int:
     """
     Return an index that is higher than any that clients may have seen.
 
     :param known: the highest index in the surviving data.
     :param now: the time of day, in seconds since the Unix epoch.
+    :param bump: the least that the index must rise by.
+    :raises BumpTooLarge: if the bump leads beyond :data:`MAX_BUMPED_INDEX`.
     """
+    if bump and known + bump > MAX_BUMPED_INDEX:
+        raise BumpTooLarge(
+            f"cannot raise the index {known} by {bump}: clients such as JavaScript "
+            f"programs need it to stay at or below {MAX_BUMPED_INDEX}; nothing was "
+            "changed"
+        )
     clock = _clock_for(known)
     by_clock = int((now - clock.epoch) * clock.per_second)
-    return by_clock if by_clock > known else known + MAY_BE_LOST
+    return max(by_clock if by_clock > known else known + MAY_BE_LOST, known + bump)
+
+
+def index_warnings(known: int, now: float, bump: int = 0) -> list[str]:
+    """Return what the operator must know about the result of :func:`continue_index`."""
+    index, unbumped = continue_index(known, now, bump), continue_index(known, now)
+    warnings = []
+    if seconds_ahead(known, now) >= 0:
+        warnings.append(
+            f"the clock is behind the indexes in this data, so they rise by only "
+            f"{index - known}, from {known} to {index}. If this data is an old copy, "
+            "or was restored or recovered before, fencing tokens may repeat. If "
+            "clients may have seen a higher index, run the command with --bump-index "
+            f"N, where {known} + N is above any that they have seen"
+        )
+    if index > unbumped:
+        warnings.append(
+            f"the bump puts the indexes ahead of the clock, at {index}. Older backups "
+            "and copies do not show this, so take a new backup, and use --bump-index "
+            "again if you restore or recover an older one"
+        )
+    if unbumped < _TOO_LONG_FOR_LUA <= index:
+        warnings.append(
+            "the bump gives the indexes more than 14 digits, which Lua programs such "
+            "as APISIX cannot read exactly"
+        )
+    return warnings

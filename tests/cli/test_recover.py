@@ -119,6 +119,35 @@ def test_recover_warns_if_the_clock_is_behind_the_data(
     assert "is behind the indexes in this data" in capsys.readouterr().out
 
 
+def test_bump_index_raises_the_index(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert operator.recovers("--yes", "--bump-index", "9e13") == DONE
+    snapshot = reload(operator.data_dir).snapshot
+    assert snapshot is not None
+    assert snapshot.last_index == 2 + 9 * 10**13
+    assert "puts the indexes ahead of the clock" in capsys.readouterr().out
+
+
+def test_bump_index_that_clients_cannot_hold_is_refused(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert operator.recovers("--yes", "--bump-index", str(2**53)) == FAILED
+    assert "JavaScript" in capsys.readouterr().err
+    assert reload(operator.data_dir).snapshot is None
+
+
+def test_bump_index_is_refused_on_a_member_that_does_not_choose_the_index(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    operator.writes(Configuration((Server("first", "new:12002"), *NEW.servers)))
+    assert operator.recovers("--yes", "--bump-index", "5") == FAILED
+    advice = "recover first with --bump-index, and node0 without it"
+    assert advice in capsys.readouterr().err
+    assert reload(operator.data_dir).snapshot is None
+    assert operator.recovers("--yes") == DONE
+
+
 def test_yes_option_skips_the_prompt_but_still_warns(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:

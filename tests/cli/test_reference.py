@@ -28,7 +28,10 @@ TYPED = [
     ("hraftd --endp", {"--endpoint"}),
     ("hraftd completion ", set(SHELLS)),
     ("hraftd --on-follower ", {"error", "redirect", "forward"}),
-    ("hraftd recover --", {"--yes", "--despite-leader", "--help", "--version"}),
+    (
+        "hraftd recover --",
+        {"--yes", "--despite-leader", "--bump-index", "--help", "--version"},
+    ),
     ("hraftd get --timeout ", set()),
     ("hraftd lock a --wai", {"--wait"}),
     ("hraftd lock a -- ls --tt", set()),
