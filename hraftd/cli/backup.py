@@ -205,10 +205,19 @@ async def restore(client: Client, options: Namespace, screen: Screen) -> int:
         size = None if is_piped else os.fstat(file.fileno()).st_size
         with _progress_bar(screen, "restore", size) as track:
             restored = await client.restore(
-                lambda max_bytes: track(file.read(max_bytes))
+                lambda max_bytes: track(file.read(max_bytes)),
+                bump_index=options.bump_index,
             )
+    for warning in restored.warnings:
+        screen.error(f"hraftd restore: warning: {warning}")
     if options.json:
-        screen.json({"index": restored.index, "keys": restored.keys})
+        screen.json(
+            {
+                "index": restored.index,
+                "keys": restored.keys,
+                "warnings": list(restored.warnings),
+            }
+        )
     else:
         screen.line(f"done, index {restored.index}: {count_keys(restored.keys)}")
     return DONE

@@ -304,7 +304,8 @@ def backup_options(parser: ArgumentParser) -> None:
 def restore_options(parser: ArgumentParser) -> None:
     _argument(parser, "FILE", "the file, or - for standard input", str)
     _flag(parser, "--yes", about="do not ask for confirmation")
-    _client_options(parser, '{"index", "keys"}')
+    _bump_index(parser)
+    _client_options(parser, '{"index", "keys", "warnings"}')
 
 
 def shell_options(parser: ArgumentParser) -> None:

@@ -50,6 +50,9 @@ class Restored:
     index: int
     #: The number of keys after the restore.
     keys: int
+    #: Why indexes, and therefore fencing tokens, may repeat; meant for the operator.
+    #: Nodes before 0.6.0 only log their warnings.
+    warnings: tuple[str, ...] = ()
 
 
 async def back_up(
@@ -95,7 +98,7 @@ async def back_up(
 
 
 async def restore(
-    session: Session, address: str, read: Read, seconds: float
+    session: Session, address: str, read: Read, seconds: float, bump_index: int
 ) -> Restored:
     """
     Replace all keys and values with the contents of a backup.
@@ -103,14 +106,17 @@ async def restore(
     :param address: the address of any node.
     :param read: returns the backup, one chunk at a time.
     :param seconds: the timeout for each chunk, and for the response.
+    :param bump_index: the least that the index must rise by.
     :raises OutcomeUnknown: if the whole backup was sent but no response arrived.
     :raises Unavailable: if the backup was not sent completely; nothing was changed.
     :raises Refused: if the data is not a valid backup.
     """
+    # Older nodes reject the parameter, so they cannot ignore a bump.
+    query = {"bump_index": str(bump_index)} if bump_index else {}
     upload = BackupUpload(session.reactor, read, seconds)
     opened = session.connections.open(
         address,
-        Request(RequestKind.CHANGE, "POST", "/restore").forwarded(),
+        Request(RequestKind.CHANGE, "POST", "/restore", query).forwarded(),
         None,
         upload,
     )
@@ -139,6 +145,13 @@ async def restore(
     if is_lost or reply.status in (500, 504):
         raise OutcomeUnknown(
             f"the backup may or may not have been restored: {reply.message}",
+            code=reply.code,
+        )
+    if bump_index and reply.status == 400 and "parameter 'bump_index'" in reply.message:
+        raise refusal(
+            f"{address} is too old to bump the index; nothing was changed, so send the "
+            "backup to a node that runs version 0.6.0 or later",
+            reply.status,
             code=reply.code,
         )
     _raise_for_status(address, reply)

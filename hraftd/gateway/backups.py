@@ -35,12 +35,17 @@ from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
 from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.kv.commands import ETCD_VERSION, BackupChunk, RequireVersion
-from hraftd.kv.indexes import continue_index, seconds_ahead
+from hraftd.kv.indexes import (
+    BumpTooLarge,
+    continue_index,
+    index_warnings,
+    seconds_ahead,
+)
 from hraftd.kv.results import BackupRejected
 from hraftd.kv.snapshot_header import version_of_snapshot
 from hraftd.kv.staged_backup import STALE_ENTRIES, encode_restore_name
 from hraftd.server.error_codes import ErrorCode
-from hraftd.server.refusals import Refusal, unavailable, unknown
+from hraftd.server.refusals import Refusal, invalid, unavailable, unknown
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
@@ -66,6 +71,11 @@ MIN_JUMP = 2 * STALE_ENTRIES
 #: How many seconds a restore may wait for the time of day to pass the cluster's index.
 #: A wait is needed just after another restore, or if the nodes' clocks differ.
 CLOCK_WAIT_SECONDS = 5.0
+
+_CANNOT_JUMP = (
+    "some members run an older version of hraftd, so the restore cannot raise the "
+    "cluster's index"
+)
 
 
 class Backup:
@@ -118,18 +128,32 @@ class Backups:
         index = reading.snapshot.last_index + index_offset
         return Backup(self.server.cluster_id or "", reading, index)
 
-    def begin_restore(self, on_follower: OnFollower | None) -> RestoreUpload:
-        """Prepare to replace the state of the cluster with a backup."""
-        return RestoreUpload(self, on_follower)
+    def begin_restore(
+        self, on_follower: OnFollower | None, bump_index: int = 0
+    ) -> RestoreUpload:
+        """
+        Prepare to replace the state of the cluster with a backup.
+
+        :param bump_index: the least that the index must rise by.
+        """
+        return RestoreUpload(self, on_follower, bump_index)
 
 
 class RestoreUpload:
-    """Uploads one backup to the cluster in chunks."""
+    """
+    Uploads one backup to the cluster in chunks.
 
-    def __init__(self, backups: Backups, on_follower: OnFollower | None) -> None:
+    :ivar warnings: what the client must be told about the indexes after the restore.
+    """
+
+    def __init__(
+        self, backups: Backups, on_follower: OnFollower | None, bump_index: int
+    ) -> None:
         """Give the upload a unique name, to distinguish it from concurrent uploads."""
         self._backups = backups
         self._on_follower = on_follower
+        self._bump_index = bump_index
+        self.warnings: list[str] = []
         self._name = backups.requests.rng.randbytes(16).hex()
         self._number = 0
         self._has_leases = False
@@ -156,26 +180,35 @@ class RestoreUpload:
         index_offset = requests.store.index_offset
         if requests.all_peers_support_user_tokens():
             known = max(index, requests.applied_index + MIN_JUMP)
-            self._jumps_to = continue_index(known, await self._time_after(known))
+            self._jumps_to = await self._choose_index(known)
             index_offset = self._jumps_to - self._backups.server.last_applied
-        else:
-            _log.warn(
-                "some members run an older version of hraftd, so the restore cannot "
-                "raise the cluster's index; clients may see lower indexes than before"
+        elif self._bump_index:
+            raise Refusal(
+                ErrorCode.RESTORE_CONFLICT,
+                f"{_CANNOT_JUMP}; nothing was changed, so upgrade them and try again",
             )
+        else:
+            self.warnings = [
+                f"{_CANNOT_JUMP}; clients may see lower indexes than before"
+            ]
+        for warning in self.warnings:
+            _log.warn("restoring a backup: {warning}", warning=warning)
         self._name = encode_restore_name(self._name, index_offset)
+
+    async def _choose_index(self, known: int) -> int:
+        """Return the index to continue from, and record any warnings about it."""
+        now = await self._time_after(known)
+        try:
+            self.warnings = index_warnings(known, now, self._bump_index)
+        except BumpTooLarge as error:
+            raise invalid(str(error)) from None
+        return continue_index(known, now, self._bump_index)
 
     async def _time_after(self, index: int) -> float:
         """Return the time of day, after waiting briefly for it to pass an index."""
         now = self._backups.requests.time_of_day()
         ahead = seconds_ahead(index, now)
-        if ahead > CLOCK_WAIT_SECONDS:
-            _log.warn(
-                "the index of the cluster or the backup is ahead of this node's clock, "
-                "so the restore adds a billion to that index; if this backup was "
-                "restored before, clients may see the same indexes again"
-            )
-        elif ahead > -PAUSE_SECONDS:
+        if -PAUSE_SECONDS < ahead <= CLOCK_WAIT_SECONDS:
             wait = ahead + PAUSE_SECONDS
             await deferLater(self._backups.clock, wait)
             now += wait
@@ -243,10 +276,11 @@ class RestoreUpload:
                 break
             await deferLater(clock, PAUSE_SECONDS)
         if may_have_happened and is_last:
-            raise unknown(
+            message = (
                 "the backup was uploaded completely, but the restore may or may not "
                 "have taken effect"
             )
+            raise unknown("; warning: ".join([message, *self.warnings]))
         raise unavailable(
             ErrorCode.NO_LEADER,
             f"the restore timed out after waiting {LEADER_WAIT_SECONDS:g} seconds "

@@ -88,11 +88,12 @@ def index_warnings(known: int, now: float, bump: int = 0) -> list[str]:
     warnings = []
     if seconds_ahead(known, now) >= 0:
         warnings.append(
-            f"the clock is behind the indexes in this data, so they rise by only "
+            "the clock is behind the indexes in this data, so they rise by only "
             f"{index - known}, from {known} to {index}. If this data is an old copy, "
             "or was restored or recovered before, fencing tokens may repeat. If "
-            "clients may have seen a higher index, run the command with --bump-index "
-            f"N, where {known} + N is above any that they have seen"
+            "clients may have seen a higher index, do this with --bump-index N "
+            f"(bump_index in the API), where {known} + N is above any that they have "
+            "seen"
         )
     if index > unbumped:
         warnings.append(

@@ -53,6 +53,19 @@ def test_restore_brings_back_exactly_the_keys_in_the_backup(tmp_path: Path) -> N
     assert shell.run("get later").status == 3
 
 
+def test_restore_passes_on_the_bump_and_shows_the_warnings(tmp_path: Path) -> None:
+    shell, file = Shell(), tmp_path / "all.backup"
+    shell.run(f"backup {file}")
+    assert shell.run(f"restore {file} --yes --bump-index -1").status == USAGE
+    done = shell.run(f"restore {file} --yes --json --bump-index 9e13")
+    restored = json.loads(done.out)
+    assert restored["index"] > 9 * 10**13
+    assert done.err == f"hraftd restore: warning: {restored['warnings'][0]}\n"
+    done = shell.run(f"restore {file} --yes")
+    assert done.status == 0
+    assert "warning: the clock is behind" in done.err
+
+
 def test_backup_overwrites_only_regular_files_even_with_force(tmp_path: Path) -> None:
     places = [tmp_path]
     if sys.platform != "win32":

@@ -115,6 +115,16 @@ def test_restore_is_streamed_to_a_reachable_node() -> None:
 
 
 @pytest.mark.parametrize(
+    ("bump", "error"), [(-1, ValueError), (1.5, TypeError), (True, TypeError)]
+)
+def test_invalid_bump_is_not_sent(bump: Any, error: type[Exception]) -> None:
+    world = World(A)
+    with pytest.raises(error, match="bump_index"):
+        world.result_of(world.client.restore(BytesIO(b"x").read, bump_index=bump))
+    assert not world[A].asked
+
+
+@pytest.mark.parametrize(
     ("answer", "error"),
     [
         (LOST, OutcomeUnknown),

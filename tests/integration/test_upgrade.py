@@ -6,12 +6,13 @@ import json
 import os
 import sys
 from http.client import HTTPConnection, HTTPException
+from io import BytesIO
 from typing import TYPE_CHECKING
 
 import pytest
 
 from hraftd.client.blocking import Client
-from hraftd.client.errors import Unavailable
+from hraftd.client.errors import Refused, Unavailable
 from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
 from tests.faults.counters import Counters
@@ -329,6 +330,33 @@ def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
     new.launch()
     answers = first_answers(new)
     assert all(statuses == {200} for statuses in answers.values()), answers
+
+
+def test_bump_of_a_restore_is_carried_out_or_refused_but_never_ignored(
+    processes: Processes, released: Path
+) -> None:
+    """The backup is sent to an old leader, and then to its upgraded follower."""
+    old = processes.start("old", prefix=[sys.executable, str(released)])
+    new = processes.start("new", join=[old.http], options=["--nonvoter"])
+    write([old, new], key="saved")
+    backup = old.ask("GET", "/backup").body
+    write([old, new], key="changed")
+    bump = 9 * 10**13
+    with Client(old.http) as client, pytest.raises(Refused, match="too old to bump"):
+        client.restore(BytesIO(backup).read, bump_index=bump)
+    assert old.get("key") == "changed"
+    new.learns("key", "changed")
+    with Client(new.http) as client:
+        if released.parent.name in ("0.1.0", "0.2.0"):
+            with pytest.raises(Refused, match="upgrade them"):
+                client.restore(BytesIO(backup).read, bump_index=bump)
+            assert old.get("key") == "changed"
+            [warning] = client.restore(BytesIO(backup).read).warnings
+            assert "cannot raise" in warning
+        else:
+            assert client.restore(BytesIO(backup).read, bump_index=bump).index > bump
+            assert write([old, new], later="write").content["index"] > bump
+    old.learns("key", "saved")
 
 
 @pytest.mark.parametrize("released", ["0.2.0"], indirect=True)

@@ -4,10 +4,17 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraftd.kv.indexes import MAY_BE_LOST, continue_index, seconds_ahead
+from hraftd.kv.indexes import (
+    MAY_BE_LOST,
+    BumpTooLarge,
+    continue_index,
+    index_warnings,
+    seconds_ahead,
+)
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC).timestamp()
 
@@ -46,3 +53,40 @@ def test_index_rises_whatever_the_clock_says(known: int, now: float) -> None:
     assert index > known
     if seconds_ahead(known, now) > 0.001:
         assert index == known + MAY_BE_LOST
+
+
+@given(
+    known=st.integers(0, 2 * 10**15),
+    now=st.floats(0, 2 * NOW),
+    bump=st.integers(0, 2 * 10**15),
+)
+def test_bump_only_ever_raises_the_index(known: int, now: float, bump: int) -> None:
+    index = continue_index(known, now, bump)
+    assert index >= known + bump
+    assert index >= continue_index(known, now)
+
+
+@pytest.mark.parametrize("known", [1, SIXTEEN_DIGITS])
+def test_bump_leaves_room_for_indexes_that_javascript_can_read(known: int) -> None:
+    assert continue_index(known, NOW, 2**52 - known) == 2**52
+    with pytest.raises(BumpTooLarge):
+        continue_index(known, NOW, 2**52 - known + 1)
+
+
+@pytest.mark.parametrize(
+    ("known", "bump", "expected"),
+    [
+        (1, 0, []),
+        (1, 10**9, []),
+        (SIXTEEN_DIGITS, 0, []),
+        (10**13, 0, ["clock is behind"]),
+        (10**13, 5, ["clock is behind"]),
+        (10**13, 10**10, ["clock is behind", "ahead of the clock"]),
+        (1, 10**13, ["ahead of the clock"]),
+        (1, 10**14, ["ahead of the clock", "Lua"]),
+        (SIXTEEN_DIGITS, 10**14, ["ahead of the clock"]),
+    ],
+)
+def test_warnings(known: int, bump: int, expected: list[str]) -> None:
+    warnings = index_warnings(known, NOW, bump)
+    assert all(part in text for part, text in zip(expected, warnings, strict=True))

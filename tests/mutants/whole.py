@@ -38,8 +38,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a restore adds a fixed billion, so a second one repeats indexes",
         "gateway.backups",
-        "continue_index(known, await self._time_after(known))",
-        "known + 1_000_000_000",
+        "continue_index(known, now, self._bump_index)",
+        "known + max(1_000_000_000, self._bump_index)",
         only="disasters",
     ),
     _bug(

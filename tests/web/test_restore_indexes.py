@@ -101,12 +101,31 @@ def test_restore_with_a_slow_clock_warns_and_still_raises_the_index(
     backup: bytes,
 ) -> None:
     cluster = Cluster()
-    seen = restore(cluster, backup).json["index"]
+    first = restore(cluster, backup).json
+    assert first["warnings"] == []
     cluster.created_at -= 3600
     with capturedLogs() as events:
-        restore(cluster, backup)
-    assert index_of(cluster) > seen
-    assert any("ahead of this node's clock" in formatEvent(event) for event in events)
+        [warning] = restore(cluster, backup, "b").json["warnings"]
+    assert index_of(cluster) > first["index"]
+    assert "the clock is behind" in warning
+    assert any(warning in formatEvent(event) for event in events)
+
+
+@pytest.mark.parametrize("node", "ab")
+def test_bump_raises_the_index_beyond_the_clock(backup: bytes, node: str) -> None:
+    cluster, bump = Cluster(), 9 * 10**13
+    answer = cluster.ask(node, "POST", f"/restore?forward&bump_index={bump}", backup)
+    assert bump < index_of(cluster) < put(cluster) < bump + 10**6
+    [warning] = answer.json["warnings"]
+    assert "ahead of the clock" in warning
+
+
+@pytest.mark.parametrize("bump", ["", "-1", "1.5", "x", str(2**52), "9" * 40])
+def test_invalid_bump_changes_nothing(backup: bytes, bump: str) -> None:
+    cluster = Cluster()
+    answer = cluster.ask("a", "POST", f"/restore?bump_index={bump}", backup)
+    assert (answer.code, answer.json["code"]) == (400, "invalid_request")
+    assert cluster.found("key") == {404}
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
@@ -151,7 +170,7 @@ def test_restore_is_refused_if_other_writes_may_overtake_its_index(
 ) -> None:
     """The limits are scaled down, so that a few writes are enough."""
     cluster = Cluster()
-    monkeypatch.setattr(backups, "continue_index", lambda known, now: known + 1)
+    monkeypatch.setattr(backups, "continue_index", lambda known, *_: known + 1)
     monkeypatch.setattr(backups, "MIN_JUMP", 40)
     for module in (backups, staged_backup):
         monkeypatch.setattr(module, "STALE_ENTRIES", 30)

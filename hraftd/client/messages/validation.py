@@ -96,6 +96,15 @@ def checked_timeout(timeout: Duration) -> float:
     return seconds
 
 
+def checked_bump(bump_index: int) -> int:
+    """Validate how far a restore is to raise the index."""
+    if isinstance(bump_index, bool) or not isinstance(bump_index, int):
+        raise TypeError(f"bump_index must be an integer, not {bump_index!r}")
+    if bump_index < 0:
+        raise ValueError(f"bump_index must not be negative, but is {bump_index}")
+    return bump_index
+
+
 def checked_ttl(ttl: Duration) -> float:
     """
     Return a TTL in seconds, rounded to milliseconds.

@@ -15,6 +15,7 @@ import json
 from functools import cache
 
 from hraftd.common.parsing import READ_LEVELS
+from hraftd.kv.indexes import MAX_BUMPED_INDEX
 from hraftd.web.openapi.schemas import SCHEMAS, TTL_PATTERN, Json, ref
 from hraftd.web.parsing.target import MAX_PAGE_KEYS
 
@@ -213,6 +214,12 @@ _PARAMETERS = {
     ),
     "after": _parameter(
         "query", "after", "Include only changes after this index.", _INDEX
+    ),
+    "bump_index": _parameter(
+        "query",
+        "bump_index",
+        "Raise the cluster's index by at least this much.",
+        {"type": "integer", "minimum": 0, "maximum": MAX_BUMPED_INDEX},
     ),
     "last_event_id": _parameter(
         "header",
@@ -558,7 +565,7 @@ _PATHS: Json = {
             summary="Replace all of the cluster's data with a backup",
             response=_success("Restored"),
             errors=(409, *_BODY_ERRORS),
-            parameters=("forward", "redirect"),
+            parameters=("bump_index", "forward", "redirect"),
             body={"required": True, **_raw("A backup.", "application/octet-stream")},
         ),
     },

@@ -27,7 +27,14 @@ from hraftd.kv.snapshot import CHUNK_BYTES
 from hraftd.server.refusals import Refusal, invalid
 from hraftd.web.app import new_app
 from hraftd.web.parsing.headers import FORM_BYTES, check_no_form, no_preconditions
-from hraftd.web.parsing.target import ELSEWHERE, FRESH, consistency, on_follower, query
+from hraftd.web.parsing.target import (
+    FRESH,
+    RESTORE,
+    bump_index,
+    consistency,
+    on_follower,
+    query,
+)
 from hraftd.web.responses import answer, as_stream, attach, failed
 
 if TYPE_CHECKING:
@@ -157,7 +164,10 @@ class Upload:
         """Start a restore."""
         no_preconditions(request)
         self._request = request
-        self._restoring = backups.begin_restore(on_follower(query(request, ELSEWHERE)))
+        parameters = query(request, RESTORE)
+        self._restoring = backups.begin_restore(
+            on_follower(parameters), bump_index(parameters)
+        )
         self._reader = BackupReader()
         self._beginning = b""
         self._chunks: deque[bytes] = deque()
@@ -228,7 +238,11 @@ class Upload:
             raise self._damaged(error) from None
         applied = await self._restoring.put(b"")
         assert isinstance(applied.result, ChunkStaged)
-        content = {"index": applied.index, "keys": applied.result.keys}
+        content = {
+            "index": applied.index,
+            "keys": applied.result.keys,
+            "warnings": self._restoring.warnings,
+        }
         return answer(self._request, 200, content)
 
     def _damaged(self, error: BackupDamaged) -> Refusal:
