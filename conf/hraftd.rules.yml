@@ -41,6 +41,16 @@ groups:
           summary: No node leads, and nothing can be written
           description: More than half of the voters have to run and to reach each other.
 
+      - alert: HraftdSecondCluster
+        expr: hraftd_other_clusters > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} finds another cluster where it expects its own"
+          description: |
+            Clients may be writing to both clusters. hraftd status lists their addresses, and
+            says what to do.
+
       - alert: HraftdKnowsNoLeader
         expr: hraftd_has_leader == 0
         for: 1m

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.cli.exit_codes import DONE, UNAVAILABLE, CommandError
+from hraftd.cli.other_clusters import other_clusters, query_endpoints
 from hraftd.cli.output import count_keys
 from hraftd.client import HraftdError
 
@@ -29,7 +30,9 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     """Show each member's status; raise :exc:`CommandError` if there is no leader."""
     timeout = min(options.timeout, _STATUS_TIMEOUT)
     seen = await client.status(timeout=options.timeout)
+    asking = Deferred.fromCoroutine(query_endpoints(client, options.endpoint, timeout))
     members = await _query_all(client, seen["members"], timeout, seen)
+    statuses = await asking
     leader = _leader(members)
     if leader is not None:
         # The leader has the latest list of members.
@@ -53,6 +56,8 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         default=(seen["term"], None),
     )
     rows = [_row(member, leader) for member in members]
+    statuses |= {one["http"]: one["status"] for one in members if one["status"]}
+    others = other_clusters(seen, statuses)
     if options.json:
         document = {
             "cluster": seen["cluster"],
@@ -60,10 +65,13 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
             "term": term,
             "failures_tolerated": leader and leader.get("failures_tolerated"),
             "members": rows,
+            "other_clusters": [other.as_json() for other in others],
         }
         screen.json(document)
     else:
         _show(screen, seen, leader, term, named, rows)
+        for other in others:
+            screen.line(f"second cluster: {other.describe(seen['cluster'])}")
     if named is None:
         raise CommandError(
             UNAVAILABLE, seen.get("leaderless") or _leaderless_advice(members)

@@ -16,6 +16,11 @@ expected number of nodes. Each node repeatedly asks the others which node they h
    that node instead. It never nominates itself again, so the nodes that followed it
    also switch to that node.
 
+A node that finds an existing cluster joins it instead. An address that does not respond
+may belong to such a cluster, so while there is one, a node applies the rules only after
+a grace period. If that cluster takes even longer to come back, there are two clusters,
+which :mod:`hraftd.node.other_clusters` reports.
+
 A node reveals its promise only after writing it to disk. Two clusters cannot form as
 long as fewer than twice the expected number of nodes are started, because both founders
 would need a promise from the same node. That node switches to the second founder only
@@ -41,7 +46,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
     from random import Random
 
     from hraftd.raft.configuration import Server
@@ -49,6 +54,9 @@ if TYPE_CHECKING:
 
 #: The promise of a participating node that has not chosen a founder yet.
 UNDECIDED = ""
+
+#: Seconds for which nodes that could form a cluster wait for a silent address.
+GRACE_SECONDS = 10.0
 
 
 def node_of(promise: str) -> str:
@@ -114,7 +122,27 @@ class Bootstrap:
         self._me = me
         self._expected = expected
         self._name = f"{me.id}/{rng.getrandbits(64):016x}"
+        #: When this node first saw enough nodes, or a promise, to apply the rules.
+        self._ready_at: float | None = None
         server.take_part_in_founding()
+
+    def holds_back(
+        self, seen: Mapping[str, str], silent: Collection[str], now: float
+    ) -> bool:
+        """
+        Return whether to wait for silent addresses instead of applying the rules.
+
+        The grace period begins when a cluster could be formed, so that a node which
+        started long before the others has not used it up.
+
+        :param seen: as for :meth:`consider`.
+        :param silent: the addresses whose cluster, if any, is unknown.
+        """
+        if self._ready_at is None:
+            if len(seen) + 1 < self._expected and not any(seen.values()):
+                return False
+            self._ready_at = now
+        return bool(silent) and now < self._ready_at + GRACE_SECONDS
 
     async def consider(self, seen: Mapping[str, str]) -> bool:
         """

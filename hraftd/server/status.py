@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.raft.consensus import ConsensusModule
+    from hraftd.server.other_clusters import OtherCluster
     from hraftd.server.slowness import SlowPart
 
 
@@ -123,6 +124,8 @@ class Status:
     waits_for: str | None = None
     #: The disks and links that this server finds slow.
     slow: tuple[SlowPart, ...] = ()
+    #: The clusters that respond where this server expects its own.
+    other_clusters: tuple[OtherCluster, ...] = ()
 
 
 def seconds_of(ticks: int | None) -> float | None:

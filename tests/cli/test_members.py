@@ -12,6 +12,7 @@ from twisted.web.server import Site
 
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
 from hraftd.cli.members import _ago, _member_warnings
+from hraftd.server.other_clusters import OtherCluster
 
 from . import Shell, Terminal
 
@@ -61,6 +62,33 @@ def test_status_shows_the_cluster_id_of_the_leader() -> None:
     shell.group.servers["node2"]._identity.cluster_id = "former"
     document = json.loads(shell.run("status --json --endpoint localhost:11002").out)
     assert document["cluster"] == shell.group.servers["node0"].cluster_id
+
+
+def test_status_reports_a_second_cluster_among_the_endpoints() -> None:
+    """Its node is too old to look for other clusters, and is not a member."""
+    shell = Shell()
+    document = json.loads(shell.run("status --json").out)
+    assert document["other_clusters"] == []
+    status = document["members"][0]["status"] | {"cluster": "second\x1b"}
+    del status["other_clusters"]
+    shell.network.sites["other:1"] = site = Site(_Stale(status))
+    site.timeOut = None
+    command = "status --endpoint localhost:11000,other:1,down:1"
+    ran = shell.run(command)
+    assert ran.status == 0
+    assert f"at other:1 instead of cluster {document['cluster']}," in ran.out
+    assert "\x1b" not in ran.out
+    assert json.loads(shell.run(f"{command} --json").out)["other_clusters"] == [
+        {"cluster": "second\x1b", "addresses": ["other:1"]}
+    ]
+
+
+def test_status_reports_once_what_several_members_have_found() -> None:
+    shell = Shell()
+    for name, address in (("node1", "x:1"), ("node2", "y:1")):
+        shell.group.servers[name].other_clusters = (OtherCluster("two", (address,)),)
+    [line] = [one for one in shell.run("status").out.splitlines() if "two" in one]
+    assert line.startswith("second cluster: cluster two responds at x:1, y:1 instead")
 
 
 def test_status_shows_an_unreachable_member_and_its_lag() -> None:

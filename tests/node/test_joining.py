@@ -41,7 +41,7 @@ from hraftd.raft.configuration import (
     Suffrage,
 )
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
-from hraftd.server.bootstrap import node_of
+from hraftd.server.bootstrap import GRACE_SECONDS, node_of
 from hraftd.web.site import HttpSite
 from tests.network import Network
 from tests.security.test_directory import Reactor
@@ -57,6 +57,7 @@ if TYPE_CHECKING:
 
     from hraftd.server.raft_server import RaftServer
 
+GRACE = round(GRACE_SECONDS)
 NEWCOMER = OTHER
 BEFORE = Configuration((ME, LEADER))
 
@@ -229,7 +230,7 @@ class BootstrapTests(SynchronousTestCase):
         self.seconds(5)
         assert self.clusters() == {None}
         self.start("a")
-        self.seconds(10)
+        self.seconds(GRACE + 5)
         assert len(self.clusters()) == 1
         leader = self.group.leader()
         assert leader.server_id == "a"
@@ -237,6 +238,28 @@ class BootstrapTests(SynchronousTestCase):
         self.start("d")
         self.seconds(10)
         assert leader.status().configuration.voter_ids == set("abcd"), "d joined later"
+
+    def test_nodes_do_not_wait_if_every_address_responds(self) -> None:
+        for server_id in "abcd":
+            self.start(server_id)
+        self.seconds(3)
+        assert self.group.leader().status().configuration.voter_ids == set("abcd")
+
+    def test_nodes_wait_for_a_silent_address_and_join_the_cluster_there(self) -> None:
+        """The grace period begins only when enough nodes have found each other."""
+        self.start("a")
+        self.start("b")
+        self.seconds(GRACE + 1)
+        self.start("c")
+        self.seconds(GRACE - 2)
+        assert self.clusters() == {None}
+        waits_for = self.group.servers["a"].status().waits_for or ""
+        assert waits_for.startswith("d:11000 to respond, for up to 10 s")
+        existing, clock = self.group.first("d"), self.group.clock
+        requests = Gateway(existing, self.group.stores["d"], clock)
+        self.network.sites["d:11000"] = HttpSite(requests, existing, clock)
+        self.until(lambda: existing.configuration.voter_ids == set("abcd"))
+        assert self.clusters() == {existing.cluster_id}
 
     def test_bootstrap_waits_until_a_dead_founding_node_is_replaced(self) -> None:
         """

@@ -64,6 +64,14 @@ CASES = {
         },
         ["HraftdRestarts"],
     ),
+    "a second cluster has formed": (
+        {"hraftd_other_clusters{instance='a'}": "0x35 1x5"},
+        ["HraftdSecondCluster"],
+    ),
+    "the second cluster is gone": (
+        {"hraftd_other_clusters{instance='a'}": "1x35 0x5"},
+        [],
+    ),
     "the first fault": (
         {"hraftd_http_requests_total{status='500', instance='a'}": "_x35 1x5"},
         ["HraftdFaults"],

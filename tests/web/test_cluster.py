@@ -87,6 +87,7 @@ class StatusTests(ScriptedServerTestCase):
             "tokens": 0,
             "users": None,
             "weaknesses": [],
+            "other_clusters": [],
         }
 
     def test_status_without_a_leader_lists_all_members_as_followers(self) -> None:

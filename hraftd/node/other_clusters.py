@@ -1,0 +1,126 @@
+"""
+Notices a second cluster at addresses where a node expects its own.
+
+Nodes with ``--expect`` may form a new cluster while the existing one is unreachable, an
+emptied node without ``--join`` creates one, and former members may carry on after a
+recovery. Raft keeps such clusters apart, but clients reach all of them. So each node
+regularly asks its ``--join`` addresses and its members for their cluster ids. It skips
+the members that it is connected to, since their ids were checked when they connected.
+
+The node only reports what it finds. Only an operator can know which data to keep.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from twisted.application.service import Service
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.logger import Logger
+
+from hraftd.server.other_clusters import OtherCluster, find_other_clusters
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from twisted.python.failure import Failure
+    from twisted.web.iweb import IAgent
+
+    from hraftd.server.raft_server import RaftServer
+
+#: Seconds before the first check, by which time the running members have connected, and
+#: between checks.
+FIRST_CHECK_SECONDS = 3.0
+CHECK_SECONDS = 10.0
+
+#: Seconds after which the warning is repeated, if nothing has changed.
+REPEAT_SECONDS = 600.0
+
+
+class OtherClusterCheck(Service):
+    """Keeps :attr:`.RaftServer.other_clusters` up to date, and logs its changes."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        server: RaftServer,
+        join: Sequence[str],
+        reactor: Any,
+        new_agent: Callable[[], IAgent],
+    ) -> None:
+        """
+        Create the service.
+
+        :param join: the node's ``--join`` addresses, if any.
+        :param new_agent: returns an HTTP agent. It is called only if there is an
+            address to ask.
+        """
+        self._server = server
+        self._join = join
+        self._reactor = reactor
+        self._new_agent = new_agent
+        self._due = 0.0
+        self._repeat_at = 0.0
+        self._checking: Deferred[None] = succeed(None)
+        server.on_change(self._poll)
+
+    def startService(self) -> None:
+        Service.startService(self)
+        self._due = self._reactor.seconds() + FIRST_CHECK_SECONDS
+
+    def stopService(self) -> Deferred[None]:
+        Service.stopService(self)
+        self._checking.cancel()
+        return self._checking
+
+    def _poll(self) -> None:
+        now = self._reactor.seconds()
+        is_due = now >= self._due and self._server.cluster_id is not None
+        if self.running and is_due and self._checking.called:
+            self._due = now + CHECK_SECONDS
+            self._checking = Deferred.fromCoroutine(self._check())
+            self._checking.addErrback(self._failed)
+
+    def _failed(self, failure: Failure) -> None:
+        if failure.check(CancelledError) is None:
+            self._log.failure("failed to check for other clusters", failure=failure)
+
+    async def _check(self) -> None:
+        members = self._server.status().members
+        ours = {one.server.http for one in members if one.linked is not False}
+        known = [*self._join, *(one.server.http for one in members)]
+        targets = [one for one in known if one and one not in ours]
+        clusters = await self._ask(targets) if targets else {}
+        self._report(find_other_clusters(self._server.cluster_id, clusters))
+
+    async def _ask(self, targets: Sequence[str]) -> dict[str, object]:
+        """Return the cluster id that each responding address reports."""
+        # Imported here because they load the whole client.
+        from hraftd.client.transport.connections import Connections
+        from hraftd.node.join_attempts import (
+            MAX_ANSWER_BYTES,
+            resolve_targets,
+            statuses_of,
+        )
+
+        addresses = await resolve_targets(self._reactor, targets)
+        connections = Connections(self._reactor, self._new_agent(), MAX_ANSWER_BYTES)
+        statuses = await statuses_of(connections, addresses)
+        return {address: status.get("cluster") for address, status in statuses.items()}
+
+    def _report(self, found: tuple[OtherCluster, ...]) -> None:
+        server, now = self._server, self._reactor.seconds()
+        before = {other.cluster_id for other in server.other_clusters}
+        server.other_clusters = found
+        has_changed = before != {other.cluster_id for other in found}
+        if found and (has_changed or now >= self._repeat_at):
+            self._repeat_at = now + REPEAT_SECONDS
+            for other in found:
+                self._log.warn(
+                    "{id} has found a second cluster: {what}",
+                    id=server.server_id,
+                    what=other.describe(server.cluster_id),
+                )
+        elif has_changed:
+            self._log.info("{id} no longer finds a second cluster", id=server.server_id)

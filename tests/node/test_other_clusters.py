@@ -1,0 +1,120 @@
+"""A node notices a second cluster at the addresses that it knows, and reports it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.node import other_clusters
+from hraftd.node.other_clusters import CHECK_SECONDS, OtherClusterCheck
+from hraftd.server.other_clusters import find_other_clusters
+from tests.node.test_joining import Fixed, SilentAgent
+from tests.web.test_any_node import Cluster
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+from twisted.web.server import Site
+
+
+@pytest.fixture(autouse=True)
+def _no_dns(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def resolve(_: object, host: str, __: int) -> Sequence[str]:
+        return ["10.0.0.1", "10.0.0.2"] if host == "all" else []
+
+    monkeypatch.setattr("hraftd.node.join_attempts.resolve", resolve)
+
+
+def start_check(cluster: Cluster, *join: str, agent: Any = None) -> OtherClusterCheck:
+    server, clock = cluster.group.servers["a"], cluster.group.clock
+    agent = agent or cluster.network.agent
+    check = OtherClusterCheck(server, join, clock, lambda: agent)
+    check.startService()
+    return check
+
+
+def respond(cluster: Cluster, address: str, body: bytes) -> None:
+    cluster.network.sites[address] = Site(Fixed(200, body), timeout=None)
+
+
+def next_check(cluster: Cluster) -> None:
+    cluster.network.settle(*[0.1] * round(10 * (CHECK_SECONDS + 1)))
+
+
+SECOND = b'{"me": {"id": "x"}, "cluster": "second"}'
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs", "is_another"),
+    [
+        ("one", "one", False),
+        ("one", "two", True),
+        ("one", "one.2.7.1000.aa", True),
+        ("one.2.7.1000.aa", "one.2.7.1000.bb", True),
+        # A member of a joint recovery, which is waiting for its source.
+        ("one.2.7.1000.aa", "one.2.6", False),
+        ("one.2.6", "one.2.7.1000.aa", False),
+        ("one.2.6", "two", True),
+        (None, "two", False),
+        ("one", None, False),
+        ("one", 2, False),
+        pytest.param("one", "x" * 1000, False, id="too long"),
+    ],
+)
+def test_what_counts_as_another_cluster(
+    ours: str | None, theirs: object, is_another: bool
+) -> None:
+    assert bool(find_other_clusters(ours, {"x:1": theirs})) == is_another
+
+
+def test_second_cluster_is_reported_until_it_is_gone(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(other_clusters, "REPEAT_SECONDS", 1.5 * CHECK_SECONDS)
+    cluster = Cluster()
+    respond(cluster, "10.0.0.2:1", SECOND)
+    respond(cluster, "proxy:1", b"<html>")
+    start_check(cluster, "b:11000", "all:1", "proxy:1", "down:1")
+    with capturedLogs() as events:
+
+        def lines() -> list[str]:
+            return [one for one in map(formatEvent, events) if "second cluster" in one]
+
+        next_check(cluster)
+        [line] = lines()
+        ours = cluster.group.servers["a"].cluster_id
+        assert f"second responds at 10.0.0.2:1 instead of cluster {ours}," in line
+        assert cluster.ask("a", "GET", "/status").json["other_clusters"] == [
+            {"cluster": "second", "addresses": ["10.0.0.2:1"]}
+        ]
+        assert b"hraftd_other_clusters 1.0" in cluster.ask("a", "GET", "/metrics").body
+        next_check(cluster)
+        assert lines() == [line]
+        next_check(cluster)
+        assert lines() == [line, line]
+        del cluster.network.sites["10.0.0.2:1"]
+        next_check(cluster)
+        assert lines()[2:] == ["a no longer finds a second cluster"]
+    assert b"hraftd_other_clusters 0.0" in cluster.ask("a", "GET", "/metrics").body
+
+
+def test_second_cluster_at_the_address_of_a_member_is_found_without_join() -> None:
+    cluster = Cluster()
+    cluster.group.kill("c")
+    respond(cluster, "c:11000", SECOND)
+    start_check(cluster)
+    next_check(cluster)
+    [found] = cluster.group.servers["a"].other_clusters
+    assert found.addresses == ("c:11000",)
+
+
+def test_connected_members_are_not_asked_and_a_stop_cancels_the_check() -> None:
+    cluster, agent = Cluster(), SilentAgent()
+    check = start_check(cluster, "a:11000", "b:11000", "c:11000", "x:1", agent=agent)
+    cluster.group.until(lambda: agent.asked)
+    assert agent.asked == [b"http://x:1/status"]
+    assert check.stopService().called
+    next_check(cluster)
+    assert (agent.under_way, len(agent.asked)) == (0, 1)
