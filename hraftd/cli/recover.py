@@ -9,6 +9,7 @@ majority, and recovering the node would create a second cluster.
 
 from __future__ import annotations
 
+import json
 import ssl
 import time
 from contextlib import closing, suppress
@@ -47,6 +48,21 @@ Before you continue:
   that node joins with an empty data directory. A majority of such nodes can still form
   a separate cluster, so stop them if you can."""
 
+_JOINT = """\
+- Every machine needs hraftd 0.5.0 or later, so check hraftd --version on each of them
+  first. Nodes that an older release recovers ignore the order of the file, and can form
+  a separate cluster with other data. Nothing on this machine can stop them. If you
+  cannot upgrade them, list only one node, and let the others join it.
+- Recover each of the listed nodes once, with this same file."""
+
+_HAS_WRITES = """\
+- This node was recovered before, and may have taken writes since. If that recovery was
+  a mistake, the node may lack older writes, even though its log ends last. Only one
+  node's data can be kept: recover that node with a file that lists no other."""
+
+#: The most that is read of a member's status, in bytes.
+_MAX_STATUS_BYTES = 1 << 20
+
 #: Timeout in seconds for probing a member, slightly longer than a member takes to
 #: respond.
 _PROBE_TIMEOUT = 1.0
@@ -64,7 +80,7 @@ def recover(options: Namespace, screen: Screen) -> int:
             for warning in warnings:
                 screen.line(f"- Warning: {warning}.")
             if not options.despite_leader:
-                _check_leaderless(node)
+                node.check_leaderless(members, _cluster_with_leader)
             if not options.yes and not screen.confirm(""):
                 raise CannotRecover("nothing was changed")
             node.replace_members(members, time.time(), bump_index=options.bump_index)
@@ -82,19 +98,24 @@ def recover(options: Namespace, screen: Screen) -> int:
     return DONE
 
 
-def _check_leaderless(node: StoppedNode) -> None:
-    """Refuse to recover if another member's ``/readyz`` shows that it has a leader."""
-    for server in node.configuration.servers:
-        if server.http and server.id != node.id and _is_ready(server):
-            raise CannotRecover(
-                f"{server.id} at {server.http} has a leader, so the majority is not "
-                f"lost; start {node.id} with --join {server.http}. To create a "
-                "second cluster from its data instead, add --despite-leader"
-            )
+def _cluster_with_leader(server: Server) -> str | None:
+    """
+    Return a member's cluster id if it has a leader, and otherwise ``None``.
+
+    ``/readyz`` never requires authentication, but ``/status`` may. The id is then an
+    empty string.
+    """
+    if _get(server, "/readyz") is None:
+        return None
+    with suppress(ValueError, RecursionError):
+        match json.loads(_get(server, "/status") or b""):
+            case {"cluster": str(cluster_id)}:
+                return cluster_id
+    return ""
 
 
-def _is_ready(server: Server) -> bool:
-    """Probe a member's ``/readyz`` endpoint, which never requires authentication."""
+def _get(server: Server, path: str) -> bytes | None:
+    """Return the body of a member's response if its status is 200."""
     address = parse_address(server.http)
     # The request contains no secrets, so the certificate need not be verified.
     unverified = ssl.create_default_context()
@@ -109,11 +130,12 @@ def _is_ready(server: Server) -> bool:
             try:
                 connection.connect()
             except (TimeoutError, ConnectionRefusedError):
-                return False
-            connection.request("GET", "/readyz")
-            if connection.getresponse().status == 200:
-                return True
-    return False
+                return None
+            connection.request("GET", path)
+            with connection.getresponse() as response:
+                if response.status == 200:
+                    return response.read(_MAX_STATUS_BYTES)
+    return None
 
 
 def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:
@@ -126,6 +148,10 @@ def _plan(node: StoppedNode, members: Sequence[Server]) -> Iterator[str]:
     yield "They will be:"
     yield from _lines(members)
     yield from WARNING.splitlines()
+    if len(members) > 1:
+        yield from _JOINT.splitlines()
+    if node.has_writes_since_recovery:
+        yield from _HAS_WRITES.splitlines()
     if (source := source_of(members)) != node.id:
         yield f"- {source} is the first voter, so its data will replace this node's."
 

@@ -9,7 +9,8 @@ HTTP:
 1. If one of them has been recovered without this node, the node is *out of date*.
 2. If one of them has a leader and does not list this node, the node was *removed*.
 3. If one of them has a leader and lists this node, the node is *cut off*.
-4. Otherwise a majority is unreachable or cannot agree. The node may still have been
+4. If a voter responds from outside the cluster, it is *kept apart*.
+5. Otherwise a majority is unreachable or cannot agree. The node may still have been
    removed, if all the members it knows have moved or been replaced, but only an
    operator can tell.
 
@@ -24,6 +25,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
 from twisted.logger import Logger
 
+from hraftd.node.kept_apart import why_apart
 from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
 from hraftd.server.status import Leaderless, removed
 
@@ -122,6 +124,7 @@ class LeaderlessDiagnosis(Service):
         found: list[Any] = await DeferredList(asked, consumeErrors=True)
         answers: dict[str, Mapping[str, Any]] = {}
         is_outdated = False
+        apart: list[str] = []
         for one, (has_answered, answer) in zip(others, found, strict=True):
             if not has_answered:
                 answer.trap(NotJoined)
@@ -132,18 +135,26 @@ class LeaderlessDiagnosis(Service):
                 answers[one.id] = answer
             elif missed_recovery(known.cluster_id or "", str(answer.get("cluster"))):
                 is_outdated = True
+            elif one.is_voter and answer["me"].get("id") == one.id:
+                apart.append(why_apart(known.cluster_id or "", one.id, answer))
         if server.consensus.leader_id is not None:
             return
-        if ClusterId.parse(server.cluster_id or "").is_pending and server.leaderless:
+        is_pending = ClusterId.parse(server.cluster_id or "").is_pending
+        if is_pending and server.leaderless:
             # The server knows the reason itself.
             diagnosis = server.leaderless
         elif is_outdated:
             diagnosis = Leaderless(rejoin_advice(known.server_id), others_lead=True)
         else:
             diagnosis = conclude(known.server_id, known.commit_index, members, answers)
+            if apart and not diagnosis.others_lead:
+                diagnosis = Leaderless(apart[0])
         server.leaderless = diagnosis
         is_long = self._clock.seconds() - self._last_leader_at >= LONG
-        if diagnosis.reason != self._logged and (is_long or diagnosis.others_lead):
+        is_certain = (
+            diagnosis.others_lead or is_pending or (apart and not server.forming)
+        )
+        if diagnosis.reason != self._logged and (is_long or is_certain):
             self._logged = diagnosis.reason
             self._log.warn(
                 "{id} has no leader: {reason}",

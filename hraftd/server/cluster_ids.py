@@ -29,6 +29,14 @@ _RECOVERED = re.compile(
     r"([^.]+)\.([0-9]{1,19})\.([0-9]{1,19})(?:\.([0-9]{1,19})\.([0-9a-f]+))?"
 )
 
+#: The way out of any mix of recoveries. It depends neither on the nodes' clocks, nor on
+#: their releases, nor on whose log ends last.
+START_OVER = (
+    "start over: stop all nodes, recover the node whose data you want to keep with a "
+    "file that lists only that node, start it, and then let the others join it with "
+    "empty data directories"
+)
+
 
 class Position(NamedTuple):
     """The last entry of a log. The more up-to-date log is the greater (Raft 5.4.1)."""
@@ -78,7 +86,8 @@ def rejoin_advice(server_id: str) -> str:
         f"the cluster was recovered without {server_id}, whose data is now out of "
         f"date. Unless that recovery was a mistake, stop {server_id}, move its data "
         "directory aside, and start it with --join; or, if the members file of that "
-        f"recovery lists {server_id}, recover it with that file instead"
+        f"recovery lists {server_id}, recover it with that file instead, using "
+        f"hraftd 0.5.0 or later. If the recovery was a mistake, {START_OVER}"
     )
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.server.cluster_ids import ClusterId
+from hraftd.server.cluster_ids import START_OVER, ClusterId
 
 if TYPE_CHECKING:
     from hraftd.raft.log import Log
@@ -38,16 +38,28 @@ class PendingRecovery:
         assert cluster.position is not None
         self._server_id = server_id
         self._original, self._position = cluster.original, cluster.position
-        # The recovery has left the source as the only voter in this server's log.
-        [self._source] = log.configuration.voter_ids
+        # The recovery has left the source as the only voter in this server's log,
+        # unless a release before 0.5.0 has recovered the server again.
+        self._source = log.configuration.voters[0].id
         #: The lowest index at which an acceptable recovery can start.
         self._earliest = log.last_index + 1
+        self._waits = (
+            f"{server_id} was recovered, and waits for its data from {self._source}"
+        )
+        self._way_out = (
+            f"If the cluster that you want to keep has a leader, remove {server_id} "
+            "from it, and let it join with an empty data directory. If not, "
+            f"{START_OVER}"
+        )
         self.reason = (
-            f"{server_id} was recovered, and waits for its data from {self._source}, "
+            f"{self._waits}, "
             "which must be recovered with the same file and be running. If "
             f"{self._source} is permanently lost, remove {server_id} from the cluster "
             "and let it join with an empty data directory, or, if there is no leader, "
-            "recover the remaining nodes again"
+            "recover the remaining nodes again. "
+            f"If {self._source} is running and this persists, it was recovered with "
+            "another file, by a release before 0.5.0, or not at all, or it cannot "
+            f"reach {server_id} at the address in its file. {self._way_out}"
         )
 
     def record_attempt(self, cluster_id: str) -> None:
@@ -63,8 +75,14 @@ class PendingRecovery:
             sender != self._source
             or theirs.original != self._original
             or theirs.position is None
-            or theirs.start < self._earliest
         ):
+            return False
+        if theirs.start < self._earliest:
+            self.reason = (
+                f"{self._waits}, but refuses it: {sender} was recovered before {me} "
+                "last ran in a cluster, or before another node was recovered as a "
+                f"source. {self._way_out}"
+            )
             return False
         if theirs.position < self._position:
             self.reason = (
@@ -72,6 +90,8 @@ class PendingRecovery:
                 f"the cluster has a leader, discard them: remove {me}, and let it join "
                 "with an empty data directory. Otherwise stop all nodes, and recover "
                 "them again with the node whose log ends last at the top of the file"
+                ". If that is not the node whose data you want, or if the cluster has "
+                f"a leader but you want the data of {me}, {START_OVER}"
             )
             return False
         return True

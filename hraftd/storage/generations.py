@@ -99,6 +99,10 @@ class Generations:
             self._make_current(installed)
         return written
 
+    def allow_older(self) -> None:
+        """Let the next snapshot replace the current one, even if it ends earlier."""
+        self.snapshot_index = 0
+
     def take(self, chunk: Piece) -> Incomplete:
         """
         Record the next chunk of the snapshot that this server is taking.

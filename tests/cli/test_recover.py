@@ -95,7 +95,8 @@ def test_recover_prints_its_plan_and_proceeds_when_confirmed(
         "  node0: voter, Raft at new:12000, HTTP at new:11000\n"
         "  node1: nonvoter, Raft at new:12001\n"
     )
-    assert rest == (
+    assert rest.startswith("\n- Every machine needs hraftd 0.5.0 or later")
+    assert rest.endswith(
         "\nnode0 has been recovered; also recover node1, then start all nodes.\n"
     )
 
@@ -193,7 +194,7 @@ def test_recover_refuses_to_run_while_an_old_member_reports_that_it_is_ready(
             database.write(HardState(1, NODE), [Entry(3, 1, known)], CLUSTER)
         try:
             assert operator.recovers("--yes") == FAILED
-            assert capsys.readouterr().err.endswith("add --despite-leader\n")
+            assert capsys.readouterr().err.count("add --despite-leader") == 1
             assert operator.members is None
             status = 503
             assert operator.recovers("--yes") == DONE

@@ -89,7 +89,7 @@ def test_indexes_do_not_decrease_after_restoring_a_backup_with_higher_indexes() 
     for store in (longer.store, copy):
         assert store.get("a").index == longer.index + 500
     assert "behind the leader" in str(longer.put("s", pieces[0]))
-    copy.clear_index_offset()
+    copy.reset_index_offset()
     assert (copy.index_offset, restored(copy.snapshot()).index_offset) == (0, 0)
 
 

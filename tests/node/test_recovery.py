@@ -15,7 +15,7 @@ import pytest
 from hraftd.interfaces import StorageError
 from hraftd.kv import snapshot as kv_snapshot
 from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, Delete, Set
+from hraftd.kv.commands import BackupChunk, Delete, RequireVersion, Set, Timestamped
 from hraftd.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, read_members, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
@@ -326,6 +326,35 @@ def test_repeated_recovery_does_not_make_the_data_look_newer(data_dir: Path) -> 
         database.write(None, [put(index + 1, term, a="new")])
     with stopped_node(data_dir) as node:
         assert node.position == (term, index + 1)
+
+
+def test_recovering_a_member_undoes_its_unused_recovery_as_a_source(
+    data_dir: Path,
+) -> None:
+    recovered(data_dir, ALONE, NOW)
+    with closing(Database(data_dir, NODE)) as database:
+        database.open()
+        database.note_committed(INDEX)
+    assert recovered(data_dir, OTHER_FIRST, NOW + 1) == (INDEX, TERM)
+    stored = reload(data_dir)
+    assert stored.hard_state.votes_from == 0
+    assert (stored.snapshot.last_term, stored.snapshot.last_index) == (3, 7)
+    assert state_of(stored) == STATE
+
+
+def test_recovered_cluster_that_has_run_looks_newer_only_after_a_write(
+    data_dir: Path,
+) -> None:
+    recovered(data_dir, ALONE, NOW)
+    idle = NoOp(), encode_command(RequireVersion(4)), encode_command(Timestamped(5))
+    for number, payload in enumerate((*idle, encode_command(Delete("b"))), 1):
+        with closing(Database(data_dir, NODE)) as database:
+            database.open()
+            database.write(None, [Entry(INDEX + number, TERM, payload)])
+        with stopped_node(data_dir) as node:
+            assert node.has_writes_since_recovery == (payload not in idle)
+            later = TERM, INDEX + number
+            assert node.position == ((3, 7) if payload in idle else later)
 
 
 def test_recovery_that_crashes_at_any_step_changes_nothing_and_can_be_repeated(
