@@ -301,6 +301,8 @@ def _ago(milliseconds: int) -> str:
 async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
     """Print the cluster's members, as seen by the node that handles the request."""
     content = await client.nodes()
+    if reason := content.get("leaderless"):
+        screen.error(f"this list may be out of date; {content['me']} says: {reason}")
     if options.json:
         screen.json(content["nodes"])
         return DONE

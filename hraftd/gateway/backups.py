@@ -33,7 +33,7 @@ from hraftd.etcd.leases import has_leases
 from hraftd.gateway.backup_file import BackupHeader, frame
 from hraftd.gateway.client_requests import snapshot_refusal
 from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.reads import Consistency, ReadLevel
+from hraftd.gateway.reads import Consistency, ReadLevel, is_former_member
 from hraftd.kv.commands import ETCD_VERSION, BackupChunk, RequireVersion
 from hraftd.kv.indexes import (
     BumpTooLarge,
@@ -110,13 +110,24 @@ class Backups:
     server: RaftServer
     clock: IReactorTime
 
-    async def begin_backup(self, consistency: Consistency) -> Backup:
+    async def begin_backup(
+        self, consistency: Consistency, *, is_default: bool
+    ) -> Backup:
         """
         Take a snapshot for a backup, once this node's state is fresh enough.
 
+        :param is_default: whether the client left the consistency to this node. A
+            former member then refuses, or else a nightly job would keep saving the same
+            old data without anyone noticing.
         :raises Refusal: if the node cannot catch up or take a snapshot now.
         """
         await self.requests.until_fresh(consistency)
+        if is_default and is_former_member(self.server):
+            raise unavailable(
+                ErrorCode.STALE,
+                "this node is no longer a member of the cluster, so its data is out of "
+                "date; try another node, or use level=none to back it up anyway",
+            )
         store = self.requests.store
         while True:
             index_offset = store.index_offset

@@ -144,11 +144,17 @@ class LeaderlessDiagnosis(Service):
             # The server knows the reason itself.
             diagnosis = server.leaderless
         elif is_outdated:
-            diagnosis = Leaderless(rejoin_advice(known.server_id), others_lead=True)
+            diagnosis = Leaderless(
+                rejoin_advice(known.server_id), others_lead=True, missed_recovery=True
+            )
         else:
             diagnosis = conclude(known.server_id, known.commit_index, members, answers)
             if apart and not diagnosis.others_lead:
                 diagnosis = Leaderless(apart[0])
+        earlier = server.leaderless
+        if earlier and earlier.is_former_member and not diagnosis.others_lead:
+            # Losing touch with the others does not make this node a member again.
+            diagnosis = earlier
         server.leaderless = diagnosis
         is_long = self._clock.seconds() - self._last_leader_at >= LONG
         is_certain = (

@@ -43,6 +43,13 @@ class Leaderless:
     is_removed: bool = False
     #: Whether the others have a leader.
     others_lead: bool = False
+    #: Whether the cluster was recovered without the server.
+    missed_recovery: bool = False
+
+    @property
+    def is_former_member(self) -> bool:
+        """Whether the cluster has moved on, so that the server's data is frozen."""
+        return self.is_removed or self.missed_recovery
 
 
 def removed(server_id: str, members: Iterable[Server]) -> Leaderless:

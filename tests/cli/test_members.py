@@ -83,6 +83,16 @@ def test_status_reports_a_second_cluster_among_the_endpoints() -> None:
     ]
 
 
+def test_nodes_warns_that_a_removed_node_has_an_outdated_list() -> None:
+    shell = Shell()
+    assert shell.run("nodes --endpoint localhost:11002").err == ""
+    shell.run("remove node2")
+    shell.group.ticks(40)
+    ran = shell.run("nodes --endpoint localhost:11002")
+    assert ran.status == 0
+    assert "may be out of date; node2 says: this node was removed" in ran.err
+
+
 def test_status_reports_once_what_several_members_have_found() -> None:
     shell = Shell()
     for name, address in (("node1", "x:1"), ("node2", "y:1")):

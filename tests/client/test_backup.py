@@ -34,6 +34,17 @@ def test_backup_skips_a_node_with_a_hung_disk() -> None:
     assert world.result_of(world.client.backup(lambda piece: None)) == 3
 
 
+@pytest.mark.parametrize("others_say", [None, "there is no leader"])
+@pytest.mark.parametrize("order", [(A, B), (B, A)])
+def test_backup_skips_a_removed_node(order: tuple[str, str], others_say: str) -> None:
+    world = World(*order)
+    world[A].otherwise = FakeResponse(200, {"role": "removed", "leaderless": "removed"})
+    backup = serving(HEAD + chunk(b"one") + END)
+    status = FakeResponse(200, {"role": "follower", "leaderless": others_say})
+    world[B].otherwise = lambda one: status if one.target == "/status" else backup(one)
+    assert world.result_of(world.client.backup(lambda piece: None)) == 3
+
+
 def test_backup_waits_for_a_slow_consumer() -> None:
     """Neither the next chunk nor the end is delivered until the consumer is ready."""
     world = World(A)

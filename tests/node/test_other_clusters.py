@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
+from twisted.web.server import Site
 
 from hraftd.node import other_clusters
 from hraftd.node.other_clusters import CHECK_SECONDS, OtherClusterCheck
@@ -15,8 +16,6 @@ from tests.web.test_any_node import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-
-from twisted.web.server import Site
 
 
 @pytest.fixture(autouse=True)

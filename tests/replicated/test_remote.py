@@ -304,6 +304,20 @@ def test_invalid_idempotency_key_is_refused_before_anything_is_sent(shop, key):
 
 
 @pytest.mark.slow
+def test_removed_member_refuses_calls_and_queries(members):
+    a = members.start(Shop, "a")
+    b = members.start(Shop, "b", a)
+    until(lambda: voters(a) == 2, "both are voters")
+    assert post_until_answered(b, "/call/order", TEA)[0] == 200
+    with closing(HTTPConnection(a.address, timeout=DEADLINE)) as connection:
+        connection.request("DELETE", "/nodes/b?forward")
+        assert connection.getresponse().status == 200
+    for path, body in (("/query/at", '{"position": 0}'), ("/call/order", TEA)):
+        status, content = post(b, path, body)
+        assert (status, content["code"]) == (503, "not_member")
+
+
+@pytest.mark.slow
 def test_call_runs_once_through_other_members_snapshots_and_restarts(members):
     a = members.start(Shop, "a", snapshot_trailing=1)
     b = members.start(Shop, "b", a)

@@ -199,6 +199,7 @@ class NodesTests(ScriptedServerTestCase):
         assert self.ask("GET", "/nodes").json == {
             "nodes": [],
             "leader": None,
+            "leaderless": None,
             "me": "node0",
             "failures_tolerated": None,
             "slow": [],

@@ -72,8 +72,9 @@ class BackupAPI:
     @app.route("/backup", methods=["GET"])
     async def backup(self, request: Request) -> bytes:
         """Stream a backup of this node's data, at the requested read consistency."""
-        requested = consistency(query(request, FRESH), self._read_level)
-        begun = await self._backups.begin_backup(requested)
+        parameters = query(request, FRESH)
+        requested = consistency(parameters, self._read_level)
+        begun = await self._backups.begin_backup(requested, is_default=not parameters)
         try:
             attach(request, f"hraftd-{begun.header.index}.backup")
             if request.method != b"HEAD":
