@@ -108,7 +108,9 @@ def test_quiz_reveals_the_answer_and_moves_playback_to_the_safety_violation(
         "why": "Look.",
         "at": 900,
     }
-    page = new_page(record(tmp_path / "history.html", 3, "What?", **question))
+    url = record(tmp_path / "history.html", 3, "What?", **question)
+    # With reduced motion, playback stays where the answer has moved it.
+    page = new_page(url, reduced_motion="reduce")
     page.get_by_role("button", name="this").click()
     page.get_by_text("You said: “this”. The answer: “that”. Look.").wait_for()
-    assert float(page.locator("#pace").inner_text().split()[0]) < 1.5
+    page.locator("#pace", has_text="0.9 s").wait_for()
