@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.raft.errors import ProtocolViolation
+from hraftd.raft.messages import Piece
 from hraftd.raft.snapshot_digest import SnapshotDigest
 
 if TYPE_CHECKING:
@@ -39,9 +40,9 @@ class IncomingSnapshot:
         """Whether the follower has received all chunks."""
         return self.next_offset == self.snapshot.size
 
-    def add(self, request: InstallSnapshot) -> None:
+    def add(self, request: InstallSnapshot) -> Piece:
         """
-        Add the chunk at :attr:`next_offset`.
+        Add the chunk at :attr:`next_offset`, and return it with the digest so far.
 
         :raises ProtocolViolation: if the chunk is empty, extends past the end of the
             snapshot or has the wrong ``done`` flag, or if it is the last chunk and the
@@ -59,9 +60,11 @@ class IncomingSnapshot:
                 f"{self.snapshot.size}-byte snapshot: bytes {chunk.offset} to "
                 f"{end}{', marked as the last' if request.done else ''}"
             )
+        self._received = self._received.copy()
         self._received.update(chunk.data)
         if self.is_complete and not self._received.matches(self.snapshot):
             raise ProtocolViolation(
                 f"the snapshot at index {self.snapshot.last_index} from "
                 f"{request.leader_id} does not match its digest"
             )
+        return Piece(chunk.offset, chunk.data, self._received)

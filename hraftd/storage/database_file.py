@@ -64,6 +64,10 @@ _WAL_GROWTH = 1024 * 1024
 #: SQLite's error codes for a file that is not as hraftd wrote it.
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 
+#: The size of SQLite's page cache. To insert a snapshot chunk, SQLite compares it with
+#: about ten others, and reads each of them in full. They must fit into the cache.
+_CACHE_KIB = 8 * 1024
+
 #: Prepared statements that the :mod:`sqlite3` module keeps for each connection.
 _CACHED_STATEMENTS = 64
 
@@ -384,6 +388,7 @@ def connect(file: Path) -> sqlite3.Connection:
         # Some builds of SQLite overwrite deleted rows with zeros. Deleting a 100 MB
         # snapshot or log would then mean writing 100 MB.
         connection.execute("PRAGMA secure_delete = OFF")
+        connection.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
         # Do not trust the file: check each page, and execute nothing from the schema.
         connection.execute("PRAGMA cell_size_check = ON")
         connection.execute("PRAGMA trusted_schema = OFF")

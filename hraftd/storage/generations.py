@@ -156,6 +156,8 @@ class Generations:
         if before is None or chunk.offset == 0:
             self._last += 1
             return Incomplete(self._last, SnapshotDigest(chunk.data))
+        if chunk.digest is not None and chunk.digest.follows(before.content):
+            return Incomplete(before.generation, chunk.digest)
         content = before.content.copy()
         content.update(chunk.data)
         return Incomplete(before.generation, content)

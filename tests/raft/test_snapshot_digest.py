@@ -24,6 +24,13 @@ def test_digest_is_blake2b_of_all_chunks() -> None:
     assert SnapshotDigest().digest.hex().startswith("0e5751c026e543b2e8ab2eb06099daa1")
 
 
+def test_digest_follows_only_the_digest_of_its_earlier_chunks() -> None:
+    digest = SnapshotDigest(b"first")
+    digest.update(b"second")
+    assert digest.follows(SnapshotDigest(b"first"))
+    assert not digest.follows(SnapshotDigest(b"other"))
+
+
 def test_copy_of_a_digest_is_independent_of_the_original() -> None:
     digest = SnapshotDigest(b"one ")
     copy = digest.copy()

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.raft.messages import Piece
+from hraftd.raft.snapshot_digest import SnapshotDigest
 from hraftd.storage.generations import Generations
 from tests.disks import LEADERS, OWN, pieces_of, snapshot_of
 
@@ -49,6 +50,20 @@ def test_out_of_order_chunks_are_refused_and_change_nothing(
     # A received snapshot may never be older than the current one.
     with pytest.raises(ValueError, match="cannot replace the snapshot at index 5"):
         generations.receive((), snapshot_of(OWN, 4))
+    generations.receive((), snapshot_of(OWN, 5))
+    assert generations.snapshot_index == 5
+
+
+@pytest.mark.parametrize("hashed_first", [OWN[0].data, b"x" * len(OWN[0].data)])
+def test_digest_of_a_chunk_is_trusted_only_if_it_extends_the_stored_chunks(
+    generations: Generations, hashed_first: bytes
+) -> None:
+    digest = SnapshotDigest(hashed_first)
+    generations.receive(OWN[:1], None)
+    for piece in OWN[1:]:
+        digest = digest.copy()
+        digest.update(piece.data)
+        generations.receive((Piece(piece.offset, piece.data, digest),), None)
     generations.receive((), snapshot_of(OWN, 5))
     assert generations.snapshot_index == 5
 
