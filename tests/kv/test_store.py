@@ -223,8 +223,11 @@ def test_snapshot_frees_records_as_they_are_read(held: _Held) -> None:
     assert held.most < 0.2 * held.FULL
 
 
-def test_data_of_an_abandoned_restore_is_freed_incrementally(held: _Held) -> None:
-    """The restore is abandoned in favour of a later snapshot."""
+@pytest.mark.parametrize("is_superseded", [True, False])
+def test_data_of_an_abandoned_restore_is_freed_incrementally(
+    held: _Held, is_superseded: bool
+) -> None:
+    """The restore is abandoned in favour of a later snapshot, or of the log."""
     other = KeyValueStore()
     given_up = other.restore()
     for piece in held.store.snapshot():
@@ -232,8 +235,11 @@ def test_data_of_an_abandoned_restore_is_freed_incrementally(held: _Held) -> Non
     restore(held.store, KeyValueStore().snapshot())
     held.apply_more()
     held.reset_with(other)
+    if is_superseded:
+        restore(other, KeyValueStore().snapshot())
+    else:
+        given_up.abandon()
     del given_up
-    restore(other, KeyValueStore().snapshot())
     held.poll()
     held.apply_more()
     held.assert_freed_incrementally()

@@ -27,6 +27,8 @@ class Journal(KeyValueStore):
         self.being_read = 0
         #: A chunk that is refused when a snapshot is restored.
         self.refused: bytes | None = None
+        #: The restorations that are neither finished nor abandoned.
+        self.restoring: list[_JournalRestoration] = []
 
     def apply(self, index: int, command: bytes) -> object:
         if self.applied and index <= self.applied[-1][0]:
@@ -47,7 +49,8 @@ class Journal(KeyValueStore):
             self.being_read -= 1
 
     def restore(self) -> Restoration:
-        return _JournalRestoration(self)
+        self.restoring.append(_JournalRestoration(self))
+        return self.restoring[-1]
 
 
 class _JournalRestoration:
@@ -70,3 +73,7 @@ class _JournalRestoration:
         if self._applied is None:
             raise ValueError("nothing was added")
         self._journal.applied = self._applied
+        self._journal.restoring.remove(self)
+
+    def abandon(self) -> None:
+        self._journal.restoring.remove(self)

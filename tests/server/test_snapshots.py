@@ -15,7 +15,7 @@ from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Entry, HardState, InstallSnapshot
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
-from hraftd.server import snapshots
+from hraftd.server import preloading, snapshots
 from hraftd.server.snapshots import SnapshotPolicy
 from tests.server.journal import Journal
 from tests.servers import Group, member
@@ -547,6 +547,65 @@ class FollowerTests(BehindTestCase):
         self.group.ticks(50)
         assert len(self.group.failures) == 1
         self.write()
+
+
+class PreloadTests(BehindTestCase):
+    """A follower decodes the leader's snapshot while the chunks are arriving."""
+
+    def start_transfer(self) -> Journal:
+        """Let c receive the first chunks of a snapshot, and hold the others."""
+        self.leave_behind()
+        self.group.holds = lambda message: (
+            isinstance(message.request, InstallSnapshot)
+            and message.request.piece.offset > 50
+        )
+        self.group.heal()
+        c = self.group.stores["c"]
+        self.group.until(lambda: bool(c.restoring))
+        self.group.ticks(2)
+        return c
+
+    def test_snapshot_is_restored_without_reading_it_back(self) -> None:
+        self.group.disk("c").hold("read")
+        c = self.start_transfer()
+        assert c.applied == []
+        self.release_pieces()
+        self.catch_up()
+        assert c.applied == self.journal.applied
+        assert c.restoring == []
+
+    def test_chunks_that_do_not_fit_into_the_queue_are_read_from_disk(self) -> None:
+        self.patch(preloading, "MAX_QUEUED_BYTES", 1)
+        disk = self.group.disk("c")
+        disk.hold("read")
+        c = self.start_transfer()
+        self.release_pieces()
+        self.group.until(lambda: disk.waits("read") == 1)
+        disk.release()
+        self.catch_up()
+        assert c.applied == self.journal.applied
+
+    def test_chunk_that_is_refused_before_it_is_verified_stops_nothing(self) -> None:
+        self.group.stores["c"].refused = b"journal"
+        c = self.start_transfer()
+        assert self.group.failures == []
+        c.refused = None
+        self.release_pieces()
+        self.catch_up()
+        assert c.applied == self.journal.applied
+        assert c.restoring == []
+
+    def test_preload_is_abandoned_if_the_server_catches_up_from_a_log(self) -> None:
+        """The new leader has not compacted its log."""
+        c = self.start_transfer()
+        self.group.cut("a")
+        self.group.until(lambda: c.applied == self.group.stores["b"].applied)
+        assert c.restoring == []
+
+    def test_preload_is_abandoned_when_the_server_stops(self) -> None:
+        c = self.start_transfer()
+        self.group.settled(self.group.servers["c"].stopService())
+        assert c.restoring == []
 
 
 class SupersededTests(BehindTestCase):
