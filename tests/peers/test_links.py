@@ -304,6 +304,33 @@ class ReconnectTests(LinksTestCase):
         assert warned.startswith("no connection to n2: the connection to the server at")
         assert informed == "connected to n2 at 127.0.0.1:12002"
 
+    def test_backoff_is_skipped_for_a_server_that_turns_out_to_be_up(self) -> None:
+        del self.network.sites[N2]
+        links = self.links()
+        connected: list[str] = []
+        links.on_connect = connected.append
+        links.configure(CLUSTER, servers(n2=12002))
+        self.network.advance(20, step=0.1)
+        self.network.sites[N2] = self.factory
+        links.skip_backoff("stranger")
+        links.skip_backoff("n2")
+        self.network.settle()
+        assert connected == ["n2"]
+
+    def test_backoff_is_kept_after_a_connection_was_lost(self) -> None:
+        """Two servers that drop each other's connections would never pause."""
+        links = self.linked()
+        self.reset(self.connection)
+        links.skip_backoff("n2")
+        self.network.settle()
+        assert not links.is_linked("n2")
+
+    def test_server_reports_each_peer_that_connects(self) -> None:
+        peers: list[str] = []
+        self.factory.on_hello = peers.append
+        self.linked()
+        assert peers == ["n1"]
+
     def test_reconnect_backoff_grows_with_jitter(self) -> None:
         """The delay grows from 0.05 s to 1 s, and is shortened by up to half."""
         del self.network.sites[N2]

@@ -7,6 +7,8 @@ in ``tests/scenarios``.
 
 from __future__ import annotations
 
+from itertools import islice
+
 import pytest
 from attrs import evolve
 
@@ -28,7 +30,7 @@ from hraftd.raft.messages import (
     Snapshot,
 )
 from hraftd.raft.progress import Progress, Sending
-from hraftd.raft.ready import FetchChunk
+from hraftd.raft.ready import FetchChunk, Timing
 from hraftd.raft.roles import Candidate, Follower
 from tests.raft.answers import accept
 from tests.raft.one_server import campaign, lead, member, save, server, stand, terms
@@ -595,6 +597,38 @@ def test_only_heartbeats_are_sent_after_a_snapshot_chunk_fails() -> None:
     [again] = save(core).fetches
     assert isinstance(again, FetchChunk)
     assert again.offset == 0
+
+
+def test_transfer_resumes_without_a_heartbeat_when_the_follower_reconnects() -> None:
+    core, fetch = sender()
+    core.fetched(fetch, CONTENT[0])
+    core.call_failed(*save(core).early_calls)
+    core.connected("stranger")
+    assert save(core).fetches == ()
+    core.connected("b")
+    assert [fetch.offset for fetch in save(core).fetches] == [0]
+
+
+@pytest.mark.parametrize(
+    ("chunks_per_election_timeout", "chunks_in_flight"),
+    [(1, 4), (4, 4), (8, 8), (99, 12)],
+)
+def test_window_grows_with_the_speed_of_the_link_up_to_three_times(
+    chunks_per_election_timeout: int, chunks_in_flight: int
+) -> None:
+    chunk = bytes(100)
+    timing = Timing(max_in_flight_bytes=4 * len(chunk))
+    snapshot = at(4, 1, (chunk,) * 200)
+    to_send = iter(requests(snapshot, (chunk,) * 200))
+    progress = Progress(next_index=2, last_contact=0, catch_up=CatchUp(1, 0))
+    progress.sending = Sending(snapshot, started=7)
+    for request in islice(to_send, chunks_per_election_timeout):
+        end = request.piece.offset + len(chunk)
+        progress.received_chunk(request, InstallSnapshotResponse(3, end))
+    while not progress.is_full(timing, now=7 + timing.election_timeout):
+        request = next(to_send)
+        progress.pipeline_chunk(Call("a", request), request)
+    assert len(progress.delayed) == chunks_in_flight
 
 
 def test_responses_to_chunks_from_an_earlier_term_are_ignored() -> None:
