@@ -43,6 +43,27 @@ WHOLE_MUTANTS = (
         only="disasters",
     ),
     _bug(
+        "a restore keeps its warning about the clock out of the response",
+        "web.routes.backups",
+        '"warnings": self._restoring.warnings',
+        '"warnings": []',
+        only="disasters",
+    ),
+    _bug(
+        "a recovery does not warn about a clock that is behind",
+        "node.recovery",
+        "return index_warnings(self.client_index, now, bump_index)",
+        "return []",
+        only="disasters",
+    ),
+    _bug(
+        "the bump of a restore or a recovery is ignored",
+        "kv.indexes",
+        ", known + bump)",
+        ", known)",
+        only="disasters",
+    ),
+    _bug(
         "a restore does not raise indexes that have passed the backup's",
         "gateway.backups",
         "if requests.all_peers_support_user_tokens():",

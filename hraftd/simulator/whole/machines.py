@@ -116,6 +116,8 @@ class Machine:
     is_nonvoter: bool = False
     #: Whether the node should be running, so that it restarts after a fault.
     is_enabled: bool = False
+    #: The seconds by which its time of day is wrong.
+    clock_error: float = 0.0
     running: RunningNode | None = None
     #: The node's term when it last applied a command, and the state that it reached.
     applied: tuple[int, Step] | None = field(default=None, repr=False)
@@ -129,6 +131,9 @@ class Machine:
     @property
     def as_member(self) -> Server:
         return Server(self.id, f"{self.host}:{RAFT_PORT}", self.address)
+
+    def time_of_day(self) -> float:
+        return time_of_day(self.cluster.network) + self.clock_error
 
     def start(self) -> None:
         """Start the node, unless it is running."""
@@ -199,7 +204,7 @@ class RunningNode:
             self.reactor.use_optimized_loop()
         system = System(
             rng=cluster.rng,
-            time_of_day=lambda: time_of_day(cluster.network),
+            time_of_day=machine.time_of_day,
             new_storage=self._new_storage,
             new_store=lambda: _ObservedStore(machine),
         )

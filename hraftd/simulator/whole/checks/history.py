@@ -106,6 +106,8 @@ class History:
     What users have asked and seen, on all timelines.
 
     :ivar undone_at: when writes were last undone.
+    :ivar awaits_warning: whether restores are judged only by :meth:`judge_restore`,
+        because their response may warn that indexes repeat.
     """
 
     _world: World
@@ -114,7 +116,10 @@ class History:
     timelines: list[Timeline] = field(factory=lambda: [Timeline(0.0)])
     requests: list[Request] = field(factory=list)
     undone_at: float = -1.0
+    awaits_warning: bool = False
     _highest: int = 0
+    #: How the latest restore has repeated an index, if it has.
+    _repetition: str | None = None
     #: Until when the cluster was an empty replacement that was waiting for its backup.
     _replacing_until: float = -1.0
     _sequence: Iterator[int] = field(factory=count)
@@ -137,15 +142,25 @@ class History:
         if step.cause is not Cause.RESTORE:
             return
         self.undone_at = step.time
+        keys = step.state.keys.items()
+        issued = {key: found.index for key, found in keys if key.startswith(TRACKED)}
+        what = min(issued, key=issued.__getitem__, default="the cluster")
+        index, self._repetition = issued.get(what, step.index), None
+        if index <= self._highest:
+            self._repetition = (
+                f"a restore gave {what} the index {index}, but users have already "
+                f"seen {self._highest}"
+            )
+        if not self.awaits_warning:
+            self.judge_restore()
+
+    def judge_restore(self) -> None:
+        """Require that the latest restore, and all that follows, repeats no index."""
+        self.awaits_warning = False
         if self._replacing_until == inf:
-            self._replacing_until = step.time
-        for key, found in step.state.keys.items():
-            if key.startswith(TRACKED) and found.index <= self._highest:
-                self._verdict.fail(
-                    Promise.INDEXES,
-                    f"a restore gave {key} the index {found.index}, but users have "
-                    f"already seen {self._highest}",
-                )
+            self._replacing_until = self.undone_at
+        if self._repetition is not None:
+            self._verdict.fail(Promise.INDEXES, self._repetition)
 
     def start(self) -> Start:
         return Start(

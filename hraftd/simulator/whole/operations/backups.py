@@ -8,13 +8,16 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from hraftd.client.errors import Failed, HraftdError, Refused
+from hraftd.gateway.backup_file import BackupReader
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause
 from hraftd.simulator.whole.machines import Moment
+from hraftd.simulator.whole.operations.clocks import Clocks
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
+    from hraftd.client.backup import Restored
     from hraftd.simulator.whole.machines import Machine
     from hraftd.simulator.whole.users.user import User
 
@@ -26,13 +29,17 @@ _TIMEOUTS = 6.0, 40.0
 @define(eq=False)
 class Backups:
     _user: User
+    clocks: Clocks = field(init=False)
     #: The latest backup, and the contents that the cluster had while it was taken.
     _file: bytes | None = None
     _contents: list[dict[str, str]] = field(factory=list)
+    #: The last index in that backup.
+    _index: int = 0
     #: The possible contents for each restore that may still take effect.
     _pending: list[list[dict[str, str]]] = field(factory=list)
 
     def __attrs_post_init__(self) -> None:
+        self.clocks = Clocks(self._user)
         self._user.cluster.listeners.append(self._check_restore)
 
     async def ensure(self) -> bool:
@@ -52,7 +59,10 @@ class Backups:
             user.say("ops", f"the backup fails: {error}")
             return False
         steps = start.timeline.since(start.time)
-        self._file = file.getvalue()
+        self._file, reader = file.getvalue(), BackupReader()
+        reader.feed(self._file)
+        assert reader.header is not None
+        self._index = reader.header.index
         self._contents = [step.state.values(TRACKED) for step in steps]
         return True
 
@@ -67,6 +77,28 @@ class Backups:
 
     async def restore(self) -> bool:
         """Try to restore the latest backup, and return whether that worked."""
+        return await self._attempt(bump_index=0) is not None
+
+    async def restore_into_new_cluster(self, members: list[Machine]) -> None:
+        """Restore the latest backup, and again with a bump if a warning says so."""
+        history, clocks = self._user.history, self.clocks
+        with clocks.sometimes_behind(members, self._index) as is_behind:
+            history.awaits_warning = is_behind
+            bumps = clocks.was_warned and not is_behind
+            restored = await self._until_restored(bumps=bumps)
+            if restored.warnings and is_behind:
+                await self._until_restored(bumps=True)
+            history.judge_restore()
+
+    async def _until_restored(self, *, bumps: bool) -> Restored:
+        while True:
+            index = max(self._index, self._user.history.timeline.latest.index)
+            bump = self.clocks.sufficient_bump(index) if bumps else 0
+            if restored := await self._attempt(bump):
+                return restored
+            await self._user.sleep(0.3)
+
+    async def _attempt(self, bump_index: int) -> Restored | None:
         user, contents = self._user, list(self._contents)
         assert self._file is not None
         file, gap = BytesIO(self._file), user.rng.choice((0.0, 0.0, 0.2))
@@ -79,13 +111,14 @@ class Backups:
         timeline, began = user.history.timeline, user.now
         try:
             restored = await user.client.restore(
-                read, timeout=user.rng.choice(_TIMEOUTS)
+                read, bump_index=bump_index, timeout=user.rng.choice(_TIMEOUTS)
             )
         except HraftdError as error:
             user.say("ops", f"the restore fails: {error!r}")
             if isinstance(error, Failed):
                 self._record_failure(contents, error)
-            return False
+            return None
+        self.clocks.was_warned |= bool(restored.warnings)
         # If the last chunk was repeated, the index is that of the repetition.
         step, steps = timeline.at(restored.index), timeline.since(began)[1:]
         is_done = any(
@@ -94,7 +127,7 @@ class Backups:
         found = is_done, step.index, len(step.state.keys)
         if found != (True, restored.index, restored.keys):
             user.verdict.fail(Promise.BACKUPS, f"{restored}, but that entry is {found}")
-        return True
+        return restored
 
     def _record_failure(self, contents: list[dict[str, str]], error: Failed) -> None:
         remaining = [each for each in self._pending if each is not contents]

@@ -10,7 +10,6 @@ from hraftd.client.errors import HraftdError
 from hraftd.node.recovery import stopped_node
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import State
-from hraftd.simulator.whole.machines import time_of_day
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,8 +48,7 @@ class Disasters:
             self._cluster.is_redundant = False
             # Clients are already writing to the empty cluster.
             await self._user.sleep(self._rng.choice((0.0, 0.0, 2.0)))
-            while not await self._backups.restore():
-                await self._user.sleep(0.3)
+            await self._backups.restore_into_new_cluster(members)
             await self._upkeep.until_whole()
         return True
 
@@ -96,7 +94,10 @@ class Disasters:
         members = [machine.as_member for machine in survivors]
         for machine in survivors:
             with stopped_node(machine.data_dir) as node:
-                node.replace_members(members, time_of_day(cluster.network), self._rng)
+                now, bump = self._backups.clocks.prepare_recovery(
+                    machine, node, members
+                )
+                node.replace_members(members, now, self._rng, bump)
                 states.append(State.of(node.store))
         cluster.history.begin_timeline(states[0])
         for machine in survivors:
