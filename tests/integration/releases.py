@@ -26,6 +26,9 @@ RELEASED = {
     "0.5.0": "df311aaa",
 }
 
+#: The release to which a cluster of this version can be rolled back.
+*_, PREVIOUS = RELEASED
+
 #: The releases that predate wire version 4, which added batches, changes of a TTL,
 #: deletion by prefix, etcd commands and replicated classes. Then all later releases.
 BEFORE_WIRE_4 = "0.1.0", "0.2.0", "0.3.0"

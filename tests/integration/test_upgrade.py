@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.client.blocking import Client
-from hraftd.client.errors import Refused, Unavailable
+from hraftd.client.errors import Refused
 from hraftd.client.transactions import Absent, Get, Set
 from tests.faults.clients import LEVELS, ONE_ELECTION, Clients
 from tests.faults.counters import Counters
@@ -28,7 +28,12 @@ from tests.integration.test_starting import first_answers
 from tests.nodes import leader_among, until_caught_up, write
 from tests.processes import DEADLINE, ROOT, Program, until
 from tests.replicated.clusters import until_voters
-from tests.replicated.test_processes import RemoteMember, Traffic, take_snapshots
+from tests.replicated.test_processes import (
+    RemoteMember,
+    Traffic,
+    take_snapshots,
+    until_checkpointed,
+)
 from tests.security.authority import Authority
 
 if TYPE_CHECKING:
@@ -88,10 +93,19 @@ class Writes:
         for number in range(MANY):
             del self._kept[f"{keys}/many/{number:04}"]
 
-    def check_wire_4_is_refused(self) -> None:
+    def check_wire_4_is_refused(self, upgraded: Node) -> None:
         """Such writes would stop the members that are not upgraded yet."""
-        with pytest.raises(Unavailable, match="upgrade or start"):
-            self._client.delete_prefix("stage/", timeout=1)
+
+        def is_refused() -> bool:
+            if leader_among(self._nodes) is not upgraded:
+                transfer_leadership_to(upgraded, self._nodes)
+            # Not through a client, which would retry until its timeout cut an attempt
+            # short, and then report an unknown outcome.
+            answer = upgraded.ask("DELETE", "/key?prefix=stage/")
+            assert answer.status != 200
+            return answer.status == 503 and b"upgrade or start" in answer.body
+
+        until(is_refused, "the leader asks for an upgrade")
 
     def check(self) -> None:
         """Check that each node has its keys, and no write was applied twice."""
@@ -176,7 +190,7 @@ def test_rolling_upgrade_under_load_loses_no_writes(
             counters.until_batched()
             writes.write_wire_4("old", "new-leads-old")
         else:
-            Writes([first]).check_wire_4_is_refused()
+            writes.check_wire_4_is_refused(first)
         upgrade(second, VOTES_MOVE)
         clients.wait_for_more(50, 60)
         transfer_leadership_to(last, nodes)
@@ -279,15 +293,6 @@ def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
         member.launch()
     until_voters(members)
 
-    def until_checkpointed() -> None:
-        position = leader_among(members).request("request_checkpoint")
-        until(
-            lambda: all(
-                member.request("checkpoint_position") >= position for member in members
-            ),
-            "all members have a new checkpoint",
-        )
-
     with Traffic.running() as traffic:
         for member in members:
             traffic.add(member, callers=1)
@@ -301,9 +306,9 @@ def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
             traffic.wait_for_more(members)
             transfer_leadership_to(leader, members)
             traffic.wait_for_more(members)
-            until_checkpointed()
+            until_checkpointed(members)
         first.request("shelve", MANY)
-        until_checkpointed()
+        until_checkpointed(members)
         for member in members:
             take_snapshots([member])
             member.kill()

@@ -13,6 +13,7 @@ from socketserver import ThreadingMixIn
 from typing import NewType
 from xmlrpc.server import SimpleXMLRPCServer
 
+import hraftd.replicated
 from hraftd.replicated import Failed, Member, OutcomeUnknown, command
 
 
@@ -48,6 +49,18 @@ class Archive:
         return len(self.shelf)
 
 
+def archive_with_query():
+    """Return a subclass that accepts remote calls, which release 0.4.0 lacks."""
+
+    @dataclass
+    class PublicArchive(Archive):
+        @hraftd.replicated.query
+        def size(self) -> int:
+            return len(self.tags)
+
+    return PublicArchive
+
+
 def numbered(start, count):
     return (Record(number, f"r{number}") for number in range(start, start + count))
 
@@ -65,6 +78,9 @@ class Controls:
             return "failed", str(error)
         except OutcomeUnknown as error:
             return "unknown", str(error)
+
+    def version(self):
+        return hraftd.__version__
 
     def append(self, tag):
         return self._member.call(Archive.append, tag)
@@ -111,8 +127,10 @@ class Server(ThreadingMixIn, SimpleXMLRPCServer):
 
 def main(port, options):
     logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(message)s")
+    options = json.loads(options)
+    cls = archive_with_query() if options.pop("remote_calls", False) else Archive
     with (
-        Member(Archive, **json.loads(options)) as member,
+        Member(cls, **options) as member,
         Server(("127.0.0.1", int(port)), logRequests=False) as server,
     ):
         server.register_instance(Controls(member))

@@ -80,6 +80,17 @@ def take_snapshots(members):
     return min(answer.content["bytes"] for answer in answers)
 
 
+def until_checkpointed(members):
+    """Request a checkpoint, and wait until all of these members have it."""
+    position = leader_among(members).request("request_checkpoint")
+    until(
+        lambda: all(
+            member.request("checkpoint_position") >= position for member in members
+        ),
+        "all members have a new checkpoint",
+    )
+
+
 def assert_no_copy_differs(members):
     for member in members:
         assert "differs" not in member.log
