@@ -310,7 +310,7 @@ async def nodes(client: Client, options: Namespace, screen: Screen) -> int:
         (
             "*" if one["role"] == "leader" else "",
             *(one["id"], one["role"], one["suffrage"], one["http"] or None),
-            *(one["raft"], "yes" if one["reachable"] else "no"),
+            *(one["raft"] or None, "yes" if one["reachable"] else "no"),
         )
         for one in content["nodes"]
     ]

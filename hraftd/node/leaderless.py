@@ -10,7 +10,8 @@ HTTP:
 2. If one of them has a leader and does not list this node, the node was *removed*.
 3. If one of them has a leader and lists this node, the node is *cut off*.
 4. If a voter responds from outside the cluster, it is *kept apart*.
-5. Otherwise a majority is unreachable or cannot agree. The node may still have been
+5. If nodes are not at the addresses on record, they have *moved*.
+6. Otherwise a majority is unreachable or cannot agree. The node may still have been
    removed, if all the members it knows have moved or been replaced, but only an
    operator can tell.
 
@@ -30,7 +31,7 @@ from hraftd.server.cluster_ids import ClusterId, missed_recovery, rejoin_advice
 from hraftd.server.status import Leaderless, removed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
@@ -58,14 +59,17 @@ class LeaderlessDiagnosis(Service):
         server: RaftServer,
         clock: IReactorTime,
         new_agent: Callable[[], IAgent],
+        me: Server | None = None,
     ) -> None:
         """
         Create the service that diagnoses why a server has no leader.
 
         :param new_agent: returns an HTTP agent for querying the other members. It is
             called only when there is no leader.
+        :param me: the addresses that this node was started with.
         """
         self._server = server
+        self._me = me
         self._clock = clock
         self._new_agent = new_agent
         self._due = 0.0
@@ -123,6 +127,7 @@ class LeaderlessDiagnosis(Service):
         ]
         found: list[Any] = await DeferredList(asked, consumeErrors=True)
         answers: dict[str, Mapping[str, Any]] = {}
+        moves = _own_move(self._me, members)
         is_outdated = False
         apart: list[str] = []
         for one, (has_answered, answer) in zip(others, found, strict=True):
@@ -135,7 +140,9 @@ class LeaderlessDiagnosis(Service):
                 answers[one.id] = answer
             elif missed_recovery(known.cluster_id or "", str(answer.get("cluster"))):
                 is_outdated = True
-            elif one.is_voter and answer["me"].get("id") == one.id:
+            elif (other := answer["me"].get("id")) != one.id:
+                moves.append(f"{other!r:.130} responds at the address of {one.id}")
+            elif one.is_voter:
                 apart.append(why_apart(known.cluster_id or "", one.id, answer))
         if server.consensus.leader_id is not None:
             return
@@ -148,7 +155,9 @@ class LeaderlessDiagnosis(Service):
                 rejoin_advice(known.server_id), others_lead=True, missed_recovery=True
             )
         else:
-            diagnosis = conclude(known.server_id, known.commit_index, members, answers)
+            diagnosis = conclude(
+                known.server_id, known.commit_index, members, answers, moves
+            )
             if apart and not diagnosis.others_lead:
                 diagnosis = Leaderless(apart[0])
         earlier = server.leaderless
@@ -171,11 +180,22 @@ class LeaderlessDiagnosis(Service):
             self.on_removed()
 
 
+def _own_move(me: Server | None, members: Iterable[Server]) -> list[str]:
+    """Describe how this node's Raft address differs from the record, if it does."""
+    return [
+        f"{me.id} is at {me.raft}, but the cluster has {one.raft or 'no address'} "
+        "on record for it"
+        for one in members
+        if me is not None and one.id == me.id and one.raft != me.raft
+    ]
+
+
 def conclude(
     me: str,
     commit_index: int,
     members: tuple[Server, ...],
     answers: Mapping[str, Mapping[str, Any]],
+    moves: Sequence[str] = (),
 ) -> Leaderless:
     """
     Return a diagnosis of why a node has no leader.
@@ -185,19 +205,27 @@ def conclude(
         index are ignored, because they may not know yet that this node is a member.
     :param members: the members in this node's configuration.
     :param answers: the status of each other member that responded, by id.
+    :param moves: any evidence that nodes are not at their recorded addresses.
     """
+    moved = (
+        f"{', and '.join(moves)}; start every node that has moved with --join and the "
+        "current HTTP addresses of all nodes, and start any voters that are down"
+    )
     for answer in answers.values():
         if not answer.get("leader") or answer.get("commit_index", 0) < commit_index:
             continue
         leader = answer["leader"].get("id")
         now = [one for one in answer.get("members", ()) if isinstance(one, dict)]
         if me in [one.get("id") for one in now]:
+            advice = "each node must be able to reach the other's Raft port"
             return Leaderless(
                 f"{leader} is the leader, but this node is not receiving its "
-                "messages; each node must be able to reach the other's Raft port",
+                f"messages; {moved if moves else advice}",
                 others_lead=True,
             )
         return removed(me, [one for one in members if one.id in answers])
+    if moves:
+        return Leaderless(f"there is no leader, and addresses have changed: {moved}")
     voters = [one.id for one in members if one.is_voter]
     silent = [one for one in voters if one != me and one not in answers]
     if len(voters) - len(silent) > len(voters) // 2:

@@ -64,8 +64,8 @@ class Flag(StrictArgument):
 class OneOf(StrictArgument):
     """An AMP argument that holds a member of a string-valued enumeration."""
 
-    def __init__(self, choices: type[Enum]) -> None:
-        StrictArgument.__init__(self)
+    def __init__(self, choices: type[Enum], *, optional: bool = False) -> None:
+        StrictArgument.__init__(self, optional=optional)
         self._name = choices.__name__.lower()
         self._choices = {str(choice.value).encode(): choice for choice in choices}
 
@@ -130,8 +130,8 @@ class DialledAddress(Name):
     An empty string is accepted only if ``may_be_empty`` is true.
     """
 
-    def __init__(self, *, may_be_empty: bool = False) -> None:
-        Name.__init__(self)
+    def __init__(self, *, may_be_empty: bool = False, optional: bool = False) -> None:
+        Name.__init__(self, optional=optional)
         self._may_be_empty = may_be_empty
 
     def _check(self, encoded: bytes, name: str) -> None:

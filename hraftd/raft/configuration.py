@@ -59,7 +59,8 @@ class Server:
     """One member: its id, its addresses, and whether it votes."""
 
     id: str
-    #: ``host:port`` of its Raft listener, as its peers must dial it.
+    #: ``host:port`` of its Raft listener, as its peers must dial it; empty if another
+    #: member has taken that address.
     raft: str
     #: ``host:port`` of its HTTP API, as clients must dial it; empty if unknown.
     http: str = ""
@@ -69,6 +70,15 @@ class Server:
     def is_voter(self) -> bool:
         """Whether this member counts towards majorities in elections and commits."""
         return self.suffrage is Suffrage.VOTER
+
+
+def _yield_to(claimant: Server, member: Server) -> Server:
+    """Return ``member`` without the addresses that ``claimant`` has too."""
+    return evolve(
+        member,
+        raft="" if member.raft == claimant.raft else member.raft,
+        http="" if member.http == claimant.http else member.http,
+    )
 
 
 def _by_id(servers: tuple[Server, ...]) -> tuple[Server, ...]:
@@ -142,7 +152,7 @@ class Configuration:
         for member in self.servers:
             if member.id == newcomer.id:
                 continue
-            if member.raft == newcomer.raft:
+            if newcomer.raft and member.raft == newcomer.raft:
                 raise MembershipConflict(
                     f"the Raft address {newcomer.raft} already belongs to {member.id}"
                 )
@@ -160,6 +170,25 @@ class Configuration:
             suffrage = known.suffrage
         member = evolve(newcomer, http=http, suffrage=suffrage)
         return self if member == known else self._with(member)
+
+    def rivals_of(self, claimant: Server) -> tuple[Server, ...]:
+        """Return the other members that are listed at one of a server's addresses."""
+        return tuple(
+            member
+            for member in self.servers
+            if member.id != claimant.id and _yield_to(claimant, member) != member
+        )
+
+    def vacated_for(self, claimant: Server) -> Configuration:
+        """
+        Return a configuration in which no other member has a server's addresses.
+
+        A member that loses an address keeps its place and its suffrage.
+        """
+        configuration = self
+        for rival in self.rivals_of(claimant):
+            configuration = configuration._with(_yield_to(claimant, rival))
+        return configuration
 
     def without(self, server_id: str) -> Configuration:
         """

@@ -1,25 +1,31 @@
 """
 Temporary addresses for members whose network address has changed.
 
-The leader normally updates the addresses of members that have moved, one at a time. But
-if so many move at once that no majority can connect, there is no leader to do that. In
-that case, when a member asks to join, this server temporarily connects to it at the
-address that it gives. The members can then elect a leader, which updates the
-configuration as usual. The algorithm is unaware of all this, since it knows members
-only by their ids.
+Only a leader can record a member's new address in the configuration, and the member's
+vote may be needed to elect that leader or to commit the change. So a server that cannot
+reach a member connects to it temporarily wherever it is found. The algorithm is unaware
+of this, since it knows members only by their ids.
+
+A server learns of new addresses from join requests and from the Hello handshake, in
+which each peer reports its own address and those that other peers have reported for
+themselves. So members that can all reach one node find each other, even if that node is
+too far behind to become the leader. A report is only a hint: an address is used once
+the right member of the right cluster has responded there.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from attrs import define, evolve
+from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from hraftd.interfaces import IPeers
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from hraftd.raft.configuration import Server
 
@@ -27,6 +33,9 @@ if TYPE_CHECKING:
 #: A temporary address is dropped after more than this many consecutive polls find no
 #: connection to it.
 MISSED_POLLS = 8
+
+#: How many peers' reports are kept. It also keeps a Hello within its size limit.
+MAX_REPORTS = 32
 
 
 @define
@@ -57,6 +66,10 @@ class PeerAddressBook:
         self._latest: tuple[str, Sequence[Server]] | None = None
         #: The temporary addresses, by member id.
         self.elsewhere: dict[str, _TemporaryAddress] = {}
+        #: The addresses in each peer's latest Hello, by member id; oldest report first.
+        self._reports: dict[str, Mapping[str, str]] = {}
+        #: The ids and reported addresses that are being probed.
+        self._trying: set[tuple[str, str]] = set()
 
     def configure(self, cluster_id: str, servers: Sequence[Server]) -> None:
         """Configure the wrapped peers, substituting any temporary addresses."""
@@ -69,7 +82,7 @@ class PeerAddressBook:
         """Return ``server``, substituting its temporary Raft address if it has one."""
         found = self.elsewhere.get(server.id)
         # A new address in the configuration overrides the temporary one.
-        if found is None or found.known != server.raft:
+        if found is None or server.raft not in (found.known, ""):
             return server
         return evolve(server, raft=found.address)
 
@@ -82,18 +95,60 @@ class PeerAddressBook:
         self.elsewhere[known.id] = _TemporaryAddress(known.raft, address)
         self._reconfigure()
 
+    def record(self, sender: str, addresses: Mapping[str, str]) -> None:
+        """Remember the Raft addresses that a peer has reported, by member id."""
+        self._reports.pop(sender, None)
+        self._reports[sender] = addresses
+        if len(self._reports) > MAX_REPORTS:
+            del self._reports[next(iter(self._reports))]
+
+    def to_report(self, me: Server | None) -> dict[str, str]:
+        """
+        Return the addresses for a Hello: those that servers have given for themselves.
+
+        :param me: this server, if it wants the cluster to use its addresses.
+        """
+        addresses = {
+            sender: report[sender]
+            for sender, report in self._reports.items()
+            if sender in report
+        }
+        return addresses if me is None else {**addresses, me.id: me.raft}
+
     def _reconfigure(self) -> None:
         if self._latest is not None:
             self.configure(*self._latest)
 
-    def poll(self) -> None:
+    def poll(self, me: str) -> None:
         """
-        Revert to the configured address of members that stay unreachable.
+        Try the reported addresses of unreachable members, and drop dead addresses.
 
         Call this periodically.
+
+        :param me: the id of this server.
         """
         for server_id, found in list(self.elsewhere.items()):
             found.missed = 0 if self.is_linked(server_id) else found.missed + 1
             if found.missed > MISSED_POLLS:
                 del self.elsewhere[server_id]
                 self._reconfigure()
+        if self._reports and self._latest is not None:
+            for member in self._latest[1]:
+                if member.id != me and not self.is_linked(member.id):
+                    self._search(member)
+
+    def _search(self, member: Server) -> None:
+        dialled = self.with_dialled_address(member).raft
+        reported = (report.get(member.id) for report in self._reports.values())
+        for address in dict.fromkeys(filter(None, reported)):
+            if address != dialled and (member.id, address) not in self._trying:
+                Deferred.fromCoroutine(self._try(member, address))
+
+    async def _try(self, member: Server, address: str) -> None:
+        self._trying.add((member.id, address))
+        # Reports are often out of date, and a probe may fail with any error.
+        with suppress(Exception):
+            await self.probe(evolve(member, raft=address))
+            if not self.is_linked(member.id):
+                self.found(member, address)
+        self._trying.remove((member.id, address))

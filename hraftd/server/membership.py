@@ -15,7 +15,7 @@ from functools import partial
 from operator import is_
 from typing import TYPE_CHECKING
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraftd.errors import (
@@ -25,6 +25,7 @@ from hraftd.errors import (
     Stopped,
     UnreachableServer,
 )
+from hraftd.interfaces import Applicant
 from hraftd.raft.configuration import MembershipConflict, Suffrage
 from hraftd.raft.errors import ChangeInProgress
 from hraftd.server.status import silent_voters
@@ -82,6 +83,13 @@ def _has_addresses_of(member: Server, wanted: Server) -> bool:
     return member.raft == wanted.raft and wanted.http in ("", member.http)
 
 
+def _still_running(member: Server) -> MembershipConflict:
+    return MembershipConflict(
+        f"{member.id} is already a member and is still running at {member.raft}; "
+        "stop it before moving it, or choose another id"
+    )
+
+
 @define(eq=False)
 class MembershipChanges:
     """Tracks the pending membership changes that clients have requested."""
@@ -95,23 +103,31 @@ class MembershipChanges:
     _changes: Waiters[int, Change] = field(factory=Waiters, init=False)
     _stopped: bool = field(default=False, init=False)
 
-    async def add(self, server: Server) -> int:
-        """See :meth:`hraftd.server.raft_server.RaftServer.add_server`."""
+    async def add(self, server: Server, applicant: Applicant | None = None) -> int:
+        """
+        See :meth:`hraftd.server.raft_server.RaftServer.add_server`.
+
+        :param applicant: see :class:`hraftd.interfaces.AddServer`.
+        """
         core = self._core
-        known = core.configuration.get(server.id)
-        if core.leader_id is None and known is not None:
-            await self._probe_moved(known, server)
+        if applicant is Applicant.NEW:
+            self._check_not_posing_as_voter(server)
+        if core.leader_id is None:
+            await self._probe_moved(server, applicant)
         leader = core.check_leader()
-        after = core.configuration.with_server(server)
-        if after is not core.configuration:
+        before = core.configuration
+        known, rivals = before.get(server.id), before.rivals_of(server)
+        if applicant is not None and known is not None:
+            server = evolve(server, suffrage=known.suffrage)
+        after = before.vacated_for(server).with_server(server)
+        if after is not before:
             leader.check_change()
             self._check_majority(server.id, after)
-            if server.id != core.server_id and (
-                known is None or known.raft != server.raft
-            ):
-                if known is not None:
-                    await self._check_old_address_is_dead(known)
-                await self._probe(server)
+            if rivals and not await self._may_displace(server, rivals):
+                # This raises the error that names the address and its owner.
+                before.with_server(server)
+            if server.id != core.server_id:
+                await self._check_addresses(server, known, applicant)
             if self._stopped:
                 raise Stopped("this server is not running")
             if core.configuration.get(server.id) != known:
@@ -119,29 +135,113 @@ class MembershipChanges:
                     f"the membership of {server.id} was changed by another request; "
                     "try again"
                 )
-            core.add_server(server)
+            core.add_server(server, core.configuration.rivals_of(server) == rivals)
             self._wake()
         return await self._until_committed(server.id, server)
 
-    async def _probe_moved(self, known: Server, server: Server) -> None:
-        """
-        Try the new address of a member that has moved while there is no leader.
+    def _check_not_posing_as_voter(self, server: Server) -> None:
+        """Refuse to give a voter's place to a server that lacks the voter's data."""
+        known = self._core.configuration.get(server.id)
+        if known is not None and known.is_voter and known.raft != server.raft:
+            # A follower's configuration may be out of date.
+            self._core.check_leader()
+            raise MembershipConflict(
+                f"{server.id} is already a voter, but the node at {server.raft} does "
+                "not have its data; remove the old member first, or choose another id"
+            )
 
-        Only a leader can record the new address in the configuration, but this member's
+    async def _probe_moved(self, server: Server, applicant: Applicant | None) -> None:
+        """
+        Contact a member that asks to join while there is no leader.
+
+        Only a leader can record a new address in the configuration, but this member's
         vote may be needed to elect one. So if the member responds at the new address,
         this server uses that address temporarily.
-        """
-        if self._peers.is_linked(server.id) or (
-            self._peers.with_dialled_address(known).raft == server.raft
-        ):
-            return
-        with suppress(UnreachableServer):
-            await self._probe(server)
-            self._peers.found(known, server.raft)
 
-    async def _probe(self, server: Server) -> None:
+        The probe also tells the member where the others are. That is useful even if
+        this server is connected to it, or is too far behind to know it as a member.
+        """
+        known, peers = self._core.configuration.get(server.id), self._peers
+        is_missing = (
+            known is not None
+            and not peers.is_linked(server.id)
+            and peers.with_dialled_address(known).raft != server.raft
+        )
+        if is_missing or applicant is Applicant.MEMBER:
+            with suppress(UnreachableServer):
+                await self._probe(server)
+                if known is not None and is_missing:
+                    peers.found(known, server.raft)
+
+    async def _may_displace(self, server: Server, rivals: tuple[Server, ...]) -> bool:
+        """Whether a server is at its addresses, and their former owners are not."""
+        me = self._core.server_id
+        if server.id == me:
+            advertised: Server | None = server
+        else:
+            try:
+                advertised = await self._probe(server)
+            except UnreachableServer:
+                return False
+        for rival in rivals:
+            # A leader that has moved records its own new addresses first.
+            if rival.id == me:
+                return False
+            if rival.raft == server.raft and await self._objects(rival, server):
+                return False
+            # Only a server itself can say which HTTP address is its own.
+            if server.http and rival.http == server.http:
+                if advertised is None or advertised.http != server.http:
+                    return False
+                rival_now = self._peers.with_dialled_address(rival)
+                if await self._objects(rival_now, server):
+                    return False
+        return True
+
+    async def _objects(self, rival: Server, claimant: Server) -> bool:
+        """Whether a member is running, and may be using one of the given addresses."""
         try:
-            await self._peers.probe(server)
+            advertised = await self._probe(rival)
+        except UnreachableServer:
+            return False
+        return (
+            advertised is None
+            or rival.raft == claimant.raft
+            or advertised.http == claimant.http
+        )
+
+    async def _check_addresses(
+        self, server: Server, known: Server | None, applicant: Applicant | None
+    ) -> None:
+        """Check that a server is at its new addresses, and not still somewhere else."""
+        if known is not None and known.raft != server.raft:
+            dialled = self._peers.with_dialled_address(known)
+            for old in dict.fromkeys((known, dialled)):
+                if old.raft not in ("", server.raft):
+                    await self._check_has_left(old, server.raft)
+        if known is None or known.raft != server.raft or applicant is not None:
+            advertised = await self._probe(server)
+            if applicant and advertised and not _has_addresses_of(advertised, server):
+                # The request is from another process, or from an earlier run.
+                raise _still_running(advertised)
+
+    async def _check_has_left(self, member: Server, new_address: str) -> None:
+        """
+        Check that a member no longer responds at its old address.
+
+        It may respond if it advertises the new address there, since both addresses then
+        lead to the same process, as a host's name and its IP address do.
+        """
+        try:
+            advertised = await self._probe(member)
+        except UnreachableServer:
+            return
+        if advertised is None or advertised.raft != new_address:
+            raise _still_running(member)
+
+    async def _probe(self, server: Server) -> Server | None:
+        try:
+            return await self._peers.probe(server)
         except CancelledError:
             # The client has given up. That says nothing about the server.
             raise
@@ -152,17 +252,6 @@ class MembershipChanges:
             if self._stopped:
                 raise Stopped("this server is not running") from error
             raise UnreachableServer(str(error)) from error
-
-    async def _check_old_address_is_dead(self, member: Server) -> None:
-        """Check that a member with a new address no longer responds at its old one."""
-        try:
-            await self._probe(member)
-        except UnreachableServer:
-            return
-        raise MembershipConflict(
-            f"{member.id} is already a member and is still running at {member.raft}; "
-            "stop it before moving it, or choose another id"
-        )
 
     def _check_majority(self, server_id: str, after: Configuration) -> None:
         """

@@ -215,9 +215,9 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a member that missed its demotion promotes itself when it moves",
-        "node.join_attempts",
-        "if self._was_member:",
-        "if False:",
+        "server.membership",
+        "evolve(server, suffrage=known.suffrage)",
+        "evolve(server, suffrage=Suffrage.VOTER)",
         only="demote",
     ),
     _bug(

@@ -314,11 +314,11 @@ class BootstrapTests(SynchronousTestCase):
             self.start(server_id)
         founder, asked = self.group.servers["a"], set()
 
-        def add_server(server: Server) -> Deferred[int]:
+        def add_server(server: Server, _: object) -> Deferred[int]:
             asked.add(server.id)
             return Deferred()
 
-        self.patch(founder, "add_server", add_server)
+        self.patch(founder, "_add_server", add_server)
         self.until(lambda: asked == set("bc"))
         return founder
 
@@ -670,6 +670,21 @@ class MovingTests(Joining):
             self.network.settle(0.1)
             self.stop(joiner)
 
+    def test_node_asks_again_if_its_old_address_is_put_back(self) -> None:
+        """It asks the leader, since the only target is gone."""
+        leader = self.member(LEADER)
+        leader.server.outcome = 42
+        moved = self.newcomer.configuration = Configuration((ME, LEADER, MOVED))
+        self.newcomer.leader, self.newcomer.outcome = LEADER, 7
+        self.joiner(me=MOVED)
+        self.network.settle(*[1.0] * 3)
+        assert leader.server.newcomers == []
+        self.take_in()
+        self.network.settle(1.0)
+        self.newcomer.configuration = moved
+        self.network.settle(*[1.0] * 3)
+        assert [newcomer for newcomer, _ in leader.server.newcomers] == [MOVED]
+
     def requested_suffrage(self, leader: Member, me: Server = MOVED) -> Suffrage:
         """Start a joiner, and return the suffrage that it asks the leader for."""
         joiner = self.joiner(me=me)
@@ -737,6 +752,7 @@ class MovingTests(Joining):
         [(moved, answer)] = self.newcomer.newcomers
         assert moved == MOVED
         assert self.texts(LogLevel.info) == []
+        self.newcomer.configuration = Configuration((ME, LEADER, MOVED))
         answer.callback(9)
         [said] = self.texts(LogLevel.info)
         assert "has changed its addresses to localhost:22002 and" in said

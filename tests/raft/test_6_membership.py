@@ -10,6 +10,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from attrs import evolve
 
 from hraftd.raft.configuration import Configuration, MembershipConflict, Suffrage
 from hraftd.raft.consensus import ConsensusModule
@@ -33,6 +34,22 @@ def test_adding_an_existing_member_again_leaves_the_log_unchanged() -> None:
     last = leader.log.last_index
     assert leader.add_server(member("b")) is None
     assert leader.log.last_index == last
+
+
+@pytest.mark.parametrize("fields", [("raft",), ("http",), ("raft", "http")])
+def test_displaced_member_loses_only_the_claimed_addresses(
+    fields: tuple[str, ...],
+) -> None:
+    """One entry does both, so no configuration lists an address twice."""
+    leader = leading()
+    claimant = evolve(member("b"), **{one: getattr(member("c"), one) for one in fields})
+    with pytest.raises(MembershipConflict, match="already belongs to c"):
+        leader.add_server(claimant)
+    last = leader.log.last_index
+    leader.add_server(claimant, displace=True)
+    displaced = evolve(member("c"), **dict.fromkeys(fields, ""))
+    assert leader.configuration.servers == (member("a"), claimant, displaced)
+    assert leader.log.last_index == last + 1
 
 
 def test_new_leader_refuses_membership_changes_until_it_commits_an_entry() -> None:

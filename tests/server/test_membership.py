@@ -360,7 +360,7 @@ class AddressBookTests(SynchronousTestCase):
         self,
     ) -> None:
         for _ in range(MISSED_POLLS):
-            self.peers.poll()
+            self.peers.poll("a")
             assert self.dialled() == "new-b:12000"
-        self.peers.poll()
+        self.peers.poll("a")
         assert self.dialled() == "b:12000"

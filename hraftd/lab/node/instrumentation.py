@@ -258,7 +258,7 @@ class _Links(PeerLinks):
         error = NotConnected(f"{server_id} did not respond within {seconds:g} s")
         return self._wires.carry(server_id, send, seconds, error)
 
-    def probe(self, server: Server) -> Deferred[None]:
+    def probe(self, server: Server) -> Deferred[Server | None]:
         send = partial(super().probe, server)
         error = ProbeFailed(f"{server.id} is not responding at {server.raft}")
         return self._wires.carry(server.id, send, PROBE_SECONDS, error)

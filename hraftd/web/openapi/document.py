@@ -239,6 +239,12 @@ _PARAMETERS = {
         "``true`` asks for a ``heartbeat`` event every two seconds.",
         _STRING,
     ),
+    "applicant": _parameter(
+        "header",
+        "Hraftd-Applicant",
+        "Sent by a node that asks for itself, so that it keeps its voting status.",
+        {"type": "string", "enum": ["new", "member"]},
+    ),
     "force": _parameter(
         "query",
         "force",
@@ -518,7 +524,7 @@ _PATHS: Json = {
             summary="Add a member, or change its address or voting status",
             response=_success("Changed"),
             errors=(409, *_BODY_ERRORS),
-            parameters=("forward", "redirect"),
+            parameters=("forward", "redirect", "applicant"),
             body=_json_body("Join"),
         ),
     },

@@ -1,0 +1,160 @@
+"""Nodes that come back at other addresses, and nodes that claim another's place."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.nodes import ask_leader, write
+from tests.ports import free_port
+from tests.processes import until
+
+from .releases import released, transfer_leadership_to
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from tests.nodes import Node, Processes
+
+__all__ = ["released"]
+
+
+def _addresses(node: Node) -> dict[str, tuple[str, str]]:
+    members = node.status().get("members", ())
+    return {member["id"]: (member["raft"], member["http"]) for member in members}
+
+
+def _settle(nodes: Sequence[Node]) -> None:
+    """Wait until all nodes are voters, and list each other at the right addresses."""
+    wanted = {node.id: (node.raft, node.http) for node in nodes}
+    until(
+        lambda: all(_addresses(node) == wanted and node.is_voter() for node in nodes),
+        "the addresses have settled",
+    )
+    write(nodes, settled=str(wanted))
+    for node in nodes:
+        node.learns("settled", str(wanted))
+
+
+def _rotate(nodes: Sequence[Node]) -> None:
+    """Kill the nodes, and give each the addresses of the next."""
+    ports = [(node.http_port, node.raft_port) for node in nodes]
+    for node, taken in zip(nodes, ports[1:] + ports[:1], strict=True):
+        node.kill()
+        node.http_port, node.raft_port = taken
+
+
+def _start(nodes: Sequence[Node], join: Sequence[Node]) -> None:
+    for node in nodes:
+        node.join = [target.http for target in join]
+        node.start()
+
+
+def _remove(nodes: Sequence[Node], node: Node) -> None:
+    path = f"/nodes/{node.id}"
+    until(lambda: ask_leader(nodes, "DELETE", path).status in (200, 404), "removal")
+
+
+def test_advice_for_nodes_that_have_swapped_addresses_works(
+    processes: Processes,
+) -> None:
+    nodes = processes.cluster(3)
+    _rotate(nodes)
+    _start(nodes, join=())
+    reason = until(lambda: nodes[0].status()["leaderless"], "there is a diagnosis")
+    assert "'node0' responds at the address of node1" in reason
+    assert "start every node that has moved with --join and the current" in reason
+    assert "network" not in reason
+    for node in nodes:
+        node.kill()
+    _start(nodes, join=nodes)
+    _settle(nodes)
+
+
+def test_nodes_find_each_other_through_a_node_that_does_not_know_them(
+    processes: Processes,
+) -> None:
+    """The only node that ``--join`` names has missed the arrival of both others."""
+    options = ("--dead-after", "0")
+    *old, lagging = processes.cluster(3, options=options)
+    lagging.kill()
+    new = [processes.prepare(name, options=options) for name in ("new0", "new1")]
+    for node in new:
+        _start([node], join=old)
+        until(node.is_voter, f"{node.id} is a voter")
+    _remove([*old, *new], old[0])
+    old[0].kill()
+    _remove([old[1], *new], old[1])
+    old[1].kill()
+    nodes = [lagging, *new]
+    for node in nodes:
+        node.kill()
+        node.http_port, node.raft_port = free_port(), free_port()
+    _start(nodes, join=[lagging])
+    _settle(nodes)
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+def test_node_cannot_take_the_place_of_another(
+    processes: Processes, request: pytest.FixtureRequest, is_secure: bool
+) -> None:
+    options: tuple[str, ...] = ()
+    if is_secure:
+        request.getfixturevalue("as_tls_admin")
+        options = "--secure", str(request.getfixturevalue("secure_directory"))
+    nodes = processes.cluster(3, options=options)
+    _rotate(nodes[1:])
+    _start(nodes[1:], join=nodes)
+    _settle(nodes)
+    victim, join = nodes[2], [nodes[0].http]
+
+    def is_refused(node: Node, reason: str) -> None:
+        node.join = join
+        node.launch()
+        until(lambda: reason in node.log, reason)
+        node.kill()
+
+    for option, address in (("--radv", victim.raft), ("--hadv", victim.http)):
+        claimant = processes.prepare(option[2:], options=(*options, option, address))
+        is_refused(claimant, f"{address} already belongs to {victim.id}")
+    victim.kill()
+    ports = {"http_port": victim.http_port, "raft_port": victim.raft_port}
+    twin = processes.prepare(victim.id, "twin", options=options, **ports)
+    is_refused(twin, "is already a voter in that cluster")
+    foreign = processes.prepare(victim.id, "foreign", options=options).start()
+    until(foreign.leads, "it has a cluster of its own")
+    claim = {"id": victim.id, "addr": foreign.raft, "http": foreign.http}
+    assert b"belongs to" in ask_leader(nodes[:2], "POST", "/join", claim).body
+    victim.start()
+    _settle(nodes)
+
+
+@pytest.mark.parametrize("released", ["0.5.0"], indirect=True)
+def test_previous_release_leads_members_that_have_lost_their_addresses(
+    processes: Processes, released: Path
+) -> None:
+    """The log advises starting such a member or removing it, and both work."""
+    *running, voter = processes.cluster(3)
+    replica = processes.start("copy", join=[voter.http], options=("--nonvoter",))
+    until(lambda: "joined cluster" in replica.log, "the replica has joined")
+    for node, dead in zip(running, (voter, replica), strict=True):
+        dead.kill()
+        node.kill()
+        node.http_port, node.raft_port = dead.http_port, dead.raft_port
+    _start(running, join=running)
+    wanted = {node.id: (node.raft, node.http) for node in running}
+    wanted |= {voter.id: ("", ""), replica.id: ("", "")}
+    until(lambda: all(_addresses(node) == wanted for node in running), "both moved")
+    assert "with its new addresses and --join, or remove it" in running[0].log
+    old = running[0]
+    old.stop()
+    old.prefix = [sys.executable, str(released)]
+    old.start()
+    transfer_leadership_to(old, running)
+    _remove(running, replica)
+    voter.http_port, voter.raft_port = free_port(), free_port()
+    _start([voter], join=running)
+    _settle([*running, voter])
