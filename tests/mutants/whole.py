@@ -221,6 +221,20 @@ WHOLE_MUTANTS = (
         only="demote",
     ),
     _bug(
+        "a node's own request to join undoes its promotion",
+        "server.membership",
+        "if applicant is not None and known is not None:",
+        "if False:",
+        only="add nonvoter",
+    ),
+    _bug(
+        "a member cannot take an address that another member has left",
+        "server.membership",
+        "if rivals and not await self._may_displace(server, rivals):",
+        "if rivals:",
+        only="move all",
+    ),
+    _bug(
         "the client takes a 504 to mean that the write had no effect",
         "client.failover.retry",
         "            case 503:\n",

@@ -35,6 +35,12 @@ class Trouble:
     #: Other hosts that may be unable to serve requests because of it.
     bystanders: tuple[str, ...] = ()
     is_slow: bool = False
+    #: The machine's host at the time. A network fault stays there if the machine moves.
+    host: str | None = field(init=False)
+
+    @host.default
+    def _host(self) -> str | None:
+        return None if self.machine is None else self.machine.host
 
 
 @define(eq=False)
@@ -90,6 +96,10 @@ class Cluster:
         number = self._next("host")
         return f"10.0.{number // 250}.{number % 250 + 1}"
 
+    def new_name(self) -> str:
+        """Return an unused host name."""
+        return f"host{self._next('name')}.test"
+
     def new_machine(self, node_id: str | None = None) -> Machine:
         """Return a machine without data, which is not a member yet."""
         name = f"s{self._next('machine')}"
@@ -111,6 +121,9 @@ class Cluster:
         names[ALL_MEMBERS] = hosts
         for number in range(self.size):
             names[f"n{number}.test"] = hosts[number :: self.size] or hosts[:1]
+        for member in self.members:
+            for name in filter(None, (member.raft_name, member.http_name)):
+                names[name] = [member.host]
         self.disturb()
 
     def announce(self, moment: Moment, machine: Machine) -> None:
@@ -124,8 +137,10 @@ class Cluster:
     # Health.
 
     def is_troubled(self, machine: Machine) -> bool:
-        troubled = (trouble.machine for trouble in self._troubles)
-        return machine is self.lost or machine in troubled
+        return machine is self.lost or any(
+            trouble.machine is machine or trouble.host == machine.host
+            for trouble in self._troubles
+        )
 
     @property
     def can_spare_a_member(self) -> bool:

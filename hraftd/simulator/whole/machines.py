@@ -112,6 +112,12 @@ class Machine:
     #: Whether the node starts with ``--join``, and its ``--expect`` or 0.
     joins: bool = True
     expects: int = 0
+    #: The only address in its ``--join``, instead of the name of all members.
+    joins_through: str = ""
+    #: The host names that it advertises instead of its IP address, if any.
+    raft_name: str = ""
+    http_name: str = ""
+    raft_port: int = RAFT_PORT
     #: Whether it starts with ``--nonvoter``, which matters only for its first join.
     is_nonvoter: bool = False
     #: Whether the node should be running, so that it restarts after a fault.
@@ -130,7 +136,8 @@ class Machine:
 
     @property
     def as_member(self) -> Server:
-        return Server(self.id, f"{self.host}:{RAFT_PORT}", self.address)
+        raft, http = self.raft_name or self.host, self.http_name or self.host
+        return Server(self.id, f"{raft}:{self.raft_port}", f"{http}:{HTTP_PORT}")
 
     def time_of_day(self) -> float:
         return time_of_day(self.cluster.network) + self.clock_error
@@ -178,7 +185,7 @@ class Machine:
         member, shared = self.as_member, self.cluster.options
         words = ["--id", self.id, "--haddr", member.http, "--raddr", member.raft]
         if self.joins:
-            words += ["--join", f"{ALL_MEMBERS}:{HTTP_PORT}"]
+            words += ["--join", self.joins_through or f"{ALL_MEMBERS}:{HTTP_PORT}"]
         if self.expects:
             words += ["--expect", str(self.expects)]
         if self.is_nonvoter:

@@ -5,11 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from hraftd.client.errors import HraftdError
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.messages.validation import in_json
 from hraftd.raft.configuration import Suffrage
 from hraftd.simulator.whole.checks.promises import Promise
+from hraftd.simulator.whole.operations.addresses import readdress
 from hraftd.simulator.whole.operations.upkeep import POLL
 from hraftd.simulator.whole.users.connection import request_once
 
@@ -60,9 +63,8 @@ class Members:
         old, new = self._rng.choice(cluster.members), cluster.new_machine()
         with self._upkeep.working_on(new):
             old.shut_down()
-            cluster.set_members(
-                new if each is old else each for each in cluster.members
-            )
+            cluster.members = [new if each is old else each for each in cluster.members]
+            self._readdress([new])
             new.start()
             while not self._upkeep.is_voter(new):
                 await self._user.sleep(POLL)
@@ -71,27 +73,49 @@ class Members:
         return True
 
     async def move(self) -> bool:
-        machine = self._rng.choice(self._cluster.members)
-        with self._upkeep.working_on(machine):
-            await self._relocate([machine])
+        """Change the addresses of any number of members at once."""
+        members = self._cluster.members
+        machines = self._rng.sample(members, self._rng.randint(1, len(members)))
+        with self._upkeep.working_on(machines[0] if len(machines) == 1 else None):
+            await self._relocate(machines)
         return True
 
     async def move_all(self) -> bool:
+        members = self._cluster.members
         with self._upkeep.working_on(None):
-            await self._relocate(self._cluster.members)
+            await self._relocate(self._rng.sample(members, len(members)))
         return True
 
     async def _relocate(self, machines: list[Machine]) -> None:
-        for machine in machines:
+        first, *others = machines
+        await self._upkeep.stop(first)
+        # The first machine falls behind, and may be the only one that --join names.
+        await self._user.sleep(self._rng.choice((0.0, 1.0)))
+        for machine in others:
             await self._upkeep.stop(machine)
-        await self._start_elsewhere(machines)
-        await self._upkeep.until_whole()
-
-    async def _start_elsewhere(self, machines: list[Machine]) -> None:
-        for machine in machines:
-            machine.host, machine.joins = self._cluster.new_host(), True
-        self._cluster.set_members(self._cluster.members)
+        self._readdress(machines)
+        if self._rng.random() < 0.5:
+            for machine in machines:
+                machine.joins_through = first.address
+        if self._rng.random() < 0.3:
+            # Their requests are still under way when they move once more.
+            await self._upkeep.start(machines)
+            await self._user.sleep(self._rng.uniform(0, 2))
+            for machine in machines:
+                machine.shut_down()
+                machine.joins_through = ""
+            self._readdress(machines)
         await self._upkeep.start(machines)
+        await self._upkeep.until_whole()
+        for machine in machines:
+            machine.joins_through = ""
+
+    def _readdress(self, machines: list[Machine]) -> None:
+        readdress(self._cluster, machines, self._rng)
+        self._cluster.set_members(self._cluster.members)
+        for machine in machines:
+            member = machine.as_member
+            self._user.say("ops", f"{member.id} is at {member.raft}, {member.http}")
 
     async def add_nonvoter(self) -> bool:
         """Add a node with ``--nonvoter``, promote it, and make it the leader."""
@@ -102,41 +126,56 @@ class Members:
         new.is_nonvoter = True
         with self._upkeep.working_on(new):
             cluster.set_members([*cluster.members, new])
-            new.start()
-            await self._restart_nonvoter(new)
-            await self._promote(new)
+            if self._rng.random() < 0.5:
+                await self._race_join(new, is_voter=True)
+                await self._upkeep.until_whole()
+            else:
+                new.start()
+                await self._until_listed(
+                    new, lambda listed: listed.suffrage is Suffrage.NONVOTER
+                )
+                await self._promote(new)
         with suppress(HraftdError):
             await self._user.client.transfer(new.id)
         return True
 
     async def demote(self) -> bool:
-        """Take away a member's vote for a while."""
+        """Take away a member's vote for a while, during which it may move."""
         if len(self._cluster.members) < 3:
             return False
         machine = self._rng.choice(self._cluster.members)
         with self._upkeep.working_on(machine):
-            if self._rng.random() < 0.5:
-                await self._set_vote(machine, is_voter=False)
-                await self._restart_nonvoter(machine)
-            else:
-                # When the node asks to move, its own log still lists it as a voter.
+            order = self._rng.choice(("running", "stopped", "moving"))
+            if order != "running":
                 await self._upkeep.stop(machine)
+            if order == "moving":
+                self._readdress([machine])
+                await self._race_join(machine, is_voter=False)
+            else:
                 await self._set_vote(machine, is_voter=False)
-                await self._start_elsewhere([machine])
-                await self._until_listed(
-                    machine, lambda listed: listed.raft == machine.as_member.raft
-                )
+                # If it was stopped, its own log still lists it as a voter.
+                await self._upkeep.stop(machine)
+                self._readdress([machine])
+                machine.start()
+            wanted = evolve(machine.as_member, suffrage=Suffrage.NONVOTER)
+            await self._until_listed(
+                machine,
+                lambda listed: evolve(listed, suffrage=wanted.suffrage) == wanted,
+            )
             await self._promote(machine)
         return True
 
-    async def _restart_nonvoter(self, machine: Machine) -> None:
-        # The node itself may have heard from a leader that is about to be deposed. Its
-        # own request to join would then be repeated, and could undo a later promotion.
-        await self._until_listed(
-            machine, lambda listed: listed.suffrage is Suffrage.NONVOTER
-        )
-        await self._upkeep.stop(machine)
+    async def _race_join(self, machine: Machine, *, is_voter: bool) -> None:
+        """Start a node, and set its suffrage while its own request is under way."""
+        delays, delay = self._cluster.network.delays, self._rng.uniform(0, 0.15)
+        links = [(machine.host, each.host) for each in self._cluster.members]
+        for link in links:
+            delays[link] += delay
         machine.start()
+        await self._user.sleep(self._rng.uniform(0, 12 * delay))
+        for link in links:
+            delays[link] -= delay
+        await self._set_vote(machine, is_voter=is_voter)
 
     async def _promote(self, machine: Machine) -> None:
         """Check that a non-voter stays one for a while, and then promote it."""
