@@ -1,0 +1,215 @@
+"""An upgrade from the previous release is undone by a rolling restart in place."""
+
+from __future__ import annotations
+
+import os
+import sys
+from io import BytesIO
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hraftd.client.blocking import Client
+from hraftd.client.transactions import Absent, Set
+from hraftd.etcd.layout import PAUSED
+from tests.etcd_json import call, prefix
+from tests.integration.releases import PREVIOUS, transfer_leadership_to
+from tests.integration.secure import run, status_of
+from tests.integration.test_recovery import members_file, recover
+from tests.nodes import leader_among, until_caught_up, write
+from tests.processes import DEADLINE, ROOT, until
+from tests.replicated.clusters import until_voters
+from tests.replicated.test_processes import (
+    RemoteMember,
+    assert_no_copy_differs,
+    take_snapshots,
+    until_checkpointed,
+)
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.nodes import Processes
+
+pytestmark = pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
+
+#: Enough records for this version to encode their container in several parts.
+RECORDS = 3000
+
+#: Beyond the clock until 2054, and within 14 digits.
+BUMP = 9 * 10**13
+
+
+class Cluster:
+    """Secure members of a replicated class, each of which runs either version."""
+
+    def __init__(
+        self, processes: Processes, released: Path, secure: Path, directory: Path
+    ) -> None:
+        self._processes, self._secure, self._directory = processes, secure, directory
+        self._old = {"PYTHONPATH": os.pathsep.join([str(released.parent), str(ROOT)])}
+        self._user = run("user", str(secure), "app", "write:app/").strip()
+        self.members: list[RemoteMember] = []
+
+    def add(self, name: str, *, is_old: bool) -> RemoteMember:
+        member = RemoteMember(
+            self._directory / name,
+            name,
+            join=[member.http for member in self.members],
+            environment=self._old if is_old else {},
+            settings={
+                "secure": str(self._secure),
+                "snapshot_trailing": 1,
+                "remote_calls": True,
+            },
+        )
+        self._processes.nodes.append(member)
+        self.members.append(member)
+        member.launch()
+        return member
+
+    def restart(self, *members: RemoteMember, is_old: bool) -> None:
+        """Restart members on their own directories, and wait for their objects."""
+        for member in members:
+            member.kill()
+            member.environment = self._old if is_old else {}
+            member.launch()
+        for member in members:
+            assert member.request("version").startswith(PREVIOUS) == is_old
+            member.request("count_tags")
+
+    def client(self) -> Client:
+        addresses = [member.http for member in self.members]
+        return Client(addresses, secure=self._secure, timeout=DEADLINE)
+
+    def use_everything(self, stage: str) -> None:
+        """Make each kind of write, with keys that are named after a stage."""
+        with self.client() as client:
+            client.set_all({f"{stage}/many/{n}": f"é{n}" for n in range(30)})
+            client.delete_prefix(f"{stage}/many/1")
+            client.delete(f"{stage}/many/2")
+            client.set(f"{stage}/ttl", "0", ttl=3600)
+            client.update(f"{stage}/ttl", lambda _: "1")
+            client.expire(f"{stage}/many/3", 3600)
+            client.transact([Absent(f"{stage}/new")], [Set(f"{stage}/new", "ran")])
+            with client.lock(f"{stage}/lock", 60):
+                client.set(f"{stage}/locked", "yes")
+        leader, ca = leader_among(self.members), self._secure / "ca.pem"
+        assert status_of(leader, ca, self._user, f"app/{stage}") == 200
+        assert status_of(leader, ca, self._user, f"{stage}/forbidden") == 403
+        lease = call(leader, "lease/grant", {"TTL": 3600})["ID"]
+        put = {"key": f"leased/{stage}", "value": stage, "lease": lease}
+        call(leader, "kv/txn", {"success": [{"request_put": put}]})
+        call(leader, "lease/keepalive", {"ID": lease})
+        leader.request("append", stage)
+        path, body = "/call/append", {"tag": f"remote {stage}"}
+        until(lambda: leader.ask("POST", path, body).status == 200, "the call runs")
+
+
+def contents(member: RemoteMember) -> dict[str, Any]:
+    """Return all that a member stores, without the remaining time of any TTL."""
+    # This read waits until the member has caught up.
+    tags = member.request("tags")
+    with Client(member.http, secure=member.settings["secure"]) as client:
+        keys = {
+            item.key: {"value": item.value, "index": item.index, "ttl": bool(item.ttl)}
+            for item in client.items(level="none")
+            # Each new leader adds the election's duration to this key.
+            if item.key != PAUSED
+        }
+    return {
+        "keys": keys,
+        "etcd": call(member, "kv/range", prefix("leased/"))["kvs"],
+        "leases": call(member, "lease/leases", {})["leases"],
+        "tags": tags,
+        "shelf": member.request("has_shelved", RECORDS),
+        "members": [(m["id"], m["suffrage"]) for m in member.status()["members"]],
+    }
+
+
+def restorable(stored: dict[str, Any]) -> object:
+    """Return the :func:`contents` that a restore brings back: no indexes or leases."""
+    keys = stored["keys"].items()
+    values = {name: key["value"] for name, key in keys if not name.startswith("etcd/")}
+    return values, stored["tags"], stored["shelf"]
+
+
+@pytest.mark.usefixtures("as_tls_admin")
+def test_rollback_in_place_keeps_everything(
+    processes: Processes, released: Path, secure_directory: Path, tmp_path: Path
+) -> None:
+    """
+    Nothing prepares for the rollback: the members are killed one by one. The first
+    comes back to a snapshot that this version took, and the others to its log.
+    """
+    cluster = Cluster(processes, released, secure_directory, tmp_path)
+    first, _, last = members = [cluster.add(name, is_old=True) for name in "abc"]
+    until_voters(members)
+    cluster.use_everything("old")
+    cluster.restart(*members, is_old=False)
+
+    cluster.use_everything("new")
+    first.request("shelve", RECORDS)
+    until_checkpointed(members)
+    backup, saved = BytesIO(), contents(first)
+    with cluster.client() as client:
+        client.backup(backup.write)
+        client.set("undone", "by the restore")
+        client.restore(BytesIO(backup.getvalue()).read, bump_index=BUMP)
+        visitor = cluster.add("d", is_old=False)
+        until_voters(cluster.members)
+        cluster.members.remove(visitor)
+        visitor.kill()
+        client.remove(visitor.id)
+    until_voters(members)
+    cluster.use_everything("restored")
+    expected = contents(first)
+    take_snapshots([first])
+    assert expected["shelf"]
+    assert len(expected["leases"]) == len(("old", "new", "restored"))
+
+    for member in members:
+        cluster.restart(member, is_old=True)
+        assert contents(member) == expected
+        if member is first:
+            # The old version also applies what this version sends as the leader.
+            transfer_leadership_to(last, members)
+            cluster.use_everything("mixed")
+            expected = contents(last)
+            assert contents(first) == expected
+
+    cluster.use_everything("rolled-back")
+    with cluster.client() as client:
+        assert client.get("rolled-back/new").index > BUMP
+        client.restore(BytesIO(backup.getvalue()).read)
+    assert restorable(contents(last)) == restorable(saved)
+    assert_no_copy_differs(members)
+    for member in members:
+        assert "Traceback" not in member.log
+
+
+def test_previous_release_starts_from_a_recovery_by_this_version(
+    processes: Processes, released: Path, tmp_path: Path
+) -> None:
+    """The recovery has a bump, and one member is first recovered with a wrong file."""
+    source, other = nodes = processes.cluster(2)
+    write(nodes, kept="1")
+    until_caught_up(nodes)
+    for node in nodes:
+        node.kill()
+    for node, listed, options in (
+        (other, [other], ()),
+        (other, nodes, ()),
+        (source, nodes, ("--bump-index", str(BUMP))),
+    ):
+        done = recover(node, members_file(tmp_path, listed), *options, typed="yes\n")
+        assert done.returncode == 0, done.stderr
+    for node in reversed(nodes):
+        node.prefix = sys.executable, str(released)
+        node.launch()
+    until_voters(nodes)
+    assert write(nodes, later="2").content["index"] > BUMP
+    for node in nodes:
+        node.learns("later", "2")
+        assert node.get("kept") == "1"
+        assert "Traceback" not in node.log
