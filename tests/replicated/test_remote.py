@@ -18,7 +18,6 @@ from hraftd.replicated import (
     Member,
     Remote,
     RemoteError,
-    Unavailable,
     command,
     query,
     retired,
@@ -26,6 +25,7 @@ from hraftd.replicated import (
 from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.security.directory import add_user, make_directory
 from tests.processes import DEADLINE, until
+from tests.refusals import until_unavailable
 from tests.replicated.bank import Bank
 from tests.replicated.shop import (
     GiftOrder,
@@ -413,9 +413,10 @@ def test_call_waits_for_a_member_that_has_not_been_upgraded(members):
     until(lambda: voters(new) == 2, "both are voters")
     until(lambda: "b" in new._service.replica.ledger.offers, "b has announced itself")
     with Remote(NewShop, [old.address, new.address], timeout=5) as shop:
-        with pytest.raises(Unavailable, match="upgrade that member") as raised:
-            shop.call(NewShop.cancel)
-        assert raised.value.code == "member_outdated"
+        error = until_unavailable(
+            lambda: shop.call(NewShop.cancel), "upgrade that member"
+        )
+        assert error.code == "member_outdated"
     with Remote(Shop, [new.address, old.address], timeout=DEADLINE) as shop:
         assert shop.read(Shop.letters) == ["a", "b"]
 
@@ -423,8 +424,8 @@ def test_call_waits_for_a_member_that_has_not_been_upgraded(members):
 def test_call_without_a_leader_fails_without_an_unknown_outcome():
     joining = started(Shop, join=["127.0.0.1:1"])
     shop = Remote(Shop, joining.address, timeout=2)
-    with joining, shop, pytest.raises(Unavailable):
-        shop.call(Shop.order, Order("tea"))
+    with joining, shop:
+        until_unavailable(lambda: shop.call(Shop.order, Order("tea")))
 
 
 @pytest.mark.slow
