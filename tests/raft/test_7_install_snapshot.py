@@ -360,21 +360,19 @@ def test_snapshot_that_arrives_while_another_is_being_saved_is_saved_next() -> N
     assert core.ready().committed == (make(10, 3),)
 
 
-def test_newer_of_two_snapshots_received_during_a_save_is_kept() -> None:
+def test_next_snapshot_is_refused_until_the_save_of_the_previous_one_begins() -> None:
+    """Its first chunk would make the storage discard the previous snapshot's chunks."""
     core = server()
     append(core, (1, 1), make(2, 3))
     busy = core.ready()
     send(core, *requests(at(5, 2)))
-    send(core, *requests(at(9, 3)))
-    append(core, (9, 3), make(10, 3))
+    assert send(core, *requests(at(9, 3))) == [0, 0, 0]
     core.advance(busy)
     assert core.stable_index == 0
     ready = core.ready()
-    assert ready.snapshot == at(9, 3)
-    assert ready.entries == (make(10, 3),)
-    assert [piece.data for piece in ready.pieces] == [*CONTENT, *CONTENT]
-    core.advance(ready)
-    assert core.stable_index == 10
+    assert ready.snapshot == at(5, 2)
+    assert [piece.data for piece in ready.pieces] == [*CONTENT]
+    assert send(core, *requests(at(9, 3)))[-1] == at(9, 3).size
 
 
 def test_entries_that_follow_an_installed_snapshot_are_saved_along_with_it() -> None:

@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 import pytest
+from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.interfaces import StorageError
 from hraftd.raft.configuration import Configuration
-from hraftd.raft.messages import Entry, HardState, InstallSnapshot
+from hraftd.raft.messages import Entry, HardState, InstallSnapshot, Piece, RequestVote
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
 from hraftd.server import preloading, snapshots
@@ -23,7 +24,7 @@ from tests.servers import Group, member
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
-    from hraftd.raft.messages import Piece, Snapshot
+    from hraftd.raft.messages import Snapshot
 
 #: Snapshots are taken only when a test asks for one, and keep no trailing entries.
 ON_DEMAND = SnapshotPolicy(1 << 30, 1 << 40, 0, 0)
@@ -532,6 +533,36 @@ class FollowerTests(BehindTestCase):
         self.group.ticks(3)
         assert self.group.failures == []
         disk.release()
+        self.catch_up()
+
+    def test_next_snapshot_begins_to_arrive_before_the_previous_one_is_saved(
+        self,
+    ) -> None:
+        """The follower's disk is slow, and the leader changes."""
+        first = self.leave_behind()
+        self.write()
+        second = self.take("b")
+        self.group.holds = lambda message: (
+            isinstance(message.request, InstallSnapshot) and message.request.done
+        )
+        self.group.heal()
+        self.group.until(lambda: any(each.done for each in self.pieces_sent()))
+        c, disk = self.group.servers["c"], self.group.disk("c")
+        disk.hold()
+        # The new term keeps the disk busy while the two snapshots arrive.
+        term = self.a.status().term + 1
+        c.handle(RequestVote(term, "b", 0, 0, leadership_transfer=True))
+        self.group.turn()
+        last = evolve(self.pieces_sent()[-1], term=term, leader_id="b")
+        c.handle(last)
+        chunk = Piece(0, next(self.group.stores["b"].snapshot()))
+        c.handle(InstallSnapshot(term, "b", second, chunk, False))
+        disk.release()
+        self.group.ticks(3)
+        assert self.group.failures == []
+        assert c.status().last_applied == first.last_index
+        self.release_pieces()
+        self.group.until(self.group.has_leader)
         self.catch_up()
 
     def test_chunk_that_cannot_be_restored_stops_the_server(self) -> None:
