@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.cli.exit_codes import DONE, UNAVAILABLE, CommandError
-from hraftd.cli.other_clusters import other_clusters, query_endpoints
+from hraftd.cli.other_clusters import are_unrelated, other_clusters, query_endpoints
 from hraftd.cli.output import count_keys
 from hraftd.client import HraftdError
 
@@ -31,14 +31,16 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     timeout = min(options.timeout, _STATUS_TIMEOUT)
     seen = await client.status(timeout=options.timeout)
     asking = Deferred.fromCoroutine(query_endpoints(client, options.endpoint, timeout))
-    members = await _query_all(client, seen["members"], timeout, seen)
-    statuses = await asking
+    # Every response by its address, even from nodes that the table leaves out.
+    statuses: dict[str, Mapping[str, Any]] = {}
+    members = await _query_all(client, seen["members"], timeout, seen, statuses)
+    statuses |= await asking
     leader = _leader(members)
     if leader is not None:
         # The leader has the latest list of members.
         known = {member["id"]: member for member in members}
         missing = [one for one in leader["members"] if one["id"] not in known]
-        for member in await _query_all(client, missing, timeout, seen):
+        for member in await _query_all(client, missing, timeout, seen, statuses):
             known[member["id"]] = member
         members = [known[one["id"]] for one in leader["members"]]
         # The first node may be a former member, from before a recovery.
@@ -56,7 +58,6 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
         default=(seen["term"], None),
     )
     rows = [_row(member, leader) for member in members]
-    statuses |= {one["http"]: one["status"] for one in members if one["status"]}
     others = other_clusters(seen, statuses)
     if options.json:
         document = {
@@ -97,6 +98,7 @@ async def _query_all(
     named: Iterable[Mapping[str, Any]],
     timeout: float,
     seen: Mapping[str, Any],
+    statuses: dict[str, Mapping[str, Any]],
 ) -> list[dict[str, Any]]:
     """
     Request the status of the given members concurrently.
@@ -104,9 +106,11 @@ async def _query_all(
     :param seen: the status already received from the first node contacted. It is used
         as a fallback if that node does not respond at its advertised address, because
         the node may be reachable only at the address that the user gave.
+    :param statuses: receives each response, by address.
     """
+    queries = [_query(client, one, timeout, seen["cluster"], statuses) for one in named]
     found: list[dict[str, Any]] = await gatherResults(
-        [Deferred.fromCoroutine(_query(client, one, timeout)) for one in named]
+        [Deferred.fromCoroutine(query) for query in queries]
     )
     return [
         member | {"reachable": True, "error": None, "status": seen}
@@ -117,13 +121,18 @@ async def _query_all(
 
 
 async def _query(
-    client: Client, one: Mapping[str, Any], timeout: float
+    client: Client,
+    one: Mapping[str, Any],
+    timeout: float,
+    cluster_id: str | None,
+    statuses: dict[str, Mapping[str, Any]],
 ) -> dict[str, Any]:
     status: Mapping[str, Any] | None = None
     error: str | None = None
     if one["http"]:
         try:
             status = await client.status(one["http"], timeout=timeout)
+            statuses[one["http"]] = status
         except HraftdError as failed:
             error = str(failed)
     else:
@@ -133,6 +142,9 @@ async def _query(
             None,
             f"a different node ({found}) is running at this member's address",
         )
+    if status is not None and are_unrelated(cluster_id, status["cluster"]):
+        # Its term and its role mean nothing in this cluster.
+        status, error = None, "the node at this address belongs to another cluster"
     return {
         **{name: one[name] for name in ("id", "http", "suffrage")},
         "reachable": status is not None,

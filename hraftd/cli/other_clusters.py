@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.client import HraftdError
+from hraftd.server.cluster_ids import ClusterId
 from hraftd.server.other_clusters import OtherCluster, find_other_clusters
 
 if TYPE_CHECKING:
@@ -29,6 +30,13 @@ async def query_endpoints(
     if len(endpoints) > 1:
         await gatherResults([Deferred.fromCoroutine(query(one)) for one in endpoints])
     return statuses
+
+
+def are_unrelated(one: str | None, other: str | None) -> bool:
+    """Return whether two cluster ids differ by more than a recovery."""
+    if not one or not other:
+        return False
+    return ClusterId.parse(one).original != ClusterId.parse(other).original
 
 
 def other_clusters(

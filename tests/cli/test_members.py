@@ -59,9 +59,34 @@ def test_status_lists_all_members_and_identifies_the_leader() -> None:
 def test_status_shows_the_cluster_id_of_the_leader() -> None:
     """The node that is asked first may be a former member of a recovered cluster."""
     shell = Shell()
-    shell.group.servers["node2"]._identity.cluster_id = "former"
+    former = shell.group.servers["node2"].cluster_id
+    status = json.loads(shell.run("status --json").out)["members"][0]["status"]
+    status |= {"cluster": f"{former}.1.5.1000.aa", "members": status["members"][:1]}
+    shell.network.sites["localhost:11000"] = site = Site(_Stale(status))
+    site.timeOut = None
     document = json.loads(shell.run("status --json --endpoint localhost:11002").out)
-    assert document["cluster"] == shell.group.servers["node0"].cluster_id
+    assert document["cluster"] == status["cluster"]
+    assert document["other_clusters"] == [
+        {"cluster": former, "addresses": ["localhost:11001", "localhost:11002"]}
+    ]
+
+
+def test_status_does_not_take_the_leader_of_a_new_cluster_for_its_own() -> None:
+    """An emptied member was started without ``--join``, and its term is higher."""
+    shell = Shell()
+    before = json.loads(shell.run("status --json").out)
+    status = before["members"][2]["status"]
+    status |= {"cluster": "new", "role": "leader", "term": 9}
+    status["members"] = status["members"][2:]
+    shell.network.sites["localhost:11002"] = site = Site(_Stale(status))
+    site.timeOut = None
+    after = json.loads(shell.run("status --json").out)
+    for name in ("cluster", "leader", "term"):
+        assert after[name] == before[name]
+    assert [one["reachable"] for one in after["members"]] == [True, True, False]
+    assert after["other_clusters"] == [
+        {"cluster": "new", "addresses": ["localhost:11002"]}
+    ]
 
 
 def test_status_reports_a_second_cluster_among_the_endpoints() -> None:
