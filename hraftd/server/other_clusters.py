@@ -34,8 +34,10 @@ class OtherCluster:
             f"instead of cluster {expected}, and the two do not share their data. "
             "Decide which one to keep, and back up the other if it has writes that you "
             "need. Then stop all of the other cluster's nodes, move their data "
-            "directories aside, and start them with --join. If you intend to run both "
-            "clusters, keep their addresses apart"
+            "directories aside, and start them with --join. If the cluster that you "
+            "keep still lists one of them as a member, remove that member first, with "
+            "hraftd remove. If you intend to run both clusters, keep their addresses "
+            "apart"
         )
 
 

@@ -107,6 +107,8 @@ def test_second_cluster_at_the_address_of_a_member_is_found_without_join() -> No
     next_check(cluster)
     [found] = cluster.group.servers["a"].other_clusters
     assert found.addresses == ("c:11000",)
+    # An emptied voter is refused for as long as it is listed.
+    assert "remove that member first" in found.describe("ours")
 
 
 def test_connected_members_are_not_asked_and_a_stop_cancels_the_check() -> None:
