@@ -111,6 +111,17 @@ def test_second_cluster_at_the_address_of_a_member_is_found_without_join() -> No
     assert "remove that member first" in found.describe("ours")
 
 
+def test_only_member_of_a_cluster_looks_for_a_second_cluster_too() -> None:
+    """A node that was recovered alone is the most likely one to have a rival."""
+    cluster = Cluster()
+    for name in "bc":
+        assert cluster.ask("a", "DELETE", f"/nodes/{name}").code == 200
+    respond(cluster, "x:1", SECOND)
+    start_check(cluster, "x:1")
+    next_check(cluster)
+    assert cluster.group.servers["a"].other_clusters
+
+
 def test_connected_members_are_not_asked_and_a_stop_cancels_the_check() -> None:
     cluster, agent = Cluster(), SilentAgent()
     check = start_check(cluster, "a:11000", "b:11000", "c:11000", "x:1", agent=agent)
