@@ -1,0 +1,210 @@
+"""
+An operator gets a message, does just what it says, and ends with a healthy cluster.
+
+The simulator's operator does the same with the messages of a botched recovery.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.cli import real
+from tests.integration.secure import run
+from tests.integration.test_recovery import members_file, recover
+from tests.nodes import ask_leader, ended_with_one_line, leader_among, write
+from tests.ports import free_port
+from tests.processes import until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.nodes import Node, Processes
+
+
+def refusal(node: Node) -> str:
+    """Start a node that cannot start, and return its error."""
+    before = node.log
+    node.launch()
+    return ended_with_one_line(node, before)
+
+
+def start_until_logged(node: Node, advice: str) -> str:
+    """Start a node, and return the first new line of its log that has the advice."""
+    before = len(node.log)
+    node.launch()
+    until(lambda: advice in node.log[before:], f"{node.id} logs {advice!r}")
+    return next(line for line in node.log[before:].splitlines() if advice in line)
+
+
+def until_healthy(*nodes: Node) -> None:
+    """Wait until these nodes are the voters, and all of them apply a new write."""
+    wanted = {(node.id, node.raft, "voter") for node in nodes}
+
+    def is_whole(node: Node) -> bool:
+        members = node.status().get("members", ())
+        return {(one["id"], one["raft"], one["suffrage"]) for one in members} == wanted
+
+    until(lambda: all(map(is_whole, nodes)), "all nodes are voters")
+    value = str(leader_among(nodes).status()["last_log_index"])
+    write(nodes, healthy=value)
+    for node in nodes:
+        node.learns("healthy", value)
+
+
+def test_advice_to_a_new_node(processes: Processes, tmp_path: Path) -> None:
+    first = processes.start("node0")
+    refused = real.run("remove", "--endpoints", first.http, first.id)
+    assert "add another node first" in refused.stderr
+
+    node = processes.prepare(first.id, folder="new", options=["--nonvoter"])
+    assert "use --join to join an existing cluster" in refusal(node)
+    node.join, node.options = [first.http], []
+    start_until_logged(node, "another --id, and start with an empty data directory")
+    node.kill()
+    node.id = "node1"
+    node.data_dir.rename(tmp_path / "aside")
+    node.join = [f"localhost:{free_port()}"]
+    node.start().stop()
+    node.join = []
+    assert "has not finished joining; start it with --join" in refusal(node)
+    node.join = [first.http]
+    until_healthy(first, node.start())
+
+    assert "with --join would add it again" in run(
+        "remove", "--endpoints", first.http, first.id
+    )
+    until(lambda: "to rejoin, start it with --join" in first.log, "it knows")
+    first.stop()
+    assert "start it with --join to make it a member again" in refusal(first)
+    first.join = [node.http]
+    until_healthy(first.start(), node)
+
+
+def test_advice_about_a_members_directory_and_options(processes: Processes) -> None:
+    nodes = first, _, node = processes.cluster(3)
+    node.stop()
+    node.id = "typo"
+    assert "node node2, not to typo; start the node with that id" in refusal(node)
+    node.id, node.options = "node2", ["--nonvoter"]
+    start_until_logged(node, 'use POST /join with "voter": false to demote it')
+    for is_voter in (False, True):
+        fields = {"id": node.id, "addr": node.raft, "voter": is_voter}
+        assert ask_leader(nodes, "POST", "/join", fields).status == 200
+        until(lambda wanted=is_voter: node.is_voter() == wanted, "its vote changes")
+
+    node.stop()
+    node.options = []
+    for file in node.data_dir.glob("*.sqlite*"):
+        file.write_bytes(b"damaged" * 1000)
+    assert f"remove the node from the cluster, delete {node.data_dir}" in refusal(node)
+    run("remove", "--endpoints", first.http, node.id)
+    shutil.rmtree(node.data_dir)
+    until(node.start().is_voter, "it has joined")
+    until_healthy(*nodes)
+
+    node.kill()
+    shutil.rmtree(node.data_dir)
+    line = start_until_logged(node, "Remove the old member first")
+    [path] = re.findall("curl -XDELETE 'http://[^/]+(.+?)'", line)
+    until(lambda: first.ask("DELETE", path).status == 200, "it is removed")
+    until_healthy(*nodes)
+
+
+def test_advice_about_stopped_members(processes: Processes, tmp_path: Path) -> None:
+    nodes = processes.cluster(3)
+    down, other, leader = sorted(nodes, key=lambda node: node is leader_among(nodes))
+    down.kill()
+    members = members_file(tmp_path, [other])
+    assert "add it to the list" in recover(down, members).stderr
+    members = members_file(tmp_path, [other, down])
+    refused = recover(down, members, "--bump-index", "5")
+    assert f"and {down.id} without it" in refused.stderr
+    down.join = re.findall(r"with --join (\S+)\. ", recover(down, members).stderr)
+    assert down.join
+
+    until(lambda: f"with {down.id} not responding" in leader.log, "it is missed")
+    refused = real.run("remove", "--endpoints", leader.http, other.id)
+    assert f"start or remove {down.id} first" in refused.stderr
+    until_healthy(down.start(), other, leader)
+    run("remove", "--endpoints", leader.http, other.id)
+    other.kill()
+    until_healthy(down, leader)
+
+    down.kill()
+    advice = "start the other voters"
+    until(lambda: advice in (leader.status()["leaderless"] or ""), "it says why")
+    shown = real.run("status", "--endpoints", leader.http)
+    assert re.search("start (more members|the other)", shown.stdout + shown.stderr)
+    until_healthy(down.start(), leader)
+
+
+def test_advice_to_a_node_that_has_formed_its_own_cluster(
+    processes: Processes, tmp_path: Path
+) -> None:
+    first, node = processes.start("node0"), processes.start("node1")
+    write([first], kept="1")
+    node.stop()
+    node.join = [first.http]
+    start_until_logged(node, "move their data directories aside, and start them with")
+    assert "start the node with an empty data directory" in node.log
+    node.stop()
+    node.data_dir.rename(tmp_path / "aside")
+    until_healthy(first, node.start())
+    assert node.get("kept") == "1"
+
+
+@pytest.mark.usefixtures("as_tls_admin")
+def test_advice_in_a_secure_cluster(
+    processes: Processes, secure_directory: Path, tmp_path: Path
+) -> None:
+    first = processes.start("node0", options=("--secure", str(secure_directory)))
+    second = processes.start("node1", join=[first.http], options=first.options)
+    node = processes.prepare("node2", join=[first.http])
+    start_until_logged(node, "with --secure and a copy of the cluster's security dir")
+    node.kill()
+    copy = shutil.copytree(secure_directory, tmp_path / "copy")
+    node.options = secure = "--secure", str(copy)
+
+    users, password = copy / "users", copy / "admin.password"
+    for path, mode in (copy, 0o707), (password, 0o604):
+        path.chmod(mode)
+        real.run_line(shlex.split(refusal(node).partition("run: ")[2]))
+    users.write_text("")
+    assert "add a comment line" in refusal(node)
+    users.write_text("# No users.\n")
+    password.write_text("the-password-of-last-year\n")
+    start_until_logged(node, "copy that file from a member's --secure directory")
+    shutil.copy(secure_directory / password.name, password)
+    until_healthy(first, second, node)
+
+    node.stop()
+    node.options = ()
+    assert "start it with --secure DIR" in refusal(node)
+    node.options = ["--insecure"]
+    start_until_logged(node, "start this node with --secure")
+    node.kill()
+    node.options = secure
+    until_healthy(first, second, node.start())
+
+    node.kill()
+    shutil.rmtree(node.data_dir)
+    line = start_until_logged(node, "Remove the old member first")
+    [words] = re.findall("hraftd (remove .+)", line)
+    run(*shlex.split(words.replace("DIR", str(copy))))
+    until_healthy(first, second, node)
+
+
+def test_advice_about_a_missing_security_directory(
+    processes: Processes, tmp_path: Path
+) -> None:
+    directory = tmp_path / "empty"
+    directory.mkdir(mode=0o700)
+    node = processes.prepare("node0", options=("--secure", str(directory)))
+    run(*shlex.split(refusal(node).partition("create them with: hraftd ")[2]))
+    start_until_logged(node, "leads term")
+    run("set", "--endpoints", node.http, "--secure", str(directory), "a", "1")
