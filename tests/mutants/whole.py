@@ -157,6 +157,42 @@ WHOLE_MUTANTS = (
         "if tag and (earlier := self.remote_calls.find(tag)) is not None:",
         "if earlier := None:",
     ),
+    # Bugs that hraftd 0.5.0 had after an operator's slips.
+    _bug(
+        "new nodes do not wait for a silent address before they form a cluster",
+        "server.bootstrap",
+        "return bool(silent) and now < self._ready_at + GRACE_SECONDS",
+        "return False",
+        only="race recovery",
+    ),
+    _bug(
+        "nodes do not look for a second cluster at their --join addresses",
+        "node.other_clusters",
+        "known = [*self._join, *(",
+        "known = [*(",
+        only="race recovery",
+    ),
+    _bug(
+        "a removed node serves backups of its frozen data",
+        "gateway.backups",
+        "if is_default and is_former_member(self.server):",
+        "if False:",
+        only="remove running",
+    ),
+    _bug(
+        "a joint recovery ignores the order of the members file",
+        "node.recovery",
+        "return next(member.id for member in members if member.is_voter)",
+        "return min(member.id for member in members if member.is_voter)",
+        only="botch recovery",
+    ),
+    _bug(
+        "the advice after a wrong recovery leads in a circle",
+        "server.cluster_ids",
+        '"start over: stop all nodes, recover the node whose data you want to keep ',
+        '"restart the nodes, and recover the node whose data you want to keep ',
+        only="botch recovery",
+    ),
     # Bugs that were chosen without knowledge of the checks.
     _bug(
         "a cached read is reused although the lease has ended",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from typing import TYPE_CHECKING
 
 from attrs import define, field
@@ -68,6 +68,8 @@ class Cluster:
     #: The member whose disk is lost, until the operator has replaced it.
     lost: Machine | None = None
     listeners: list[Callable[[Moment, Machine], None]] = field(factory=list)
+    #: The latest warnings in the nodes' logs.
+    warnings: deque[str] = field(factory=lambda: deque(maxlen=100))
     _troubles: list[Trouble] = field(factory=list)
     _counts: Counter[str] = field(factory=Counter)
 

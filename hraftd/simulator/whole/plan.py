@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 
 from hraftd.simulator.whole.faults import KINDS, FaultPlan
 from hraftd.simulator.whole.machines import Moment
-from hraftd.simulator.whole.operations.operator import ACTIONS
+from hraftd.simulator.whole.operations.operator import ACTIONS, SLIPS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -60,6 +60,7 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
 
     :param only: a theme, or the only faults and actions; ``None`` for a random theme.
     """
+    by_the_book = [action for action in ACTIONS if action not in SLIPS]
     plan = Plan(
         theme="anything",
         size=rng.choice((1, 3, 3, 3, 3, 3, 3, 5)),
@@ -69,7 +70,7 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
             rate=rng.choice((0.1, 0.25, 0.7)),
             triggers=_some(rng, Moment, 0.3),
         ),
-        actions=_some(rng, ACTIONS, rng.choice((0.0, 0.15, 0.3))),
+        actions=_some(rng, by_the_book, rng.choice((0.0, 0.15, 0.3))),
         operator_pause=rng.choice((0.5, 1.5, 3.0)),
         tasks=_some(rng, TASKS, 0.3),
         user_pause=rng.choice((0.5, 1.0, 2.0)),
@@ -113,9 +114,10 @@ def _one_bad_node(plan: Plan, rng: Random) -> Plan:
 
 
 def _disasters(plan: Plan, rng: Random) -> Plan:
-    """Repeat one or two of the actions that undo writes."""
+    """Repeat one or two of the actions that undo writes, sometimes with slips."""
     undoing = "restore", "replace cluster", "recover", "start from copy"
     actions = tuple(rng.sample(undoing, rng.randint(1, 2)))
+    actions += _some(rng, SLIPS, 0.4)
     return evolve(plan, actions=actions, operator_pause=1.0)
 
 

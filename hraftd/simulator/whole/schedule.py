@@ -150,6 +150,8 @@ class WholeSchedule:
         who = self.world.current.name if self.world.current else "*"
         # Twisted's own lines hold memory addresses, which differ from run to run.
         is_ours = event["log_namespace"].startswith("hraftd")
+        if level == LogLevel.warn and is_ours:
+            self.cluster.warnings.append(formatEvent(event))
         if level >= LogLevel.error and failure is not None:
             details = f"{who} logged {formatEvent(event)}\n{failure.getTraceback()}"
             self._verdict.fail(Promise.CLEAN, details)

@@ -1,4 +1,4 @@
-"""The procedures after the loss of all members: a new cluster, or a recovery."""
+"""The procedures after the loss of members, done by the book or with slips."""
 
 from __future__ import annotations
 
@@ -10,6 +10,12 @@ from hraftd.client.errors import HraftdError
 from hraftd.node.recovery import stopped_node
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import State
+from hraftd.simulator.whole.operations.advice import AdviceFollower
+from hraftd.simulator.whole.operations.inspection import (
+    check_former_member,
+    until_clusters_are_reported,
+)
+from hraftd.simulator.whole.operations.slips import Recovery, Slips
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -68,6 +74,57 @@ class Disasters:
             await self._rebuild(survivors, members)
         return True
 
+    async def botch_recovery(self) -> bool:
+        """Make slips during a recovery, and then do what the nodes advise."""
+        with self._upkeep.working_on(None):
+            members = await self._lose_all_members()
+            count = min(self._rng.choice((2, 3, 3)), len(members))
+            survivors = self._rng.sample(members, count)
+            if self._rng.random() < 0.7:
+                survivors.sort(key=_position, reverse=True)
+            recovery = Recovery(self._user, survivors)
+            with recovery.in_progress():
+                await Slips(self._user, recovery).make()
+                await AdviceFollower(self._user, recovery).run()
+                recovery.check_data()
+            await self._rebuild(survivors, members)
+        return True
+
+    async def race_recovery(self) -> bool:
+        """Start emptied nodes with ``--expect`` before the recovered node."""
+        if len(self._cluster.members) < 3:
+            return False
+        with self._upkeep.working_on(None):
+            members = await self._lose_all_members()
+            survivors = self._rng.sample(members, len(members))
+            recovery = Recovery(self._user, survivors)
+            with recovery.in_progress():
+                await Slips(self._user, recovery).start_emptied_nodes_first()
+                await until_clusters_are_reported(self._user, survivors)
+                await AdviceFollower(self._user, recovery).run()
+                recovery.check_data()
+            await self._rebuild(survivors, members)
+        return True
+
+    async def remove_running(self) -> bool:
+        """Remove a member, and forget to stop it."""
+        cluster = self._cluster
+        if len(cluster.members) < 3:
+            return False
+        old = self._rng.choice(cluster.members)
+        with self._upkeep.working_on(old):
+            # A restart with --join would make it a member again.
+            old.is_enabled = False
+            await self._upkeep.remove_member(old.id)
+            await self._user.sleep(0.5)
+            await check_former_member(self._user, old)
+            old.shut_down()
+            # It has joined again if it learned of its removal from the other members.
+            await self._upkeep.remove_member(old.id)
+            cluster.set_members(each for each in cluster.members if each is not old)
+        await self._upkeep.until_whole()
+        return True
+
     async def start_from_copy(self) -> bool:
         cluster = self._cluster
         if self._copy is None:
@@ -115,8 +172,10 @@ class Disasters:
         links = {(one.host, other.host) for one in cluster.clients for other in lost}
         cluster.network.refused |= links
         await self._upkeep.start(survivors + returning)
-        await self._user.sleep(rng.choice((0.0, 3.0, 3.0)))
+        await self._user.sleep(rng.choice((0.0, 3.0, 6.0)))
         await self._until_writable()
+        for machine in returning:
+            await check_former_member(self._user, machine)
         taken = {machine.id for machine in survivors}
         joining = [machine for machine in lost if machine.id not in taken]
         joining = joining[: len(former) - len(survivors)]

@@ -32,7 +32,13 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "replace cluster": lambda operator: operator.disasters.replace_cluster(),
     "recover": lambda operator: operator.disasters.recover(),
     "start from copy": lambda operator: operator.disasters.start_from_copy(),
+    "botch recovery": lambda operator: operator.disasters.botch_recovery(),
+    "race recovery": lambda operator: operator.disasters.race_recovery(),
+    "remove running": lambda operator: operator.disasters.remove_running(),
 }
+
+#: The actions in which the operator makes mistakes. They take most of a schedule.
+SLIPS = "botch recovery", "race recovery", "remove running"
 
 
 class Operator:

@@ -70,9 +70,9 @@ class Connection(Protocol):
         self._timer: Any = None
 
     @classmethod
-    async def open(cls, user: User) -> Connection | None:
-        """Connect to a random member; return ``None`` if that fails."""
-        host = user.rng.choice(user.cluster.members).host
+    async def open(cls, user: User, host: str | None = None) -> Connection | None:
+        """Connect to a host or a random member; return ``None`` if that fails."""
+        host = host or user.rng.choice(user.cluster.members).host
         endpoint = TCP4ClientEndpoint(user.reactor, host, HTTP_PORT, timeout=1)
         connection = cls(user, host)
         try:
