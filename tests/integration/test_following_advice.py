@@ -6,6 +6,7 @@ The simulator's operator does the same with the messages of a botched recovery.
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
@@ -72,6 +73,9 @@ def test_advice_to_a_new_node(processes: Processes, tmp_path: Path) -> None:
     node.start().stop()
     node.join = []
     assert "has not finished joining; start it with --join" in refusal(node)
+    refused = recover(node, members_file(tmp_path, [node]))
+    assert "delete it, and start the node with --join" in refused.stderr
+    (node.data_dir / "hraftd.sqlite3").unlink()
     node.join = [first.http]
     until_healthy(first, node.start())
 
@@ -177,10 +181,20 @@ def test_advice_in_a_secure_cluster(
     users.write_text("")
     assert "add a comment line" in refusal(node)
     users.write_text("# No users.\n")
+    run("user", str(copy), "alice", "read")
+    complete = users.read_text()
+    users.write_text(complete.rstrip())
+    assert "if it is complete, add a newline" in refusal(node)
+    users.write_text(complete)
     password.write_text("the-password-of-last-year\n")
     start_until_logged(node, "copy that file from a member's --secure directory")
     shutil.copy(secure_directory / password.name, password)
     until_healthy(first, second, node)
+
+    status = "status", "--endpoints", first.http, *secure
+    assert "copy the users file to every node" in real.run(*status).stdout
+    shutil.copy(users, secure_directory)
+    until(lambda: "different users" not in real.run(*status).stdout, "users agree")
 
     node.stop()
     node.options = ()
@@ -197,6 +211,15 @@ def test_advice_in_a_secure_cluster(
     [words] = re.findall("hraftd (remove .+)", line)
     run(*shlex.split(words.replace("DIR", str(copy))))
     until_healthy(first, second, node)
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no such limit")
+def test_advice_about_file_descriptors(processes: Processes) -> None:
+    script = 'ulimit -n "$0" && exec "$@"'
+    node = processes.prepare("node0", prefix=("sh", "-c", script, "20"))
+    [needed] = re.findall(r"at least (\d+) .* raise it with ulimit -n", refusal(node))
+    node.prefix = "sh", "-c", script, needed
+    until_healthy(node.start())
 
 
 def test_advice_about_a_missing_security_directory(
