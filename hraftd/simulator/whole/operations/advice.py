@@ -37,9 +37,11 @@ class AdviceFollower:
     def __init__(self, user: User, recovery: Recovery) -> None:
         self._user, self._cluster, self._rng = user, user.cluster, user.rng
         self._recovery, self._source = recovery, recovery.source
-        #: The nodes by id and by host.
+        #: The nodes by id and by HTTP address.
         self._machines = {
-            name: each for each in recovery.survivors for name in (each.id, each.host)
+            name: each
+            for each in recovery.survivors
+            for name in (each.id, each.address, each.as_member.http)
         }
         #: What to do about each message. The pattern captures the node in question.
         self._reactions: dict[str, Callable[[Machine, str], str | None]] = {
@@ -48,7 +50,7 @@ class AdviceFollower:
             r"the cluster was recovered without (s\d+)": self._was_left_out,
             r"(\w+) is running but .*: it has none of": self._has_no_data,
             r"(\w+) is already a voter in that cluster": self._is_still_listed,
-            r"cluster \S+ responds at ([\d.]+)": self._is_in_another_cluster,
+            r"cluster \S+ responds at ([\w.:]+)": self._is_in_another_cluster,
         }
 
     async def run(self) -> None:
@@ -142,8 +144,9 @@ class AdviceFollower:
             return None
         if steps not in message:
             return None
-        for host in re.findall(r"([\d.]+):\d+", message):
-            self._join_empty(self._machines[host])
+        named = map(self._machines.get, re.findall(r"[\w.]+:\d+", message))
+        for each in dict.fromkeys(filter(None, named)):
+            self._join_empty(each)
         return "give up the other cluster"
 
     # The steps that the messages ask for.

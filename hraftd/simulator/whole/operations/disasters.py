@@ -82,7 +82,7 @@ class Disasters:
             survivors = self._rng.sample(members, count)
             if self._rng.random() < 0.7:
                 survivors.sort(key=_position, reverse=True)
-            recovery = Recovery(self._user, survivors)
+            recovery = Recovery(self._user, survivors, self._backups.clocks)
             with recovery.in_progress():
                 await Slips(self._user, recovery).make()
                 await AdviceFollower(self._user, recovery).run()
@@ -97,7 +97,7 @@ class Disasters:
         with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             survivors = self._rng.sample(members, len(members))
-            recovery = Recovery(self._user, survivors)
+            recovery = Recovery(self._user, survivors, self._backups.clocks)
             with recovery.in_progress():
                 await Slips(self._user, recovery).start_emptied_nodes_first()
                 await until_clusters_are_reported(self._user, survivors)

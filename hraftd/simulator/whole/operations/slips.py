@@ -16,7 +16,7 @@ from hraftd.kv.commands import Set
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import OWN, State, Timeline
-from hraftd.simulator.whole.machines import ALL_MEMBERS, Moment, time_of_day
+from hraftd.simulator.whole.machines import ALL_MEMBERS, Moment
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer
     from hraftd.simulator.whole.machines import Machine
+    from hraftd.simulator.whole.operations.clocks import Clocks
     from hraftd.simulator.whole.users.user import User
 
 
@@ -43,8 +44,9 @@ class Recovery:
     :ivar files: the members file with which each node was last recovered.
     """
 
-    def __init__(self, user: User, survivors: list[Machine]) -> None:
+    def __init__(self, user: User, survivors: list[Machine], clocks: Clocks) -> None:
         self._user, self._cluster, self._rng = user, user.cluster, user.rng
+        self._clocks = clocks
         self.survivors, self.source = survivors, survivors[0]
         self.files: dict[Machine, list[Machine]] = {}
         #: The source and the timeline of each cluster that a recovery has created.
@@ -89,8 +91,10 @@ class Recovery:
             with stopped_node(machine.data_dir) as node:
                 if not despite_leader:
                     node.check_leaderless(members, self._probe)
-                cluster_time = time_of_day(self._cluster.network)
-                node.replace_members(members, cluster_time, self._rng)
+                bump = 0
+                if self._clocks.was_warned and machine is file[0]:
+                    bump = self._clocks.sufficient_bump(node.client_index)
+                node.replace_members(members, machine.time_of_day(), self._rng, bump)
                 state = State.of(node.store)
         except CannotRecover as error:
             return str(error)
