@@ -186,6 +186,14 @@ WHOLE_MUTANTS = (
         "return min(member.id for member in members if member.is_voter)",
         only="botch recovery",
     ),
+    _bug(
+        "the advice after a wrong recovery leads in a circle",
+        "server.cluster_ids",
+        '"start over: stop all nodes, recover the node whose data you want to keep ',
+        '"restart the nodes, and recover the node whose data you want to keep ',
+        only="botch recovery",
+        seconds=5.0,
+    ),
     # Bugs that were chosen without knowledge of the checks.
     _bug(
         "a cached read is reused although the lease has ended",
