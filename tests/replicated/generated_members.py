@@ -15,6 +15,8 @@ from random import Random
 
 import hraftd
 from hraftd.replicated import Member
+from tests.ports import free_port
+from tests.processes import DEADLINE
 from tests.replicated.generated import Version, flatten, random_type
 
 
@@ -26,10 +28,13 @@ def change(directory, value_seed, class_seed):
     """Leave a checkpoint with later calls; describe the object before and after."""
     version = Version(random_type(Random(class_seed)))
     random = Random(f"{class_seed} {value_seed}")
-    options = {"id": "a", "haddr": "localhost:0", "raddr": "localhost:0"}
-    new_member = partial(
-        Member, version.cls, data=Path(directory, class_seed), **options
-    )
+    data = Path(directory, class_seed)
+
+    def new_member():
+        # Ports are chosen at the last moment, before another process can take them.
+        addresses = {name: f"localhost:{free_port()}" for name in ("haddr", "raddr")}
+        return Member(version.cls, id="a", data=data, timeout=DEADLINE, **addresses)
+
     with new_member() as member:
         before = member.read(describe)
         member.call(version.cls.plant, random.getrandbits(32), 0.0)
@@ -41,7 +46,7 @@ def change(directory, value_seed, class_seed):
 
 
 def main(directory, value_seed, *class_seeds):
-    with ThreadPoolExecutor(len(class_seeds)) as pool:
+    with ThreadPoolExecutor(3) as pool:
         objects = pool.map(partial(change, directory, value_seed), class_seeds)
         before, after = zip(*objects, strict=True)
     result = {"version": hraftd.__version__, "before": before, "after": after}

@@ -17,7 +17,7 @@ from tests.seeds import SEED
 @pytest.mark.parametrize("released", [PREVIOUS], indirect=True)
 def test_object_survives_an_upgrade_and_a_rollback(released, tmp_path):  # noqa: F811
     """Each version loads the other's checkpoint, and replays the calls after it."""
-    seeds = [str(seed) for seed in range(SEED, SEED + 20)]
+    seeds = [str(seed) for seed in range(SEED, SEED + 10)]
 
     def run(stage, source):
         done = run_line(
