@@ -146,7 +146,7 @@ def test_member_announces_its_new_address_only_if_started_with_the_join_option(
     moved.stop()
     moved.join, moved.raft_port = (), free_port()
     moved.start()
-    reason = "this node is not receiving its messages; each node must be able"
+    reason = f"is not receiving its messages; {moved.id} is at {moved.raft}, but"
     until(lambda: reason in (moved.status()["leaderless"] or ""), "it says why")
     assert "will keep using it; start with --join to change it" in moved.log
     moved.stop()
