@@ -78,3 +78,26 @@ def test_node_refuses_a_recovery_by_a_release_that_has_no_source(
     until(other.start().is_voter, "it has joined")
     write(nodes, after="1")
     other.learns("late", "1")
+
+
+@pytest.mark.parametrize("released", ["0.4.0"], indirect=True)
+def test_source_reports_the_cluster_that_an_old_majority_forms(
+    processes: Processes, tmp_path: Path, released: Path
+) -> None:
+    """Nothing can stop these nodes, so ``recover`` warns of it beforehand."""
+    old = sys.executable, str(released)
+    source, *others = nodes = processes.cluster(3, prefix=old)
+    for node in nodes:
+        node.kill()
+    members, source.prefix = members_file(tmp_path, nodes), ()
+    assert "a separate cluster with other data" in recover(source, members).stdout
+    recovered(source, members)
+    for node in others:
+        words = "recover", "--yes", str(node.data_dir), str(members)
+        assert real.run_line([*old, command("hraftd"), *words]).returncode == 0
+    for node in nodes:
+        node.launch()
+    write(others, separate="1")
+    [found] = until(lambda: source.status().get("other_clusters"), "it notices")
+    assert set(found["addresses"]) == {node.http for node in others}
+    assert source.set(more="1").status == 503
