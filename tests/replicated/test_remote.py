@@ -12,7 +12,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from hraftd.client import NotAllowed, NotAuthenticated, Refused
+from hraftd.client import NotAllowed, NotAuthenticated, Refused, Unavailable
 from hraftd.replicated import (
     AsyncRemote,
     Member,
@@ -306,7 +306,7 @@ def test_invalid_idempotency_key_is_refused_before_anything_is_sent(shop, key):
 @pytest.mark.slow
 def test_removed_member_refuses_calls_and_queries(members):
     a = members.start(Shop, "a")
-    b = members.start(Shop, "b", a)
+    b = members.start(Shop, "b", a, timeout=2)
     until(lambda: voters(a) == 2, "both are voters")
     assert post_until_answered(b, "/call/order", TEA)[0] == 200
     with closing(HTTPConnection(a.address, timeout=DEADLINE)) as connection:
@@ -315,6 +315,8 @@ def test_removed_member_refuses_calls_and_queries(members):
     for path, body in (("/query/at", '{"position": 0}'), ("/call/order", TEA)):
         status, content = post(b, path, body)
         assert (status, content["code"]) == (503, "not_member")
+    with pytest.raises(Unavailable, match="this node was removed from the cluster"):
+        b.read(bool)
 
 
 @pytest.mark.slow
