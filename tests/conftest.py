@@ -41,7 +41,7 @@ settings.load_profile("hraftd")
 
 #: Folders and files whose tests start many processes, or try many similar cases.
 _SLOW = {
-    *("crashes", "faults", "fuzz", "integration", "mutants", "page"),
+    *("advice", "crashes", "faults", "fuzz", "integration", "mutants", "page"),
     *("client/test_imports.py", "client/test_processes.py", "cli/test_dev.py"),
     *("project/test_docs_as_html.py", "project/test_packaging.py"),
     # The linearizability checker seldom changes, and needs many test cases.

@@ -197,7 +197,8 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
     if last < now:
         raise SecurityError(
             "the certificate in ca.pem has expired; create a new directory with "
-            "'hraftd secure'"
+            "'hraftd secure', and copy only its ca.pem and ca.key to every node, so "
+            "that the users are kept. Clients need the new ca.pem too"
         )
     certificate = (
         _builder(subject, min(now, authority.not_valid_before_utc))

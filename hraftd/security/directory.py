@@ -77,7 +77,8 @@ class Contents:
         if content is None:
             raise SecurityError(
                 f"{name} is missing; run 'hraftd secure' to create a directory with "
-                "all required files"
+                "all required files, or, if the cluster already exists, copy the file "
+                "from another node"
             )
         return content
 
@@ -127,7 +128,8 @@ def read_directory(directory: Path) -> Contents:
     else:
         raise SecurityError(
             f"{directory} does not contain any security files; create them with: "
-            f"hraftd secure {directory}"
+            f"hraftd secure {directory} -- or, if the cluster already exists, copy "
+            "them from another node"
         )
     return Contents(files, errors)
 

@@ -306,7 +306,8 @@ class SlowParts:
                 seconds,
                 f"{core.server_id} receives messages from the leader {leader.id} but "
                 f"cannot connect to its Raft port at {leader.raft}, so it cannot "
-                "forward writes or reads; check for a firewall",
+                "forward writes or reads; check for a firewall, or, if "
+                f"{leader.id} has moved, restart it with --join",
             )
 
     # Logging.

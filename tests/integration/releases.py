@@ -60,9 +60,13 @@ def released(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Path:
     """Return a program that runs the command after it with a released version."""
-    commit = RELEASED[request.param]
+    return unpack(request.param, RELEASED[request.param], tmp_path_factory)
+
+
+def unpack(name: str, commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a program that runs the command after it with the code of a commit."""
     # Tests share the folder, so that each release is unpacked and compiled only once.
-    folder = tmp_path_factory.getbasetemp() / "released" / request.param
+    folder = tmp_path_factory.getbasetemp() / "released" / name
     launcher = folder / "launcher.py"
     if launcher.exists():
         return launcher

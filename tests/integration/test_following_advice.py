@@ -10,11 +10,13 @@ import os
 import re
 import shlex
 import shutil
+import sys
 from typing import TYPE_CHECKING
 
 import pytest
 
 from tests.cli import real
+from tests.integration.releases import LAUNCHER, RELEASED, unpack
 from tests.integration.secure import run
 from tests.integration.test_recovery import members_file, recover
 from tests.nodes import ask_leader, ended_with_one_line, leader_among, write
@@ -25,6 +27,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.nodes import Node, Processes
+
+#: A commit before the first release, with database format 3 and snapshot format 2.
+BEFORE_0_1 = "c60d47ca"
 
 
 def refusal(node: Node) -> str:
@@ -122,8 +127,9 @@ def test_advice_about_a_members_directory_and_options(processes: Processes) -> N
 def test_advice_about_stopped_members(processes: Processes, tmp_path: Path) -> None:
     nodes = processes.cluster(3)
     down, other, leader = sorted(nodes, key=lambda node: node is leader_among(nodes))
-    down.kill()
     members = members_file(tmp_path, [other])
+    assert "stop the node first" in recover(down, members).stderr
+    down.kill()
     assert "add it to the list" in recover(down, members).stderr
     members = members_file(tmp_path, [other, down])
     refused = recover(down, members, "--bump-index", "5")
@@ -228,6 +234,37 @@ def test_advice_about_a_missing_security_directory(
     directory = tmp_path / "empty"
     directory.mkdir(mode=0o700)
     node = processes.prepare("node0", options=("--secure", str(directory)))
-    run(*shlex.split(refusal(node).partition("create them with: hraftd ")[2]))
+    [words] = re.findall("create them with: hraftd (.+) -- or", refusal(node))
+    run(*shlex.split(words))
     start_until_logged(node, "leads term")
     run("set", "--endpoints", node.http, "--secure", str(directory), "a", "1")
+
+
+def test_advice_about_formats_from_before_the_first_release(
+    processes: Processes, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    launcher = unpack("early", BEFORE_0_1, tmp_path_factory)
+    launcher.write_text(LAUNCHER.replace("import __main__", "import cli as __main__"))
+    early = sys.executable, str(launcher)
+    first = sys.executable, str(unpack("0.1.0", RELEASED["0.1.0"], tmp_path_factory))
+    node = processes.start("node0", prefix=early)
+    write([node], kept="1")
+    assert node.ask("POST", "/snapshot").status == 200
+    node.stop()
+
+    node.prefix = ()
+    assert "run hraftd 0.1.0 once to upgrade it" in refusal(node)
+    node.prefix = first
+    until(node.start().leads, "it leads")
+    node.stop()
+
+    node.prefix = ()
+    assert "run hraftd 0.1.0 and make a backup to convert it" in refusal(node)
+    node.prefix = first
+    until(node.start().leads, "it leads")
+    assert node.ask("GET", "/backup").status == 200
+    node.stop()
+
+    node.prefix = ()
+    until_healthy(node.start())
+    assert node.get("kept") == "1"

@@ -1,0 +1,103 @@
+"""Advice about clusters that do not form, and about a second cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from tests.advice.hosts import Host, Hosts
+
+SECOND = "move their data directories aside, and start them with --join"
+
+
+def test_give_up_the_second_cluster(hosts: Hosts) -> None:
+    kept, other = hosts.cluster("ab"), hosts.cluster("xy")
+    hosts.write(other[0], kept="by the other cluster")
+    kept[1].join = kept[0], other[0]
+    kept[1].start().logs(SECOND)
+    for node in other:
+        node.empty().join = kept
+    hosts.until_healthy(*kept, *(node.start() for node in other))
+
+
+def test_remove_a_member_that_has_formed_a_second_cluster(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    c.empty().join = ()
+    c.start()
+    assert "remove that member first" in a.logs(SECOND)
+    hosts.change(a, "DELETE", f"/nodes/{c.id}")
+    c.empty().join = [a]
+    hosts.until_healthy(a, b, c.start())
+
+
+def test_keep_the_addresses_of_two_clusters_apart(hosts: Hosts) -> None:
+    (a, b), other = hosts.cluster("ab"), hosts.cluster("xy")
+    b.join = a, *other
+    b.start().logs("If you intend to run both clusters, keep their addresses apart")
+    b.join = [a]
+    hosts.until_healthy(a, b.start())
+    hosts.until_healthy(*other)
+
+
+def test_start_with_an_empty_directory_to_switch_clusters(hosts: Hosts) -> None:
+    (a, b), [x] = hosts.cluster("ab"), hosts.cluster("x")
+    a.kill()
+    b.join = [x]
+    b.start().logs("to switch clusters, start with an empty data directory")
+    hosts.until_healthy(x, b.empty().start())
+
+
+def test_restart_a_voter_with_its_own_data_directory(hosts: Hosts) -> None:
+    a, b = hosts.cluster("ab")
+    own, b.data_dir = b.data_dir, hosts.directory / "typo"
+    b.start()
+    a.logs("Restart it with its own data directory")
+    b.data_dir = own
+    hosts.until_healthy(a, b.start())
+
+
+def expecting_three(hosts: Hosts) -> list[Host]:
+    nodes = [hosts.new(each, options=("--expect", "3")) for each in "abc"]
+    for node in nodes:
+        node.join = nodes
+    return nodes
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_start_the_missing_nodes_or_add_others(hosts: Hosts, is_lost: bool) -> None:
+    a, b, c = expecting_three(hosts)
+    # The third node stops before the founder has reached its Raft port.
+    c.options = *c.options, "--raddr", f"{hosts.new_ip()}:12000"
+    for node in a, b, c:
+        node.start()
+    a.logs("created cluster")
+    c.kill()
+    c.options = a.options
+    a.logs("start the missing nodes, or add other nodes with --join")
+    last = hosts.new("d", a) if is_lost else c
+    last.start()
+    hosts.write(a, kept="1")
+    hosts.until_healthy(a, b, last)
+
+
+@pytest.mark.parametrize("remedy", ["restart", "empty", "replace"])
+def test_founder_that_stops_before_it_creates_the_cluster(
+    hosts: Hosts, remedy: str
+) -> None:
+    founder, b, c = nodes = expecting_three(hosts)
+    for node in nodes:
+        node.start()
+    while not any("waits for a to create" in line for line in b.log + c.log):
+        hosts.world.run_until(hosts.world.now + 0.001)
+    founder.kill()
+    assert not any("created cluster" in line for line in founder.log)
+    hosts.until(lambda: "restart a; if its data is" in str(b.log + c.log), "advice")
+    if remedy == "empty":
+        founder.empty()
+    elif remedy == "replace":
+        ip, founder = founder.ip, hosts.new("a", *nodes, options=founder.options)
+        founder.ip = ip
+    hosts.write(founder.start(), kept="1")
+    hosts.until_healthy(founder, b, c)

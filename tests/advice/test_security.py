@@ -1,0 +1,187 @@
+"""Advice about certificates, and about the change to secure mode."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from itertools import product
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.security import certificates
+from hraftd.security.directory import make_directory
+from tests.security.authority import Authority
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from tests.advice.hosts import Host, Hosts
+
+
+@pytest.fixture
+def secure(hosts: Hosts) -> Path:
+    """Create the security directory that all nodes and the operator share."""
+    directory = hosts.directory / "secure"
+    make_directory(directory)
+    hosts.log_in(directory)
+    return directory
+
+
+def write(file: Path, content: bytes) -> None:
+    file.touch(0o600)
+    file.write_bytes(content)
+
+
+def until_no_weakness(hosts: Hosts, *nodes: Host) -> None:
+    hosts.until(
+        lambda: all(node.status().get("weaknesses") == [] for node in nodes),
+        "no node reports a weakness",
+    )
+    hosts.until_healthy(*nodes)
+
+
+@pytest.mark.parametrize("name", ["node.pem", "http.pem"])
+def test_replace_a_certificate_that_expires_soon(
+    hosts: Hosts, secure: Path, name: str
+) -> None:
+    authority = Authority()
+    (secure / "ca.key").unlink()
+    write(secure / "ca.pem", authority.pem)
+    write(secure / "node.pem", authority.issue())
+    write(secure / name, authority.issue(days=5))
+    hosts.log_in(secure)
+    nodes = hosts.cluster("ab", options=("--secure", str(secure)))
+    nodes[0].logs("expires in 5 days; replace it")
+    write(secure / name, authority.issue())
+    nodes[0].logs("loaded new certificates")
+    until_no_weakness(hosts, *nodes)
+
+
+def test_replace_an_authority_that_expires_soon(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    secure = hosts.directory / "secure"
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "_AUTHORITY_DAYS", 5)
+        make_directory(secure)
+    hosts.log_in(secure)
+    nodes = hosts.cluster("ab", options=("--secure", str(secure)))
+    nodes[0].logs("expires in 5 days; replace it")
+    new = hosts.directory / "new"
+    make_directory(new)
+    old_pem, new_pem = (each.joinpath("ca.pem").read_bytes() for each in (secure, new))
+    for name, content in (
+        ("ca.pem", old_pem + new_pem),
+        ("ca.key", (new / "ca.key").read_bytes()),
+        ("ca.pem", new_pem),
+    ):
+        for node in nodes:
+            node.log.clear()
+        write(secure / name, content)
+        hosts.log_in(secure)
+        for node in nodes:
+            node.logs("loaded new certificates")
+        hosts.write(nodes[-1], step=name)
+    for node in nodes:
+        hosts.write(node.start(), step="restart")
+    until_no_weakness(hosts, *nodes)
+
+
+def test_create_a_new_directory_once_the_authority_has_expired(
+    hosts: Hosts, secure: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy = shutil.copytree(secure, hosts.directory / "copy")
+    [a] = hosts.cluster("a", options=("--secure", str(secure)))
+    b = hosts.new("b", a, options=("--secure", str(copy))).start()
+    hosts.until_members(a, b)
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "_AUTHORITY_DAYS", -1)
+        expired_pem, key = certificates.new_authority()
+    for node, directory in (a, secure), (b, copy):
+        write(directory / "ca.pem", expired_pem)
+        write(directory / "ca.key", key)
+        node.start().refuses("and copy only its ca.pem and ca.key to every node")
+    new = hosts.directory / "new"
+    make_directory(new)
+    for directory, name in product((secure, copy), ("ca.pem", "ca.key")):
+        shutil.copy(new / name, directory)
+    hosts.log_in(secure)
+    until_no_weakness(hosts, a.start(), b.start())
+
+
+@pytest.mark.parametrize("name", ["ca.pem", "ca.key"])
+def test_copy_a_missing_file_from_another_node(
+    hosts: Hosts, secure: Path, name: str
+) -> None:
+    [first] = hosts.cluster("a", options=("--secure", str(secure)))
+    copy = shutil.copytree(secure, hosts.directory / "copy")
+    (copy / name).unlink()
+    node = hosts.new("b", first, options=("--secure", str(copy))).start()
+    node.refuses("if the cluster already exists, copy the file from another node")
+    shutil.copy(secure / name, copy)
+    hosts.until_healthy(first, node.start())
+
+
+def test_node_with_a_security_directory_of_its_own(hosts: Hosts, secure: Path) -> None:
+    [first] = hosts.cluster("a", options=("--secure", str(secure)))
+    own = hosts.directory / "own"
+    own.mkdir(mode=0o700)
+    node = hosts.new("b", first, options=("--secure", str(own))).start()
+    node.refuses("if the cluster already exists, copy them from another node")
+    make_directory(own)
+    node.start().logs("pass the cluster's ca.pem with ca=, HRAFTD_CA or --secure")
+    shutil.copytree(secure, own, dirs_exist_ok=True)
+    hosts.until_healthy(first, node.start())
+
+
+def test_set_tmpdir(
+    hosts: Hosts, secure: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Only Linux has files in memory.
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr(tempfile, "tempdir", str(hosts.directory / "missing"))
+    node = hosts.new("a", options=("--secure", str(secure))).start()
+    node.refuses("set TMPDIR to a writable directory")
+    monkeypatch.setenv("TMPDIR", str(hosts.directory))
+    # A new process reads the variable again.
+    monkeypatch.setattr(tempfile, "tempdir", None)
+    hosts.write(node.start(), kept="1")
+    hosts.until_healthy(node)
+
+
+def test_use_secure_to_require_a_password(hosts: Hosts) -> None:
+    a, b = hosts.cluster("ab")
+    a.logs("use --secure to require a password")
+    secure = hosts.directory / "secure"
+    make_directory(secure)
+    a.options = "--secure", str(secure)
+    a.start().logs("if it is running without --secure, restart it with that option")
+    b.options = a.options
+    hosts.log_in(secure)
+    until_no_weakness(hosts, a, b.start())
+
+
+def test_finish_the_change_to_secure_mode(hosts: Hosts) -> None:
+    a, b = hosts.cluster("ab")
+    secure = hosts.directory / "secure"
+    make_directory(secure)
+    a.options = "--secure", str(secure), "--insecure-too"
+    a.start().logs("has not enabled it; start that node with --secure")
+    b.options = a.options[:2]
+    hosts.log_in(secure)
+    hosts.until_healthy(a, b.start())
+    a.logs("remove this option once all clients and nodes use TLS")
+    a.options = b.options
+    until_no_weakness(hosts, a.start(), b)
+
+
+def test_copy_a_missing_password_from_another_node(hosts: Hosts, secure: Path) -> None:
+    [first] = hosts.cluster("a", options=("--secure", str(secure)))
+    copy = shutil.copytree(secure, hosts.directory / "copy")
+    (copy / "admin.password").write_text("")
+    node = hosts.new("b", first, options=("--secure", str(copy))).start()
+    node.refuses("copy it from another node")
+    shutil.copy(secure / "admin.password", copy)
+    hosts.until_healthy(first, node.start())

@@ -1,0 +1,70 @@
+"""
+Advice about a data directory that cannot be used.
+
+``tests/integration/test_full_disks.py`` follows the advice about a full disk.
+"""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hraftd.storage import database, tables
+from hraftd.storage.tables import FORMAT
+from tests.disks import FILE, change
+
+if TYPE_CHECKING:
+    from tests.advice.hosts import Hosts
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_check_the_disk_and_restart_the_node(hosts: Hosts, size: int) -> None:
+    nodes = leader, *_ = hosts.cluster("abc"[:size])
+    # This fault ends with the process.
+    leader.storage._database._file.connection.execute("PRAGMA query_only = ON")
+    leader.ask("POST", "/key", {"unknown": "1"})
+    assert "could not be written" in leader.refuses("check the disk, then restart")
+    leader.start()
+    hosts.until_healthy(*nodes)
+
+
+def test_restore_an_intact_copy(hosts: Hosts) -> None:
+    [node] = hosts.cluster("a")
+    node.kill()
+    copy = shutil.copytree(node.data_dir, hosts.directory / "copy")
+    for file in node.data_dir.glob(f"{FILE}*"):
+        file.write_bytes(b"damaged" * 1000)
+    node.start().refuses("restore an intact copy that includes the node's latest")
+    shutil.copytree(copy, node.data_dir, dirs_exist_ok=True)
+    hosts.until_healthy(node.start())
+
+
+def test_run_the_version_that_wrote_the_directory(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The refusal leaves the directory usable, even after a crash."""
+
+    def run_format(version: int) -> None:
+        for module in tables, database:
+            monkeypatch.setattr(module, "FORMAT", version)
+
+    run_format(FORMAT + 1)
+    [node] = hosts.cluster("a")
+    node.kill()
+    run_format(FORMAT)
+    node.start().refuses("run the version of hraftd that wrote it")
+    run_format(FORMAT + 1)
+    hosts.until_healthy(node.start())
+
+
+def test_use_another_directory_than_one_of_an_unknown_format(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    c.kill()
+    change(c.data_dir, "UPDATE meta SET format = ?", FORMAT + 1)
+    c.start().refuses("or use another directory")
+    c.data_dir = hosts.directory / "another"
+    c.start().logs("Remove the old member first")
+    hosts.change(a, "DELETE", f"/nodes/{c.id}")
+    hosts.until_healthy(a, b, c)
