@@ -47,6 +47,15 @@ def test_replace_a_loopback_address_on_a_member(hosts: Hosts) -> None:
     hosts.until_healthy(first.start(), node)
 
 
+def test_replace_a_loopback_address_in_a_join_request(hosts: Hosts) -> None:
+    a, b = hosts.cluster("ab")
+    fields = {"id": b.id, "addr": b.raft, "http": "localhost:11000"}
+    refusal = a.ask("POST", "/join", fields)
+    assert "specify an HTTP address that other machines can reach" in refusal["error"]
+    hosts.change(a, "POST", "/join", fields | {"http": b.http})
+    hosts.until_healthy(a, b)
+
+
 def test_pass_the_address_of_the_leader(hosts: Hosts) -> None:
     [first] = hosts.cluster("a")
     # This member cannot join, and is added by hand without its HTTP address.

@@ -1,4 +1,4 @@
-"""Advice about clusters that do not form, and about a second cluster."""
+"""Advice about forming a cluster, about its members, and about a second cluster."""
 
 from __future__ import annotations
 
@@ -101,3 +101,35 @@ def test_founder_that_stops_before_it_creates_the_cluster(
         founder.ip = ip
     hosts.write(founder.start(), kept="1")
     hosts.until_healthy(founder, b, c)
+
+
+def test_remove_the_directory_to_create_a_new_cluster(hosts: Hosts) -> None:
+    node = hosts.new("a", hosts.new("absent")).start()
+    node.logs("cannot join")
+    node.join = ()
+    node.start().refuses("or remove that directory to create a new cluster")
+    hosts.write(node.empty().start(), kept="1")
+    hosts.until_healthy(node)
+
+
+def test_removed_node_creates_a_new_cluster(hosts: Hosts) -> None:
+    a, b = hosts.cluster("ab")
+    hosts.change(a, "DELETE", f"/nodes/{b.id}")
+    b.logs("it is no longer a member and can be stopped")
+    b.join = ()
+    b.start().refuses("or with an empty data directory to create a new cluster")
+    hosts.write(b.empty().start(), kept="1")
+    hosts.until_healthy(a)
+    hosts.until_healthy(b)
+
+
+def test_use_force_to_remove_a_member(hosts: Hosts) -> None:
+    """The cluster then has no majority until the stopped member is back."""
+    a, b, c = hosts.cluster()
+    c.kill()
+    a.logs("with c not responding")
+    refusal = a.ask("DELETE", f"/nodes/{b.id}")
+    assert "use force to remove it anyway" in refusal["error"]
+    a.ask("DELETE", f"/nodes/{b.id}?force")
+    b.kill()
+    hosts.until_healthy(a, c.start())

@@ -158,6 +158,7 @@ def test_use_secure_to_require_a_password(hosts: Hosts) -> None:
     make_directory(secure)
     a.options = "--secure", str(secure)
     a.start().logs("if it is running without --secure, restart it with that option")
+    b.logs("uses TLS; start this node with --secure too")
     b.options = a.options
     hosts.log_in(secure)
     until_no_weakness(hosts, a, b.start())
@@ -185,3 +186,13 @@ def test_copy_a_missing_password_from_another_node(hosts: Hosts, secure: Path) -
     node.refuses("copy it from another node")
     shutil.copy(secure / "admin.password", copy)
     hosts.until_healthy(first, node.start())
+
+
+def test_allow_an_origin(hosts: Hosts) -> None:
+    [node] = hosts.cluster("a")
+    origin = "https://app.test"
+    refusal = node.ask("POST", "/key", {"page": "1"}, Origin=origin)
+    assert f"{origin}, pass it to the nodes with --allow-origin" in refusal["error"]
+    node.options = "--allow-origin", origin
+    hosts.until_healthy(node.start())
+    assert "index" in node.ask("POST", "/key", {"page": "1"}, Origin=origin)

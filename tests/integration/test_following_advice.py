@@ -237,7 +237,14 @@ def test_advice_about_a_missing_security_directory(
     [words] = re.findall("create them with: hraftd (.+) -- or", refusal(node))
     run(*shlex.split(words))
     start_until_logged(node, "leads term")
-    run("set", "--endpoints", node.http, "--secure", str(directory), "a", "1")
+    setting = "set", "--endpoints", node.http, "a", "1"
+    assert "use --secure DIR if you have" in real.run(*setting).stderr
+    outdated = shutil.copytree(directory, tmp_path / "outdated")
+    (outdated / "admin.password").write_text("the-password-of-last-year\n")
+    refused = real.run(*setting, "--secure", str(outdated))
+    assert "copy the directory from one of its nodes" in refused.stderr
+    shutil.copytree(directory, outdated, dirs_exist_ok=True)
+    run(*setting, "--secure", str(outdated))
 
 
 def test_advice_about_formats_from_before_the_first_release(

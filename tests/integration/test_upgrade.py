@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from io import BytesIO
 from typing import TYPE_CHECKING
@@ -358,6 +359,15 @@ def test_bump_of_a_restore_is_carried_out_or_refused_but_never_ignored(
             assert old.get("key") == "changed"
             [warning] = client.restore(BytesIO(backup).read).warnings
             assert "cannot raise" in warning
+            upgrade(old)
+
+            def is_bumped() -> bool:
+                with suppress(Refused):
+                    restored = client.restore(BytesIO(backup).read, bump_index=bump)
+                    return restored.index > bump
+                return False
+
+            until(is_bumped, "the upgraded cluster bumps its index")
         else:
             assert client.restore(BytesIO(backup).read, bump_index=bump).index > bump
             assert write([old, new], later="write").content["index"] > bump
