@@ -112,7 +112,7 @@ class MembershipChanges:
         core = self._core
         if applicant is Applicant.NEW:
             self._check_not_posing_as_voter(server)
-        if core.leader_id is None:
+        if core.leader_id != core.server_id:
             await self._probe_moved(server, applicant)
         leader = core.check_leader()
         before = core.configuration
@@ -152,14 +152,15 @@ class MembershipChanges:
 
     async def _probe_moved(self, server: Server, applicant: Applicant | None) -> None:
         """
-        Contact a member that asks to join while there is no leader.
+        Contact a member that asks to join while this server is not the leader.
 
         Only a leader can record a new address in the configuration, but this member's
         vote may be needed to elect one. So if the member responds at the new address,
         this server uses that address temporarily.
 
         The probe also tells the member where the others are. That is useful even if
-        this server is connected to it, or is too far behind to know it as a member.
+        this server is connected to it, or is too far behind to know it as a member. And
+        after a recovery, a member accepts no leader until the source has reached it.
         """
         known, peers = self._core.configuration.get(server.id), self._peers
         is_missing = (
@@ -167,7 +168,12 @@ class MembershipChanges:
             and not peers.is_linked(server.id)
             and peers.with_dialled_address(known).raft != server.raft
         )
-        if is_missing or applicant is Applicant.MEMBER:
+        is_applicant = applicant is Applicant.MEMBER
+        if self._core.leader_id is None:
+            should_probe = is_missing or is_applicant
+        else:
+            should_probe = is_missing and is_applicant
+        if should_probe:
             with suppress(UnreachableServer):
                 await self._probe(server)
                 if known is not None and is_missing:

@@ -12,6 +12,7 @@ from tests.ports import free_port
 from tests.processes import until
 
 from .releases import released, transfer_leadership_to
+from .test_recovery import last_entry, members_file, recovered
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -71,6 +72,26 @@ def test_advice_for_nodes_that_have_swapped_addresses_works(
     for node in nodes:
         node.kill()
     _start(nodes, join=nodes)
+    _settle(nodes)
+
+
+def test_addresses_settle_if_they_change_after_a_joint_recovery(
+    processes: Processes, tmp_path: Path
+) -> None:
+    """The last member arrives when the source, which it waits for, does not lead."""
+    nodes = processes.cluster(3)
+    for node in nodes:
+        node.kill()
+    members = members_file(tmp_path, sorted(nodes, key=last_entry, reverse=True))
+    source = max(nodes, key=last_entry)
+    for node in nodes:
+        recovered(node, members)
+        node.http_port, node.raft_port = free_port(), free_port()
+    leader, late = (node for node in nodes if node is not source)
+    _start([source, leader], join=[source])
+    write([source, leader], early="1")
+    transfer_leadership_to(leader, [source, leader])
+    _start([late], join=nodes)
     _settle(nodes)
 
 
