@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from random import Random, SystemRandom
+from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
 from attrs import field, frozen
@@ -33,6 +34,8 @@ class System:
     new_storage: Callable[[Path, str, Any], SqliteStorage] = SqliteStorage
     #: Creates the store. The simulator's has small limits, and reports what it applies.
     new_store: Callable[[], KeyValueStore] = KeyValueStore
+    #: Returns a name for this run of the node; see :mod:`hraftd.peers.hello`.
+    new_instance: Callable[[], str] = lambda: token_hex(8)
 
     def fast_rng(self) -> Random:
         """Return a generator for jitter, which needs no system call for each number."""

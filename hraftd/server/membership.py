@@ -176,7 +176,8 @@ class MembershipChanges:
         if should_probe:
             with suppress(UnreachableServer):
                 await self._probe(server)
-                if known is not None and is_missing:
+                # A member that has meanwhile responded at its address has not moved.
+                if known is not None and is_missing and not peers.is_linked(server.id):
                     peers.found(known, server.raft)
 
     async def _may_displace(self, server: Server, rivals: tuple[Server, ...]) -> bool:

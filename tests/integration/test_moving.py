@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from typing import TYPE_CHECKING
 
@@ -151,6 +152,29 @@ def test_node_cannot_take_the_place_of_another(
     assert b"belongs to" in ask_leader(nodes[:2], "POST", "/join", claim).body
     victim.start()
     _settle(nodes)
+
+
+def test_copy_of_a_running_member_cannot_be_elected(processes: Processes) -> None:
+    """The copy is as current as the only other voter, but both have missed a write."""
+    leader, lagging, member = nodes = processes.cluster(3)
+    transfer_leadership_to(leader, nodes)
+    lagging.kill()
+    member.stop()
+    copy = processes.prepare(member.id, "copy")
+    shutil.copytree(member.data_dir, copy.data_dir)
+    # With these timeouts, the copy campaigns first.
+    member.options = lagging.options = ("--election-timeout", "2s")
+    member.start()
+    write([leader], acknowledged="1")
+    leader.kill()
+    lagging.start()
+    until(lambda: f"connected to {member.id}" in lagging.log, "they are connected")
+    copy.launch()
+    refusal = f"another process with that id is at {member.raft}"
+    until(lambda: refusal in lagging.log, "the copy is refused")
+    until(lambda: member.leads() or copy.leads(), "there is a leader")
+    assert member.leads()
+    lagging.learns("acknowledged", "1")
 
 
 @pytest.mark.parametrize("released", ["0.5.0"], indirect=True)

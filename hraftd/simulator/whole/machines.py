@@ -214,6 +214,7 @@ class RunningNode:
             time_of_day=machine.time_of_day,
             new_storage=self._new_storage,
             new_store=lambda: _ObservedStore(machine),
+            new_instance=lambda: repr(self.reactor.seconds()),
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         #: Whether the node was the leader, and the members, when they last changed.
