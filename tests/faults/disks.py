@@ -108,6 +108,7 @@ class SmallDisk:
         assert way is not None, why_no_small_disk()
         directory.mkdir(parents=True)
         self._keeper = _keeper(way, directory, size)
+        self._directory = directory
         assert _is_ready(self._keeper), f"no tmpfs over {directory}"
         #: The directory as it is seen from outside.
         self.path = Path(f"/proc/{self._keeper.pid}/root") / directory.relative_to("/")
@@ -129,6 +130,11 @@ class SmallDisk:
 
     def free(self) -> None:
         (self.path / "filler").unlink(missing_ok=True)
+
+    def enlarge(self, size: str) -> None:
+        # The current options name a user that the namespace may not have.
+        remount = "mount", "--options-mode=ignore", "-o", f"remount,size={size}"
+        subprocess.run([*self.prefix, *remount, self._directory], check=True)
 
     def close(self) -> None:
         """Release the disk, which disappears once no process uses it."""

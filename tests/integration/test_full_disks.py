@@ -177,3 +177,46 @@ def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
         assert node.ask("POST", "/snapshot").status == 200
         until(lambda: (answer := write()) is not None and answer.status == 200, "room")
         assert "Traceback" not in node.log
+
+
+@pytest.mark.parametrize("enlarges", [True, False])
+def test_advice_when_neither_deletes_nor_a_snapshot_fit(
+    processes: Processes, enlarges: bool
+) -> None:
+    if (missing := why_no_small_disk()) is not None:
+        pytest.skip(missing)
+    node = processes.prepare("node0")
+    with closing(SmallDisk(node.data_dir, "64m")) as disk:
+        node.prefix = disk.prefix
+        (disk.path / RESERVE).touch()
+        until(node.start().leads, "it leads")
+        _wait_for_reserve(disk)
+        large = [f"large{number}" for number in range(16)]
+        for key in large:
+            write([node], **{key: "x" * 900_000})
+        write([node], kept="1")
+        disk.fill()
+        until(lambda: "the disk is full" in node.log, "it notices")
+
+        deletes = {"then": [{"delete": f"{number:01000}"} for number in range(100)]}
+        for _ in range(200):
+            if (refusal := node.ask("POST", "/txn", deletes)).status != 200:
+                break
+        assert refusal.content["error"].endswith(
+            "enlarge the disk, or delete keys with large values one at a time, and "
+            "then take a snapshot"
+        )
+        refusal = node.ask("POST", "/snapshot")
+        assert "delete more keys, or enlarge the disk" in refusal.content["error"]
+
+        if enlarges:
+            disk.enlarge("128m")
+        else:
+            for key in large:
+                assert node.ask("DELETE", f"/key/{key}").status == 200
+            until(lambda: node.ask("POST", "/snapshot").status == 200, "it is taken")
+        until(lambda: node.ask("POST", "/txn", deletes).status == 200, "deletes fit")
+        assert node.ask("POST", "/snapshot").status == 200
+        write([node], more="x")
+        assert node.get("kept") == "1"
+        assert "Traceback" not in node.log

@@ -103,7 +103,7 @@ OVERLOADS = {
     "deleted": "disk_full",
     "the disk of the leader, a, is full, and there is not enough space to log this "
     "many deletes; enlarge the disk, or delete keys with large values one at a "
-    "time": "disk_full",
+    "time, and then take a snapshot": "disk_full",
     "this request requires every member to support wire protocol version 4; upgrade "
     "or start b": "member_outdated",
 }
