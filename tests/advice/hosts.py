@@ -72,6 +72,11 @@ class Host:
     def is_running(self) -> bool:
         return self.reactor is not None
 
+    @property
+    def node(self) -> Node:
+        """The node of the latest run."""
+        return self._nodes[-1]
+
     def start(self) -> Host:
         """Start the node, or restart it if it is running."""
         self.kill()

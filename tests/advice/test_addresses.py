@@ -189,3 +189,18 @@ def test_restart_a_leader_that_has_moved_with_join(hosts: Hosts) -> None:
     b.start().logs("or, if a has moved, restart it with --join")
     a.join = [b]
     hosts.until_healthy(a.start(), b)
+
+
+def test_correct_an_address_at_which_no_peer_reaches_the_node(hosts: Hosts) -> None:
+    """A non-voter's new machine advertises the addresses of its old one."""
+    a, b = hosts.cluster("ab")
+    c = hosts.new("c", a, options=["--nonvoter"]).start()
+    c.logs("joined cluster")
+    old = c.raft
+    c.options = "--nonvoter", "--radv", old, "--hadv", c.http
+    c.empty().ip = hosts.new_ip()
+    c.start().logs(f"no peer has reached it at {old}; check that this address is")
+    c.options = ["--nonvoter"]
+    c.start().logs("joined cluster")
+    hosts.change(a, "POST", "/join", {"id": c.id, "addr": c.raft, "voter": True})
+    hosts.until_healthy(a, b, c)

@@ -133,3 +133,32 @@ def test_use_force_to_remove_a_member(hosts: Hosts) -> None:
     a.ask("DELETE", f"/nodes/{b.id}?force")
     b.kill()
     hosts.until_healthy(a, c.start())
+
+
+def test_start_a_node_that_never_became_a_member_with_join(hosts: Hosts) -> None:
+    [a] = hosts.cluster("a")
+    # The node learns the cluster's id, but is stopped before any entry arrives.
+    b = hosts.new("b", a).start()
+    while b.node.server.cluster_id is None:
+        assert hosts.world.now < 60, "the leader has not contacted the node"
+        hosts.world.run_until(hosts.world.now + 1e-4)
+    hosts.network.block((a.ip, b.ip))
+    hosts.world.run_until(hosts.world.now + 1)
+    b.join = ()
+    assert "never became a member" in b.start().refuses("start it with --join")
+    hosts.network.unblock((a.ip, b.ip))
+    b.join = [a]
+    hosts.until_healthy(a, b.start())
+
+
+def test_start_a_member_whose_version_is_unknown(hosts: Hosts) -> None:
+    a, b, c = hosts.cluster()
+    c.kill()
+    # A node forgets the versions of its peers when it restarts.
+    for node in a, b:
+        node.start()
+    hosts.write(a, doomed="1")
+    request = "DELETE", "/key?prefix=doomed&forward"
+    assert "upgrade or start c" in a.ask(*request)["error"]
+    hosts.until_healthy(a, b, c.start())
+    assert a.ask(*request)["deleted"] == 1

@@ -7,10 +7,13 @@ Advice about a data directory that cannot be used.
 from __future__ import annotations
 
 import shutil
+import sys
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.storage import database, tables
 from hraftd.storage.tables import FORMAT
 from tests.disks import FILE, change
@@ -68,3 +71,17 @@ def test_use_another_directory_than_one_of_an_unknown_format(hosts: Hosts) -> No
     c.start().logs("Remove the old member first")
     hosts.change(a, "DELETE", f"/nodes/{c.id}")
     hosts.until_healthy(a, b, c)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs posix_fallocate")
+def test_free_some_space_for_the_reserve(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk = SimpleNamespace(total=8 << 20, free=1 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
+    monkeypatch.delattr(SimulatedStorage, "check_free_space")
+    [node] = hosts.cluster("a")
+    assert "could not reserve disk space" in node.logs("until you free some space")
+    disk.free = 4 << 20
+    hosts.until(lambda: node.storage.reserve, "the node has a reserve")
+    hosts.until_healthy(node)

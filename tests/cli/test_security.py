@@ -71,6 +71,8 @@ def test_secure_command_does_not_overwrite_an_existing_directory(
     assert (again.status, again.out) == (FAILED, "")
     assert "is not empty" in again.err
     assert (directory / "ca.key").read_bytes() == before
+    assert f"add a user with: hraftd user {directory} NAME RIGHT..." in again.err
+    assert run("user", str(directory), "app", "read").status == DONE
 
 
 def test_user_command_prints_credentials_without_storing_the_password(
@@ -125,6 +127,15 @@ def test_adding_a_second_password_warns_that_the_first_keeps_its_access_rights(
     }
 
 
+def test_listing_the_users_shows_the_name_that_was_mistyped(directory: Path) -> None:
+    where = str(directory)
+    run("user", where, "app", "read")
+    refused = run("user", where, "--remove", "ap")
+    assert refused.err.endswith(f"list the users with: hraftd user {where} --list")
+    name, *_ = run("user", where, "--list").out.split()
+    assert run("user", where, "--remove", name).status == DONE
+
+
 def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     made = run("user", str(directory), ANYONE, "read:public/")
     assert made.out == "done; anonymous requests now have these rights\n"
@@ -159,6 +170,8 @@ def test_error_for_a_missing_security_directory_says_how_to_create_it(
     ran = run("user", str(tmp_path / "none"), "app")
     assert (ran.status, ran.out) == (FAILED, "")
     assert f"hraftd secure {tmp_path / 'none'}" in ran.err
+    assert run("secure", str(tmp_path / "none")).status == DONE
+    assert run("user", str(tmp_path / "none"), "app").status == DONE
 
 
 # With a secure node.
@@ -229,6 +242,7 @@ def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
         assert (ran.status, ran.out) == (FAILED, "")
         assert "app is not allowed to" in ran.err
         assert ran.err.endswith("use --secure DIR to act as the administrator")
+    assert ask("list", "--secure", str(secure), **told).status == DONE
 
 
 def test_access_errors_suggest_a_fix_and_never_show_a_password(

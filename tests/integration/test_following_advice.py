@@ -17,11 +17,11 @@ import pytest
 
 from tests.cli import real
 from tests.integration.releases import LAUNCHER, RELEASED, unpack
-from tests.integration.secure import run
+from tests.integration.secure import run, status_of
 from tests.integration.test_recovery import members_file, recover
 from tests.nodes import ask_leader, ended_with_one_line, leader_among, write
 from tests.ports import free_port
-from tests.processes import until
+from tests.processes import environment, until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -245,6 +245,13 @@ def test_advice_about_a_missing_security_directory(
     assert "copy the directory from one of its nodes" in refused.stderr
     shutil.copytree(directory, outdated, dirs_exist_ok=True)
     run(*setting, "--secure", str(outdated))
+
+    ca = directory / "ca.pem"
+    login = environment({"HRAFTD_CA": str(ca), "HRAFTD_USER": "app:forgotten"})
+    refused = real.run_line(real.command(*setting), env=login)
+    assert "run hraftd user on the cluster's security directory" in refused.stderr
+    user = run("user", str(directory), "app", "write").strip()
+    until(lambda: status_of(node, ca, user, "a") == 200, "the new password works")
 
 
 def test_advice_about_formats_from_before_the_first_release(

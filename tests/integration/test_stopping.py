@@ -239,6 +239,17 @@ def test_node_runs_as_a_daemon_and_stops_by_its_pid_file(processes: Processes) -
         *("--id", "node0", "--haddr", node.http, "--raddr", node.raft),
         str(node.data_dir),
     ]
+    advised = node.line
+    node.line = [word.replace(str(log_file), "-") for word in advised]
+    node.launch()
+    assert node.ended() == 1
+    assert "specify a file with --logfile, or run in the foreground" in node.log
+    node.line.insert(1, "--nodaemon")
+    until(node.start().leads, "it leads in the foreground")
+    until(lambda: "leads term" in node.log, "it logs to standard output")
+    node.stop()
+
+    node.line = advised
     node.launch()
     # The first process ends when its child has started.
     assert node.ended() == 0, node.log

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import socket
 from contextlib import closing
 from typing import TYPE_CHECKING
@@ -64,6 +63,9 @@ def test_error_reports_which_required_port_is_in_use(taken: int) -> None:
     assert stop.status == FAILED
     assert f"port {taken} is already in use" in stop.line
     assert "--free-ports" in stop.line
+    assert "another --port" in stop.line
+    for advised in DevOptions(free_ports=True), DevOptions(port=11010):
+        assert choose(advised, lambda port: port != taken) == Plan(3, 11010)
 
 
 def test_free_ports_option_picks_the_next_free_range_or_fails_if_none_exists() -> None:
@@ -72,6 +74,7 @@ def test_free_ports_option_picks_the_next_free_range_or_fails_if_none_exists() -
         choose(DevOptions(free_ports=True), lambda port: port not in busy).port == 11020
     )
     assert "--port" in refusal(DevOptions(free_ports=True), *range(11000, 13000)).line
+    assert choose(DevOptions(port=13000), lambda port: port >= 13000).port == 13000
 
 
 def test_port_is_free_only_if_nothing_listens_on_it() -> None:
@@ -102,6 +105,10 @@ def test_data_directory_remembers_the_node_count_and_ports(tmp_path: Path) -> No
         assert stop.status == USAGE
         assert str(directory) in stop.line
     assert "requires it" in refusal(DevOptions(data_dir=directory), 12010).line
+    # As the errors advise: omit the option, free the port, or use another directory.
+    assert choose(DevOptions(data_dir=directory), all_free) == plan
+    another = DevOptions(nodes=3, data_dir=tmp_path / "another")
+    assert choose(another, lambda port: port != 12010) == Plan()
 
 
 def test_non_empty_or_invalid_data_directory_is_refused_and_left_untouched(
@@ -114,6 +121,8 @@ def test_non_empty_or_invalid_data_directory_is_refused_and_left_untouched(
     file.touch()
     assert "--data-dir" in refusal(DevOptions(data_dir=file)).line
     assert "--data-dir" in refusal(DevOptions(data_dir=file / "below")).line
+    for advised in tmp_path / "node0", tmp_path / "new":
+        assert choose(DevOptions(data_dir=advised), all_free) == Plan()
 
 
 @pytest.mark.parametrize(
@@ -129,7 +138,8 @@ def test_damaged_plan_file_is_named_in_the_error(tmp_path: Path, note: str) -> N
     assert str(tmp_path / NOTE) in refusal(DevOptions(data_dir=tmp_path)).line
     # The replacement that the error suggests is valid.
     text = refusal(DevOptions(data_dir=tmp_path)).line
-    assert Plan(**json.loads(text[text.index("{") :])) == Plan()
+    (tmp_path / NOTE).write_text(text[text.index("{") :])
+    assert choose(DevOptions(data_dir=tmp_path), all_free) == Plan()
 
 
 def test_no_directory_is_created_when_a_port_is_in_use(tmp_path: Path) -> None:

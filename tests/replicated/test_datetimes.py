@@ -461,6 +461,10 @@ def test_member_that_lacks_a_zone_says_so(how, monkeypatch):
     assert cluster.stopped["a"].startswith(
         "this machine does not have the time zone 'Europe/Berlin'; install"
     )
+    monkeypatch.undo()
+    cluster.restart("a", Diary)
+    cluster.call("a", "keep", LATE)
+    assert not cluster.stopped
 
 
 @pytest.fixture(scope="module")

@@ -197,13 +197,19 @@ def test_commands_run_with_the_default_decimal_context(members, version):
 def test_directory_of_a_running_member_is_refused(members, version):
     cls = version("none")
     member = members.start(cls, "a")
-    with pytest.raises(ValueError, match="in use by a running node"):
+    with pytest.raises(ValueError, match="stop the node first, or use a backup"):
         check_upgrade(cls, members.folder / "a")
     member.call(cls.sell, "1")
     # The member still holds its lock against other processes.
     listing = members.folder / "members.json"
     listing.write_text(json.dumps([{"id": "a", "raft": "127.0.0.1:1"}]))
     assert "in use" in hraftd("recover", "--yes", members.folder / "a", listing).stderr
+
+    backup = members.folder / "backup"
+    run("backup", "--endpoint", member.address, str(backup))
+    assert [*check_upgrade(cls, backup).seats] == ["1"]
+    members.stop("a")
+    assert [*check_upgrade(cls, members.folder / "a").seats] == ["1"]
 
 
 @slow
@@ -241,7 +247,11 @@ def test_released_data_passes_with_a_warning(released, name):
 @slow
 def test_following_the_warning_gives_a_full_check(released, members):
     (released / "journal").rename(members.folder / "node0")
-    members.start(Inventory, "node0").call(Inventory.issue)
+    member = members.start(Inventory, "node0")
+    member.call(Inventory.issue)
+    backup = members.folder / "backup"
+    run("backup", "--endpoint", member.address, str(backup))
+    assert checked(Inventory, backup).startswith("Inventory(")
     members.stop("node0")
     assert checked(Inventory, members.folder / "node0").startswith("Inventory(")
 

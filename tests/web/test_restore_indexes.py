@@ -120,6 +120,23 @@ def test_bump_raises_the_index_beyond_the_clock(backup: bytes, node: str) -> Non
     assert "ahead of the clock" in warning
 
 
+def test_following_the_warning_about_a_bump_repeats_no_index(backup: bytes) -> None:
+    lost = Cluster()
+    answer = lost.ask("a", "POST", f"/restore?bump_index={9 * 10**13}", backup)
+    [warning] = answer.json["warnings"]
+    assert "take a new backup, and use --bump-index again" in warning
+    new_backup = lost.ask("a", "GET", "/backup").body
+    seen = put(lost)
+
+    from_new = replacement_for(lost)
+    assert restore(from_new, new_backup).code == 200
+    assert seen < index_of(from_new) < put(from_new)
+
+    from_old = replacement_for(lost)
+    assert from_old.ask("a", "POST", f"/restore?bump_index={seen}", backup).code == 200
+    assert seen < index_of(from_old) < put(from_old)
+
+
 @pytest.mark.parametrize("bump", ["", "-1", "1.5", "x", str(2**52), "9" * 40])
 def test_invalid_bump_changes_nothing(backup: bytes, bump: str) -> None:
     cluster = Cluster()
