@@ -10,6 +10,7 @@ import os
 import re
 import shlex
 import shutil
+import ssl
 import sys
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,7 @@ import pytest
 
 from tests.cli import real
 from tests.integration.releases import LAUNCHER, RELEASED, unpack
-from tests.integration.secure import run, status_of
+from tests.integration.secure import ATTENTIVE, run, shown, status_of
 from tests.integration.test_recovery import members_file, recover
 from tests.nodes import ask_leader, ended_with_one_line, leader_among, write
 from tests.ports import free_port
@@ -148,8 +149,8 @@ def test_advice_about_stopped_members(processes: Processes, tmp_path: Path) -> N
     down.kill()
     advice = "start the other voters"
     until(lambda: advice in (leader.status()["leaderless"] or ""), "it says why")
-    shown = real.run("status", "--endpoints", leader.http)
-    assert re.search("start (more members|the other)", shown.stdout + shown.stderr)
+    status = real.run("status", "--endpoints", leader.http)
+    assert re.search("start (more members|the other)", status.stdout + status.stderr)
     until_healthy(down.start(), leader)
 
 
@@ -233,7 +234,8 @@ def test_advice_about_a_missing_security_directory(
 ) -> None:
     directory = tmp_path / "empty"
     directory.mkdir(mode=0o700)
-    node = processes.prepare("node0", options=("--secure", str(directory)))
+    secure = "--secure", str(directory)
+    node = processes.prepare("node0", options=secure, prefix=ATTENTIVE)
     [words] = re.findall("create them with: hraftd (.+) -- or", refusal(node))
     run(*shlex.split(words))
     start_until_logged(node, "leads term")
@@ -250,8 +252,13 @@ def test_advice_about_a_missing_security_directory(
     login = environment({"HRAFTD_CA": str(ca), "HRAFTD_USER": "app:forgotten"})
     refused = real.run_line(real.command(*setting), env=login)
     assert "run hraftd user on the cluster's security directory" in refused.stderr
+    # The advice to a client that uses a host name which the certificate lacks.
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shown(node, "db0", ca.read_bytes())
+    (directory / "names").write_text("db0\n")
     user = run("user", str(directory), "app", "write").strip()
     until(lambda: status_of(node, ca, user, "a") == 200, "the new password works")
+    assert shown(node, "db0", ca.read_bytes())
 
 
 def test_advice_about_formats_from_before_the_first_release(
