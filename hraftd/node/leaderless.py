@@ -218,6 +218,13 @@ def conclude(
         now = [one for one in answer.get("members", ()) if isinstance(one, dict)]
         if me in [one.get("id") for one in now]:
             advice = "each node must be able to reach the other's Raft port"
+            listed = next(one.get("raft") for one in now if one.get("id") == me)
+            if listed and any(one.id == me and one.raft != listed for one in members):
+                advice = (
+                    f"the cluster now has {me} at {listed!r:.130}; if another process "
+                    "with that id is running there, stop this one, and otherwise start "
+                    "this node with --join"
+                )
             return Leaderless(
                 f"{leader} is the leader, but this node is not receiving its "
                 f"messages; {moved if moves else advice}",

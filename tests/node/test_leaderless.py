@@ -53,6 +53,14 @@ def test_diagnosis_explains_why_there_is_no_leader(
     assert told.others_lead == (told.is_removed or "is the leader, but" in reason)
 
 
+@pytest.mark.parametrize("raft", [ME.raft, "elsewhere:12000"])
+def test_network_is_not_blamed_if_the_id_has_moved_elsewhere(raft: str) -> None:
+    status = answer() | {"members": [{"id": "node0", "raft": raft}]}
+    reason = conclude("node0", 5, MEMBERS, {"node1": status}).reason
+    assert ("Raft port" in reason) == (raft == ME.raft)
+    assert ("another process with that id" in reason) == (raft != ME.raft)
+
+
 class DiagnosisTests(SynchronousTestCase):
     """A three-node cluster in memory, with one node partitioned."""
 
