@@ -11,6 +11,7 @@ its state.
 3. :mod:`.view` is the state as one request sees it, with its changes and its limits.
 4. :mod:`.keys` and :mod:`.leases` execute the requests.
 5. :mod:`.commands` is the entry point, used by :mod:`hraftd.kv.etcd_state`.
+6. :mod:`.past_ranges` lets a transaction that writes also read earlier revisions.
 
 Evaluations are generators that yield frequently, so that a long one does not delay
 heartbeats. They never modify the state themselves. :mod:`hraftd.gateway.etcd` submits

@@ -5,9 +5,6 @@ from __future__ import annotations
 #: The gRPC code for out-of-range errors, which share HTTP status 400 with other errors.
 OUT_OF_RANGE = 11
 
-FUTURE_REVISION = "mvcc: required revision is a future revision"
-COMPACTED_REVISION = "mvcc: required revision has been compacted"
-
 
 class EtcdError(Exception):
     """
@@ -21,6 +18,14 @@ class EtcdError(Exception):
         super().__init__(f"etcdserver: {reason}")
         self.status = status
         self.grpc = grpc
+
+
+def future_revision() -> EtcdError:
+    return EtcdError(400, "mvcc: required revision is a future revision", OUT_OF_RANGE)
+
+
+def revision_compacted() -> EtcdError:
+    return EtcdError(400, "mvcc: required revision has been compacted", OUT_OF_RANGE)
 
 
 def lease_not_found() -> EtcdError:

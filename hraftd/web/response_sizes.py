@@ -29,7 +29,7 @@ def transaction_size(store: KeyValueStore, command: Transaction) -> int:
 
 def etcd_size(store: KeyValueStore, request: KeyRequest) -> int:
     """Return the size of the values that an etcd request returns, in base64."""
-    if isinstance(request, Range) and not request.range_end:
+    if isinstance(request, Range) and not request.range_end and request.revision <= 0:
         # The most common request needs only one lookup.
         return len(store.record(name_of(request.key)) or b"") * 4 // 3
     sizes = list(islice(_etcd_sizes(store, request), STEP))
@@ -43,6 +43,10 @@ def _etcd_sizes(store: KeyValueStore, request: KeyRequest) -> Iterator[int]:
     for part in parts_of(request):
         is_range = isinstance(part, Range)
         if isinstance(part, Compare) or not (is_range or part.prev_kv):
+            continue
+        if is_range and part.revision > 0 and not part.count_only:
+            # The current values say nothing about the earlier ones.
+            yield MAX_RESPONSE_BYTES
             continue
         span = span_of(part.key, b"" if isinstance(part, Put) else part.range_end)
         yield len(store.record(span.first) or b"")

@@ -272,6 +272,18 @@ WHOLE_MUTANTS = (
         only="move all",
     ),
     _bug(
+        "a read at a revision undoes only a key's latest change",
+        "kv.undo",
+        "if name in span and name not in earlier:",
+        "if name in span:",
+    ),
+    _bug(
+        "a read at a revision ignores that the history is incomplete",
+        "kv.undo",
+        "if is_reset or revision < history.complete_after(view.revision):",
+        "if is_reset:",
+    ),
+    _bug(
         "the client takes a 504 to mean that the write had no effect",
         "client.failover.retry",
         "            case 503:\n",

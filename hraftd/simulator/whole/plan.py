@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 TASKS = (
-    *("crowds", "http", "poll", "etcd", "etcd poll", "leases", "locks"),
+    *("crowds", "http", "poll", "etcd", "etcd poll", "etcd past", "leases", "locks"),
     *("watch", "mirror", "etcd watch"),
 )
 

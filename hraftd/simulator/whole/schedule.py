@@ -39,6 +39,7 @@ from hraftd.simulator.whole.plan import choose_plan
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.users.etcd import (
     poll_etcd,
+    read_past,
     use_etcd,
     use_leases,
     watch_etcd,
@@ -206,6 +207,7 @@ class WholeSchedule:
             "poll": poll_key,
             "etcd": use_etcd,
             "etcd poll": poll_etcd,
+            "etcd past": read_past,
             "leases": use_leases,
             "locks": Locks(cluster).use,
         }

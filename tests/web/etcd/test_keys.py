@@ -110,16 +110,6 @@ class KeyTests(WithNode):
         assert f"more than {view.MAX_EXAMINED_BY_WRITE} keys" in answer.json["error"]
         assert self.response_to("kv/range", key=B) == {}
 
-    def test_read_at_an_old_revision_succeeds_only_if_no_etcd_key_has_changed(
-        self,
-    ) -> None:
-        revision = int(self.ask("kv/put", **kv("a")).json["header"]["revision"])
-        self.propose(Set((("other", ""),)))
-        self.response_to("lease/grant", TTL=60)
-        assert self.response_to("kv/range", key=A, revision=revision)["count"] == "1"
-        self.response_to("kv/deleterange", key=A)
-        assert self.ask("kv/range", key=A, revision=revision).json["code"] == 11
-
     def test_camel_case_names_and_null_fields_are_accepted(self) -> None:
         self.response_to("kv/put", **kv("a", "1", prevKv=None))
         self.response_to("kv/put", key=A, ignoreValue=True)

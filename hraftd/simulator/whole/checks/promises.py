@@ -19,6 +19,7 @@ class Promise(Enum):
     WRITES = "an acknowledged write takes effect once, as its response says"
     FAILED_WRITES = "a write that failed has no effect"
     LINEARIZABLE = "requests are linearizable"
+    PAST = "a read at an earlier revision is right or refused"
     INDEXES = "indexes never fall or repeat"
     EXPIRY = "keys and leases expire, but never early"
     BACKUPS = "a restore or a recovery brings back the data"

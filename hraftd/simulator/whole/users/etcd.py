@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode, b64encode
+from collections import deque
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,7 @@ from hraftd.simulator.whole.users.pipelining import Exchange, pipeline, poll
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from random import Random
 
     from hraftd.client.responses import Reply
     from hraftd.kv.conditions import Condition
@@ -35,6 +37,9 @@ if TYPE_CHECKING:
 
 #: The keys, by the names under which they are stored.
 _KEYS = f"{ETCD}a", f"{ETCD}b", f"{ETCD}c"
+
+#: The prefix of the keys that are read at earlier revisions.
+_PAST = f"{STORED}past/"
 
 #: In seconds.
 _LEASE_TTL = 2
@@ -48,8 +53,12 @@ def _decoded(text: str) -> str:
     return b64decode(text).decode()
 
 
-#: The fields that select all the keys.
-_ALL = {"key": _encoded(ETCD), "range_end": _encoded(f"{ETCD[:-1]}0")}
+def _with_prefix(prefix: str) -> dict[str, str]:
+    """Return the fields that select the keys with a prefix that ends in a slash."""
+    return {"key": _encoded(prefix), "range_end": _encoded(f"{prefix[:-1]}0")}
+
+
+_ALL = _with_prefix(ETCD)
 
 
 def _post(path: str, **fields: object) -> Request:
@@ -201,6 +210,57 @@ def _comparison(condition: Condition) -> dict[str, object]:
         case Exists():
             return {"target": "VERSION", "result": "GREATER", "version": 0}
     return {"target": "CREATE", "create_revision": 0}
+
+
+# Earlier revisions.
+
+
+async def read_past(user: User, who: str) -> None:
+    """Change some keys through both APIs, and read them at revisions seen earlier."""
+    rng, actions = user.rng, Actions(user, who)
+    seen: deque[tuple[Timeline, int]] = deque(maxlen=8)
+    while await user.continues():
+        timeline = user.history.timeline
+        await request_once(user, _change(rng, actions.new_value()))
+        if (now := await _call(user, "kv/range", key=_encoded(_PAST))) is None:
+            continue
+        seen.append((timeline, int(now["header"]["revision"])))
+        timeline, revision = rng.choice(seen)
+        found = await _range_at(user, revision)
+        if found is not None and timeline is user.history.timeline:
+            user.cluster.transcript.seen["etcd ranges at a revision"] += 1
+            state = timeline.at(revision).state
+            expected = {key: state.keys[key] for key in state.values(_PAST)}
+            if found != expected:
+                details = f"{found!r:.300} at {revision} should be {expected!r:.300}"
+                user.verdict.fail(Promise.PAST, details)
+
+
+def _change(rng: Random, value: str) -> Request:
+    """Return a random write to one of the keys that :func:`read_past` reads."""
+    key = _PAST + rng.choice("abc")
+    path, forward = f"/key/{key}", {"forward": ""}
+    writes = (
+        _post("kv/put", key=_encoded(key), value=_encoded(value)),
+        _post("kv/deleterange", key=_encoded(key)),
+        Request(RequestKind.WRITE, "PUT", path, forward, body=value.encode()),
+        Request(RequestKind.WRITE, "DELETE", path, forward),
+    )
+    return rng.choices(writes, (10, 4, 1, 1))[0]
+
+
+async def _range_at(user: User, revision: int) -> dict[str, Versioned] | None:
+    """Read the keys at a revision, alone or in a transaction that writes."""
+    wanted = {**_with_prefix(_PAST), "revision": revision}
+    if user.rng.random() < 0.7:
+        response = await _call(user, "kv/range", **wanted)
+        return None if response is None else _found(response)
+    put = {"request_put": {"key": _encoded(f"{_PAST}a"), "value": _encoded("txn")}}
+    response = await _call(user, "kv/txn", success=[put, {"request_range": wanted}])
+    if response is None:
+        return None
+    _, read = response["responses"]
+    return _found(read["response_range"])
 
 
 # Leases.
