@@ -207,7 +207,7 @@ class KeyTests(WithNode):
 
     def test_version_endpoint_reports_etcd_3_4(self) -> None:
         answer = self.successResultOf(self.browser.start("GET", "/version"))
-        assert answer.json == {"etcdserver": "3.4.0", "etcdcluster": "3.4.0"}
+        assert answer.json == {"etcdserver": "3.4.31", "etcdcluster": "3.4.31"}
 
 
 class ClusterTests(SynchronousTestCase):

@@ -1,0 +1,11 @@
+"""
+etcd's gRPC API, served on the HTTP port. It needs the extra ``hraftd[grpc]``.
+
+Each message is translated into a request of :mod:`hraftd.web.etcd`, so etcd's behaviour
+is implemented once, and rights, limits, the audit log and metrics are those of the JSON
+API.
+
+1. :mod:`.connection` speaks HTTP/2, and :mod:`.streams` frames gRPC's messages.
+2. :mod:`.protocol` lists etcd's methods and fields, and :mod:`.messages` converts them.
+3. :mod:`.service` chooses the class for a call, from :mod:`.calls` or :mod:`.watching`.
+"""

@@ -1,0 +1,258 @@
+"""Serves gRPC calls by passing each message to a handler of the JSON API."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+from twisted.python.failure import Failure
+from twisted.web.http_headers import Headers
+
+from hraftd.common.steps import run_in_steps
+from hraftd.etcd.errors import EtcdError
+from hraftd.gateway.pending import Pending
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal
+from hraftd.web.channel import BUFFER_BYTES
+from hraftd.web.etcd.api import only_reads
+from hraftd.web.etcd.wire import etcd_refusal
+from hraftd.web.grpc import messages
+from hraftd.web.grpc.status import (
+    NO_LEADER,
+    NO_USER,
+    TIMED_OUT,
+    TOO_MANY_REQUESTS,
+    Status,
+)
+from hraftd.web.grpc.streams import Stream
+from hraftd.web.output import SMALL_BYTES
+from hraftd.web.proxies import address_of
+from hraftd.web.responses import failed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.security.users import User
+    from hraftd.web.grpc.connection import GrpcConnection
+    from hraftd.web.grpc.leaders import LeaderRequirement
+    from hraftd.web.grpc.protocol import Method
+
+_T = TypeVar("_T")
+
+#: How many messages of one stream may be waiting for their responses.
+MAX_PENDING = 10_000
+
+#: Roughly how many bytes of memory a waiting request takes besides its message.
+_REQUEST_OVERHEAD = 4096
+
+#: The metadata that matters, and the HTTP header that each kind stands for.
+_HEADERS = {
+    b"authorization": b"Authorization",
+    b"token": b"Authorization",
+    b"x-forwarded-for": b"X-Forwarded-For",
+}
+
+#: The JSON API wraps each message of a stream in this, and in a closing brace.
+_WRAPPER = b'{"result":'
+
+
+class GrpcRequest:
+    """The subset of :class:`hraftd.web.request.Request` that one message needs."""
+
+    method = b"POST"
+    code = 200
+    as_user: User | None = None
+    is_insecure = False
+    error_code: ErrorCode | None = None
+    #: For the audit log; see :class:`hraftd.web.fast_path.request.LightRequest`.
+    target: object = None
+    outcome: tuple[int, bool] | None = None
+    answer_begins = b""
+    still_allows: Callable[[User], bool] = staticmethod(lambda user: True)
+
+    def __init__(self, call: Call, body: bytes = b"") -> None:
+        self.channel = call.connection.channel
+        self.output = call.output
+        self.body = body
+        self.path = self.uri = b"/v3/" + call.method.name.encode("ascii")
+        self.only_reads = only_reads(call.method.name)
+        self.requestHeaders = Headers(call.headers)
+        self.complete_at = call.site.seconds()
+
+    @property
+    def address(self) -> str:
+        return address_of(self)
+
+    def isSecure(self) -> bool:
+        return self.channel.isSecure()
+
+    def record_target(self, target: object) -> None:
+        self.target = target
+
+    def record_outcome(self, index: int, *, ran_else: bool) -> None:
+        self.outcome = index, ran_else
+
+    def setHeader(self, name: bytes, value: bytes) -> None:
+        """Do nothing, because no response header means anything to a gRPC client."""
+
+    def describe(self, code: int, kind: bytes | None, length: int) -> None:
+        self.code = code
+
+
+class Call(Stream):
+    """A call that has one request and one response."""
+
+    def __init__(
+        self,
+        connection: GrpcConnection,
+        stream_id: int,
+        metadata: dict[bytes, bytes],
+        method: Method,
+        leader: LeaderRequirement,
+    ) -> None:
+        super().__init__(connection, stream_id, metadata)
+        self.api = self.site.root.etcd
+        self.method = method
+        self.headers = {
+            header: [metadata[name]]
+            for name, header in _HEADERS.items()
+            if name in metadata
+        }
+        #: Set if the client wants the call to fail while there is no leader.
+        self._leader = leader if metadata.get(b"hasleader") == b"true" else None
+        #: The requests that await their responses, oldest first.
+        self._pending: dict[GrpcRequest, Pending[bytes | None]] = {}
+
+    def opened(self) -> None:
+        if self._leader is not None and not self._leader.is_met:
+            self.finish(NO_LEADER)
+        elif self._leader is not None and not self.is_unary:
+            self._leader.add(self)
+
+    def max_message_bytes(self) -> int:
+        """Allow a large message only once its sender has been authenticated."""
+        if self.method.name == "auth/authenticate":
+            return BUFFER_BYTES
+        request = GrpcRequest(self)
+        try:
+            self.admit(request)
+        except Refusal:
+            self.finish(status_of(request, Failure()))
+            self.site.log(request)
+        has_values = self.method.request in ("Put", "Txn")
+        limits = self.api.limits
+        # Other requests have no more than two keys.
+        small = BUFFER_BYTES + 2 * limits.max_key_bytes
+        return int(limits.max_body_bytes if has_values else small)
+
+    def admit(self, request: GrpcRequest) -> None:
+        """Authenticate a request; raise ``Refusal`` if its user may not make it."""
+        if self.api.permissions is not None:
+            self.api.permissions.check(request)
+        if self.method.name != "auth/authenticate":
+            self.connection.trust()
+
+    def message_received(self, message: bytes) -> None:
+        request = GrpcRequest(self, message)
+        self.hold(len(message) + _REQUEST_OVERHEAD)
+        if len(self._pending) >= MAX_PENDING:
+            self.finish(TOO_MANY_REQUESTS)
+        if self.is_over:
+            return
+        pending = Pending.run(self.answer(request))
+        if pending.is_done:
+            self._answered(request, pending.outcome)
+        elif self.is_over:
+            pending.cancel()
+        else:
+            self._pending[request] = pending
+            pending.listener = partial(self._answered, request)
+
+    async def decode(self, request: GrpcRequest) -> dict[str, Any]:
+        """Return the fields of a request's message."""
+        most = self.api.limits.max_operations
+        steps = messages.decode(self.method.request, request.body, most)
+        return await run_in_steps(steps, self.site.reactor.callLater)
+
+    async def answer(self, request: GrpcRequest) -> bytes | None:
+        """Serve a request, and return the message to respond with, if any."""
+        self.admit(request)
+        name, response = self.method.name, self.method.response
+        fields = convert(await self.decode(request), self.api.methods[name][0])
+        json = await self.api.call(name, request, fields)
+        self.connection.trust()
+        if not self.is_unary:
+            json = json[len(_WRAPPER) :].rstrip()[:-1]
+        if len(json) <= SMALL_BYTES:
+            return messages.encode(response, json)
+        # The room that was reserved for the response has been released by now.
+        self.site.output_budget.add(len(json))
+        try:
+            steps = messages.encode_in_steps(response, json)
+            return await run_in_steps(steps, self.site.reactor.callLater)
+        finally:
+            self.site.output_budget.add(-len(json))
+
+    def _answered(self, request: GrpcRequest, outcome: bytes | Failure | None) -> None:
+        self._pending.pop(request, None)
+        self.hold(-len(request.body) - _REQUEST_OVERHEAD)
+        if isinstance(outcome, Failure):
+            self.finish(status_of(request, outcome))
+        elif outcome is not None:
+            self.send(outcome)
+            self.responded()
+        self.site.log(request)
+
+    def responded(self) -> None:
+        """Handle that a response has been sent."""
+        self.finish()
+
+    def ended(self) -> None:
+        if self._leader is not None:
+            self._leader.discard(self)
+        # The newest first, so that cancelling one does not start another.
+        while self._pending:
+            request, pending = self._pending.popitem()
+            pending.cancel()
+            self.site.abandoned(request)
+
+
+class RenewalCall(Call):
+    """A stream of lease renewals. They run concurrently, and each gets a response."""
+
+    is_unary = False
+    _is_half_closed = False
+
+    def half_closed(self) -> None:
+        self._is_half_closed = True
+        self.responded()
+
+    def responded(self) -> None:
+        if self._is_half_closed and not self._pending:
+            self.finish()
+
+
+def convert(fields: dict[str, Any], kind: type[_T]) -> _T:
+    """Return the request that has these fields; raise ``Refusal`` if it is invalid."""
+    try:
+        return msgspec.convert(fields, kind)
+    except msgspec.ValidationError as error:
+        raise etcd_refusal(400, str(error)[:300]) from None
+
+
+def status_of(request: GrpcRequest, failure: Failure) -> Status:
+    """Return the status for an error, and record the error in the request."""
+    error = failure.value
+    if isinstance(error, EtcdError):
+        failure = Failure(etcd_refusal(error.status, str(error), error.grpc))
+    reply: Any = request
+    content = msgspec.json.decode(failed(reply, failure))
+    if request.code == 401 and not request.requestHeaders.hasHeader(b"Authorization"):
+        # After "invalid auth token", Go's client would keep retrying.
+        return NO_USER
+    if isinstance(error, Refusal) and error.is_unknown:
+        return TIMED_OUT
+    if isinstance(error, Refusal) and error.code is ErrorCode.NO_LEADER:
+        return NO_LEADER
+    return Status(content["code"], content["message"])

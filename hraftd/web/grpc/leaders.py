@@ -1,0 +1,55 @@
+"""Ends the streams that require a leader, once the node has lost its leader."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.web.grpc.status import NO_LEADER
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+    from hraftd.server.raft_server import RaftServer
+    from hraftd.web.grpc.streams import Stream
+
+#: Seconds without a leader after which the streams end. An ordinary election takes
+#: less, and should not make every client start its watches again.
+GRACE_SECONDS = 1.5
+
+
+class LeaderRequirement:
+    """The streams on one node whose clients have sent the metadata ``hasleader``."""
+
+    def __init__(self, server: RaftServer, clock: IReactorTime) -> None:
+        self._server = server
+        self._clock = clock
+        self._streams: dict[Stream, None] = {}
+        self._timer: IDelayedCall | None = None
+        server.on_change(self._update_timer)
+
+    @property
+    def is_met(self) -> bool:
+        """Whether this node knows a leader."""
+        return self._server.consensus.leader_id is not None
+
+    def add(self, stream: Stream) -> None:
+        """End a stream if the node loses its leader."""
+        self._streams[stream] = None
+
+    def discard(self, stream: Stream) -> None:
+        """Forget a stream, if it was added."""
+        self._streams.pop(stream, None)
+        self._update_timer()
+
+    def _update_timer(self) -> None:
+        is_needed = bool(self._streams) and not self.is_met
+        if is_needed and self._timer is None:
+            self._timer = self._clock.callLater(GRACE_SECONDS, self._end_streams)
+        elif self._timer is not None and not is_needed:
+            self._timer.cancel()
+            self._timer = None
+
+    def _end_streams(self) -> None:
+        streams, self._streams, self._timer = self._streams, {}, None
+        for stream in streams:
+            stream.finish(NO_LEADER)

@@ -1,0 +1,71 @@
+"""Accepts a node's gRPC connections, and chooses the class that serves each call."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.web.grpc.calls import Call, RenewalCall
+from hraftd.web.grpc.connection import GrpcConnection
+from hraftd.web.grpc.leaders import LeaderRequirement
+from hraftd.web.grpc.protocol import ALTERNATIVES, METHODS, PACKAGE
+from hraftd.web.grpc.status import Code, Status
+from hraftd.web.grpc.streams import Stream
+from hraftd.web.grpc.watching import WatchCall
+from hraftd.web.parsing.target import quote_briefly
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.server.raft_server import RaftServer
+    from hraftd.web.channel import Channel
+
+_METHODS = {f"{PACKAGE}{name}".encode(): method for name, method in METHODS.items()}
+_STREAMS: dict[str, type[Call]] = {"watch": WatchCall, "lease/keepalive": RenewalCall}
+
+
+class GrpcService:
+    """The gRPC side of one node's HTTP port."""
+
+    def __init__(self, server: RaftServer, clock: IReactorTime) -> None:
+        self._leader = LeaderRequirement(server, clock)
+
+    def connect(self, channel: Channel) -> GrpcConnection:
+        """Take over a channel that has received HTTP/2's preface."""
+        return GrpcConnection(channel, self._open_stream)
+
+    def _open_stream(
+        self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
+    ) -> Stream:
+        method = _METHODS.get(headers.get(b":path", b""))
+        if method is None or not _is_grpc(headers):
+            return _Unsupported(connection, stream_id, headers)
+        kind = _STREAMS.get(method.name, Call)
+        return kind(connection, stream_id, headers, method, self._leader)
+
+
+class _Unsupported(Stream):
+    """A call of another method, or a request that is not a gRPC call at all."""
+
+    def __init__(
+        self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
+    ) -> None:
+        super().__init__(connection, stream_id, headers)
+        self._headers = headers
+
+    def opened(self) -> None:
+        if not _is_grpc(self._headers):
+            # gRPC's errors have the HTTP status 200, which would fool a health check.
+            self.refuse_request(b"415")
+            return
+        name = self._headers.get(b":path", b"").decode("latin-1").removeprefix(PACKAGE)
+        message = f"hraftd does not support the etcd API call {quote_briefly(name)}"
+        for start, alternative in ALTERNATIVES.items():
+            if name.startswith(start):
+                message += f"; {alternative}"
+        self.finish(Status(Code.UNIMPLEMENTED, message))
+
+
+def _is_grpc(headers: dict[bytes, bytes]) -> bool:
+    kind = headers.get(b"content-type", b"").partition(b";")[0]
+    is_protobuf = kind in (b"application/grpc", b"application/grpc+proto")
+    return is_protobuf and headers.get(b":method") == b"POST"

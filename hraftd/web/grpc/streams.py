@@ -1,0 +1,307 @@
+"""
+One gRPC call's messages, in both directions.
+
+Each stream has its own :class:`~hraftd.web.output.Output`, whose transport is the
+stream's HTTP/2 window. So unsent messages count towards the node's one budget, and a
+stream whose client has stalled is reset just as a connection would be.
+"""
+
+from __future__ import annotations
+
+import zlib
+from contextlib import suppress
+from typing import TYPE_CHECKING, Self
+from urllib.parse import quote
+
+from h2.errors import ErrorCodes
+from h2.exceptions import StreamClosedError
+
+from hraftd.web.channel import BUFFER_BYTES
+from hraftd.web.grpc.connection import WINDOW_BYTES
+from hraftd.web.grpc.status import OK, TOO_MANY_REQUESTS, Code, Status
+from hraftd.web.output import Output
+from hraftd.web.request import ARRIVING_BYTES
+
+if TYPE_CHECKING:
+    from hraftd.web.grpc.connection import GrpcConnection
+
+#: A message is preceded by a flag for compression, and by its length.
+_PREFIX_BYTES = 5
+
+#: How many of a stream's messages are handled before other clients get a turn.
+_MESSAGES_AT_ONCE = 16
+
+#: Makes zlib expect gzip's format.
+_GZIP = 16 + zlib.MAX_WBITS
+
+_HEADERS = [
+    (b":status", b"200"),
+    (b"content-type", b"application/grpc"),
+    (b"grpc-accept-encoding", b"gzip"),
+]
+
+#: The characters of a status message that need no percent-encoding.
+_PLAIN = bytes(range(0x20, 0x7F)).replace(b"%", b"")
+
+_OVERLOADED = Status(
+    Code.UNAVAILABLE, "this node is receiving too much data; try again"
+)
+
+
+class Stream:
+    """
+    The framing and flow control of one call. Subclasses handle its messages.
+
+    :ivar is_over: whether the call has ended, though its output may not have been sent.
+    """
+
+    #: Whether the client sends exactly one message.
+    is_unary = True
+
+    def __init__(
+        self, connection: GrpcConnection, stream_id: int, headers: dict[bytes, bytes]
+    ) -> None:
+        self.connection = connection
+        self.site = connection.channel.site
+        self.output = Output(self.site.output_budget, self)
+        self.is_over = False
+        self._id = stream_id
+        self._encoding = headers.get(b"grpc-encoding")
+        self._received = bytearray()
+        #: This stream's share of the site's ``arriving_bytes``.
+        self._held = 0
+        #: The size limit for a message; ``None`` until a large one has been announced.
+        self._max_bytes: int | None = None
+        self._wants_input = True
+        self._has_input_ended = self._is_postponed = False
+        #: Since when a message has been due or incomplete, if one is.
+        self._due_since: float | None = self.site.seconds() if self.is_unary else None
+        #: Output that the client's window has no room for.
+        self._unsent = bytearray()
+        self._has_sent_headers = False
+        self._status: Status | None = None
+
+    # For subclasses to override.
+
+    def opened(self) -> None:
+        """Handle the start of the call."""
+
+    def max_message_bytes(self) -> int:
+        """Return the size limit for a large message. This may end the call instead."""
+        return BUFFER_BYTES
+
+    def message_received(self, message: bytes) -> None:
+        """Handle a complete message."""
+
+    def half_closed(self) -> None:
+        """Handle the end of the client's messages."""
+
+    def drained(self) -> None:
+        """Send more, because the client has caught up."""
+
+    def ended(self) -> None:
+        """Release resources, however the call has ended."""
+
+    # Input.
+
+    def hold(self, size: int) -> None:
+        """Count the bytes of requests as being in memory; fewer if it is negative."""
+        if not self.is_over:
+            self._held += size
+            self.site.arriving_bytes += size
+            if size > 0 and self.site.arriving_bytes > ARRIVING_BYTES:
+                self.finish(_OVERLOADED)
+
+    def data_received(self, data: bytes) -> None:
+        """Handle the next bytes of the client's messages."""
+        if not self._wants_input:
+            return
+        self._received += data
+        self.hold(len(data))
+        if not self._is_postponed:
+            self._read_messages()
+        elif len(self._received) > WINDOW_BYTES:
+            self.finish(TOO_MANY_REQUESTS)
+
+    def input_ended(self) -> None:
+        """Handle that the client will send nothing more."""
+        self._has_input_ended = True
+        if not self._is_postponed:
+            self._read_messages()
+
+    def _read_messages(self) -> None:
+        self._is_postponed = False
+        for _ in range(_MESSAGES_AT_ONCE):
+            if (message := self._next_message()) is None:
+                break
+            self._due_since = None
+            self._wants_input = not self.is_unary
+            self.message_received(message)
+        else:
+            self._is_postponed = True
+            transport = self.connection.channel.transport
+            self.site.time_slicer.add(self._read_messages, transport)
+            return
+        is_incomplete = self._wants_input and (self.is_unary or bool(self._received))
+        if is_incomplete and self._has_input_ended:
+            self.finish(Status(Code.INTERNAL, "the request's message is incomplete"))
+        elif is_incomplete and self._due_since is None:
+            self._due_since = self.site.seconds()
+        elif self._has_input_ended and not self.is_over:
+            self.half_closed()
+
+    def _next_message(self) -> bytes | None:
+        """Take a complete message from the input, if there is one and it is valid."""
+        received = self._received
+        if not self._wants_input or len(received) < _PREFIX_BYTES:
+            return None
+        size = int.from_bytes(received[1:_PREFIX_BYTES], "big")
+        end = _PREFIX_BYTES + size
+        if not self._allows(size) or len(received) < end:
+            return None
+        is_compressed, message = received[0], bytes(received[_PREFIX_BYTES:end])
+        del received[:end]
+        self.hold(-end)
+        return self._decompress(message) if is_compressed else message
+
+    def _limit(self) -> int:
+        if self._max_bytes is None:
+            self._max_bytes = self.max_message_bytes()
+        return self._max_bytes
+
+    def _allows(self, size: int) -> bool:
+        """Return whether a message may have this size, and end the call if not."""
+        if size > BUFFER_BYTES and size > (limit := self._limit()):
+            text = f"grpc: received message larger than max ({size} vs. {limit})"
+            self.finish(Status(Code.RESOURCE_EXHAUSTED, text))
+        return not self.is_over
+
+    def _decompress(self, message: bytes) -> bytes | None:
+        if self._encoding != b"gzip":
+            self.finish(Status(Code.UNIMPLEMENTED, "the only compression is gzip"))
+            return None
+        inflater, limit = zlib.decompressobj(_GZIP), self._limit()
+        with suppress(zlib.error):
+            if not self.is_over:
+                message = inflater.decompress(message, limit + 1)
+        if self._allows(len(message)) and not inflater.eof:
+            self.finish(Status(Code.INTERNAL, "the message is not valid gzip"))
+        return None if self.is_over else message
+
+    def expire_request(self) -> None:
+        """End the call if its message has taken too long to arrive."""
+        since = self._due_since
+        if since is not None and self.site.seconds() - since >= self.site.idle_seconds:
+            self.finish(Status(Code.UNAVAILABLE, "the request did not arrive in time"))
+
+    # Output.
+
+    def send(self, message: bytes) -> None:
+        """Send a message, unless the call has ended."""
+        if not self.is_over:
+            self.output.send(len(message).to_bytes(_PREFIX_BYTES, "big") + message)
+
+    def finish(self, status: Status = OK) -> None:
+        """End the call. The status follows the messages that are still unsent."""
+        if not self.is_over:
+            self._status = status
+            self._end()
+            self._send_status()
+
+    def refuse_request(self, http_status: bytes) -> None:
+        """Respond to a request that is not a gRPC call."""
+        self._close_with([(b":status", http_status)])
+
+    def resume(self) -> None:
+        """Send more, because the client's window or the socket has room."""
+        del self.connection.blocked[self]
+        self._send_unsent()
+        if not self._unsent:
+            self.output.resume()
+        if not self.output.is_blocked:
+            self._send_status()
+            if not self.is_over:
+                self.drained()
+
+    def _send_unsent(self) -> None:
+        connection, unsent = self.connection, self._unsent
+        h2 = connection.h2
+        if not self._has_sent_headers:
+            self._has_sent_headers = True
+            h2.send_headers(self._id, _HEADERS)
+            connection.sent()
+        while unsent and not connection.channel.is_full:
+            window = h2.local_flow_control_window(self._id)
+            size = min(len(unsent), window, h2.max_outbound_frame_size)
+            if size <= 0:
+                break
+            h2.send_data(self._id, bytes(unsent[:size]))
+            del unsent[:size]
+            connection.sent(size)
+        if unsent:
+            connection.blocked[self] = None
+            self.output.pause()
+            # Small messages reserve no room, but a client can have many streams.
+            if self.site.output_budget.used > self.site.output_budget.limit:
+                self.site.output_budget.make_room(self.output, 0)
+
+    def _send_status(self) -> None:
+        if self._status is None or self.output.is_blocked:
+            return
+        code, message = self._status
+        trailers = [(b"grpc-status", b"%d" % code)]
+        if message:
+            text = quote(message.strip(), _PLAIN, errors="replace")
+            trailers.append((b"grpc-message", text.encode("ascii")))
+        self._close_with(trailers if self._has_sent_headers else _HEADERS + trailers)
+
+    def _close_with(self, headers: list[tuple[bytes, bytes]]) -> None:
+        h2 = self.connection.h2
+        h2.send_headers(self._id, headers, end_stream=True)
+        if not self._has_input_ended:
+            # Tell a client that is still sending to stop.
+            with suppress(StreamClosedError):
+                h2.reset_stream(self._id)
+        self.connection.sent()
+        self.abandon()
+
+    # What the stream's Output expects of a protocol and of its transport.
+
+    @property
+    def transport(self) -> Self:
+        return self
+
+    @property
+    def unsent_bytes(self) -> int:
+        return len(self._unsent)
+
+    def write(self, data: bytes) -> None:
+        self._unsent += data
+        self._send_unsent()
+
+    def pauseProducing(self) -> None:
+        """Do nothing, because senders check whether the output is blocked."""
+
+    def abortConnection(self) -> None:
+        """Reset the stream, with a code that does not suggest a failed write."""
+        self.connection.h2.reset_stream(self._id, ErrorCodes.INTERNAL_ERROR)
+        self.connection.sent()
+        self.abandon()
+
+    # The end.
+
+    def _end(self) -> None:
+        if not self.is_over:
+            self.hold(-self._held)
+            self.is_over, self._wants_input, self._due_since = True, False, None
+            self._received.clear()
+            self.ended()
+
+    def abandon(self) -> None:
+        """End the call, and send nothing more."""
+        self._status = None
+        self._end()
+        self._unsent.clear()
+        self.output.close()
+        self.connection.streams.pop(self._id, None)
+        self.connection.blocked.pop(self, None)

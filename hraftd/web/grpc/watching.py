@@ -1,0 +1,197 @@
+"""A watch stream, which carries any number of watches."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from twisted.internet.defer import DeferredLock
+from twisted.python.failure import Failure
+
+from hraftd.server.error_codes import ErrorCode
+from hraftd.server.refusals import Refusal
+from hraftd.web.etcd.watching import EtcdWatcher
+from hraftd.web.etcd.wire import EMPTY_RANGE, WatchCreation, etcd_refusal
+from hraftd.web.grpc import messages
+from hraftd.web.grpc.calls import Call, GrpcRequest, convert, status_of
+from hraftd.web.grpc.status import Code, Status
+from hraftd.web.output import Output
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IDelayedCall
+
+    from hraftd.etcd.layout import Response
+    from hraftd.web.watchers import Watchers
+
+#: The maximum number of watches on one stream.
+MAX_WATCHES = 10_000
+
+#: Seconds between checks on whether a progress request can be answered.
+_PROGRESS_SECONDS = 0.01
+
+#: The id in a response that concerns the whole stream, or a watch that was refused.
+_NO_WATCH = -1
+
+#: Clients then open a new stream, probably to another node, and resume their watches.
+_GO_ELSEWHERE = Status(Code.UNAVAILABLE, "this node has ended the watch; try another")
+
+
+def _encode(fields: Response) -> bytes:
+    return messages.encode("WatchResponse", msgspec.json.encode(fields))
+
+
+class _Watch(EtcdWatcher):
+    """One watch on a stream."""
+
+    __slots__ = ("_call", "_id")
+
+    def __init__(
+        self, call: WatchCall, watch_id: int, request: Any, fields: WatchCreation
+    ) -> None:
+        self._call, self._id = call, watch_id
+        api = call.api
+        super().__init__(api.watchers, request, fields, api.header, api.undo)
+
+    def connect(self) -> Output:
+        # It only reserves room, which each watch has to wait for separately.
+        return Output(self._call.site.output_budget, self._call)
+
+    def write(self, data: bytes) -> None:
+        if data:
+            self._call.send(data)
+
+    def encode_event(self, event: Response) -> bytes:
+        return _encode({"events": [event]})
+
+    def encode_message(self, fields: Response, events: list[bytes]) -> bytes:
+        # A reader merges concatenated messages, and so collects the events in one list.
+        return b"".join([_encode({**fields, "watch_id": self._id}), *events])
+
+    def send_next(self) -> bool:
+        if self._call.output.is_blocked:
+            self._call.pause(self)
+        return super().send_next()
+
+    def end(self, last_words: bytes = b"") -> None:
+        if last_words:
+            self._call.forget(self._id)
+            self._call.send(last_words)
+        else:
+            self._call.finish(_GO_ELSEWHERE)
+
+    def stopProducing(self) -> None:
+        super().stopProducing()
+        self._output.close()
+
+
+class WatchCall(Call):
+    """The stream on which a client creates and cancels watches, and gets the events."""
+
+    is_unary = False
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._watchers: Watchers = self.api.watchers
+        self._watches: dict[int, _Watch] = {}
+        self._paused: dict[_Watch, None] = {}
+        self._next_id = 0
+        #: Clients match responses to their create requests by order.
+        self._in_order = DeferredLock()
+        self._progress: IDelayedCall | None = None
+
+    async def answer(self, request: GrpcRequest) -> None:
+        async with self._in_order:
+            fields = await self.decode(request)
+            if "create_request" in fields:
+                await self._create(request, fields["create_request"])
+                return
+            self.admit(request)
+            if "cancel_request" in fields:
+                watch_id = fields["cancel_request"].get("watch_id", 0)
+                if self.forget(watch_id):
+                    self._say(watch_id=watch_id, canceled=True)
+            elif "progress_request" in fields and self._progress is None:
+                self._report_progress()
+
+    async def _create(self, request: GrpcRequest, fields: dict[str, Any]) -> None:
+        """Start a watch, or tell the client why not."""
+        watch_id = fields.pop("watch_id", 0)
+        try:
+            self.admit(request)
+            creation = convert(fields, WatchCreation)
+            self._check_room(watch_id)
+            if not await self.api.admit_watch(request, creation):
+                raise etcd_refusal(400, EMPTY_RANGE)
+        except Refusal as refusal:
+            if refusal.status == 503 and refusal.code is not ErrorCode.OVERLOADED:
+                # The stream's other watches should move to another node too.
+                raise
+            _, why = status_of(request, Failure(refusal))
+            self._say(
+                watch_id=_NO_WATCH, created=True, canceled=True, cancel_reason=why
+            )
+            return
+        if not watch_id:
+            while self._next_id in self._watches:
+                self._next_id += 1
+            watch_id, self._next_id = self._next_id, self._next_id + 1
+        self._watches[watch_id] = _Watch(self, watch_id, request, creation)
+        if self.is_over:
+            # Its first message did not fit into the budget.
+            self.forget(watch_id)
+
+    def _check_room(self, watch_id: int) -> None:
+        """Check that the stream can take another watch; 0 asks for any free id."""
+        if watch_id < 0:
+            raise etcd_refusal(400, "the watch ID must not be negative")
+        if watch_id and watch_id in self._watches:
+            duplicate = "mvcc: duplicate watch ID provided on the WatchStream"
+            raise etcd_refusal(400, duplicate)
+        if len(self._watches) >= MAX_WATCHES:
+            raise etcd_refusal(429, f"a stream may have at most {MAX_WATCHES} watches")
+
+    def _report_progress(self) -> None:
+        """Send a revision up to which every watch has been sent all of its events."""
+        self._progress = None
+        self._watchers.find_changes()
+        watches, applied = self._watches.values(), self._watchers.applied
+        # Clients resume after that revision, so it must not precede a watch's start. As
+        # in etcd, a request that cannot be answered soon gets no response.
+        if self.output.is_blocked or any(watch.after > applied for watch in watches):
+            return
+        if any(watch.position is not None for watch in watches):
+            call_later = self.site.reactor.callLater
+            self._progress = call_later(_PROGRESS_SECONDS, self._report_progress)
+        else:
+            self._say(watch_id=_NO_WATCH)
+
+    def _say(self, **fields: object) -> None:
+        self.send(
+            _encode({"header": self.api.header(self._watchers.applied), **fields})
+        )
+
+    def forget(self, watch_id: int) -> bool:
+        """Stop a watch without telling the client, and return whether it existed."""
+        watch = self._watches.pop(watch_id, None)
+        if watch is not None:
+            self._paused.pop(watch, None)
+            watch.stopProducing()
+        return watch is not None
+
+    def pause(self, watch: _Watch) -> None:
+        """Hold a watch back until the client has read the stream's unsent messages."""
+        self._paused[watch] = None
+        watch.pauseProducing()
+
+    def drained(self) -> None:
+        paused, self._paused = self._paused, {}
+        for watch in paused:
+            watch.resumeProducing()
+
+    def ended(self) -> None:
+        super().ended()
+        for watch_id in list(self._watches):
+            self.forget(watch_id)
+        if self._progress is not None:
+            self._progress.cancel()
+            self._progress = None
