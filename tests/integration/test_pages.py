@@ -39,6 +39,7 @@ pytestmark = pytest.mark.skipif(
 ELSEWHERE = {
     r"(sudo|pip|python3 -m venv|venv/bin/(pip|ruff|python)) ": ".ci/run",
     'watch "curl .*patroni': "tests/integration/test_patroni.py, with PostgreSQL",
+    "etcdctl --endpoints ": "the tests of etcd's own programs in tests/integration",
 }
 
 #: Extra options for commands that are slow or pick a seed, keyed by their ending.

@@ -134,8 +134,8 @@ class GrpcConnection:
         """Handle input. If it is malformed, close this connection."""
         try:
             received = self.h2.receive_data(data)
-        except ProtocolError:
-            # h2 has told the client why.
+        except ProtocolError as error:
+            self.close(error.error_code)
             self.channel.close()
             return
         # h2 has processed all of these frames, and would refuse to send on a stream

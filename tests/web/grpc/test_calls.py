@@ -1,0 +1,171 @@
+"""Calls are translated into the JSON API's requests, and get etcd's statuses."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import sys
+from random import Random
+
+from twisted.logger import capturedLogs, formatEvent
+
+from hraftd.common.steps import run_to_completion
+from hraftd.server.refusals import Refusal
+from hraftd.web.audit import AuditLog
+from hraftd.web.grpc import messages
+from tests.web import connect
+from tests.web.grpc import Client, WithClient, framed, message, parse
+from tests.web.secure import SECRET, Directory
+
+EVERYTHING = (1, b"\0"), (2, b"\0")
+
+
+def put_operation(key, value):
+    return message((2, message((1, key), (2, value))))
+
+
+class CallTests(WithClient):
+    def test_put_is_read_back_with_its_revision(self):
+        [header] = self.client.put(b"a", b"\xff").response[1]
+        [revision] = parse(header)[3]
+        found = self.client.call("KV/Range", message((1, b"a"))).response
+        [pair] = map(parse, found[2])
+        assert pair == {1: [b"a"], 2: [revision], 3: [revision], 4: [1], 5: [b"\xff"]}
+        assert found[4] == [1]
+        self.assert_released()
+
+    def test_large_transaction_and_its_large_nested_response_are_intact(self):
+        pairs = [
+            (b"k%04d" % n, b"v" * (9000 if n % 99 == 0 else 40)) for n in range(999)
+        ]
+        read = message((4, message((2, message((1, message(*EVERYTHING)))))))
+        operations = [(2, put_operation(*pair)) for pair in pairs]
+        txn = self.client.call("KV/Txn", message(*operations, (2, read))).response
+        assert (txn[2], len(txn[3])) == ([1], len(pairs) + 1)
+        [inner] = parse(parse(txn[3][-1])[4][0])[3]
+        found = map(parse, parse(parse(inner)[1][0])[2])
+        assert [(pair[1][0], pair[5][0]) for pair in found] == pairs
+        self.assert_released()
+
+    def test_errors_have_etcds_codes_and_texts(self):
+        future = self.client.call("KV/Range", message((1, b"a"), (4, 999)))
+        text = "etcdserver: mvcc: required revision is a future revision"
+        assert future.status == (11, text)
+        revoked = self.client.call("Lease/LeaseRevoke", message((1, 7)))
+        assert revoked.status == (5, "etcdserver: requested lease not found")
+        assert self.client.put(b"").status == (3, "etcdserver: key is not provided")
+
+    def test_other_methods_are_unimplemented_and_name_an_alternative(self):
+        code, text = self.client.call("Maintenance/Snapshot").status
+        assert (code, text.endswith("; use hraftd backup")) == (12, True)
+        assert self.client.call("Maintenance/Hash").status[0] == 12
+
+    def test_request_that_is_not_grpc_does_not_look_successful(self):
+        call = self.client.call("KV/Range", content_type="text/plain")
+        assert call.headers == {b":status": b"415"}
+
+    def test_each_renewal_on_a_stream_gets_a_response(self):
+        self.client.call("Lease/LeaseGrant", message((1, 60), (2, 7)))
+        renewals = framed(message((1, 7))) * 99 + framed(message((1, 8)))
+        stream = self.client.begin("Lease/LeaseKeepAlive")
+        self.client.send(stream, renewals, is_last=True)
+        ttls = [(each[2], each[3]) for each in stream.messages]
+        assert ttls == [([7], [60])] * 99 + [([8], [])]
+        assert stream.status == (0, "")
+        self.assert_released()
+
+    def test_gzip_is_accepted_up_to_the_size_limit(self):
+        def put(data):
+            call = self.client.begin("KV/Put", grpc_encoding="gzip")
+            return self.client.send(call, framed(data, is_compressed=True)).status[0]
+
+        assert put(gzip.compress(message((1, b"a"), (2, bytes(99_000))))) == 0
+        assert put(gzip.compress(bytes(9 << 20))) == 8
+        assert put(b"not gzip") == 13
+
+    def test_preface_may_arrive_one_byte_at_a_time(self):
+        channel, transport = connect(self.site)
+        for byte in b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n":
+            channel.dataReceived(bytes([byte]))
+        self.node.clock.advance(0)
+        # The fourth byte of a frame is its type, and 4 stands for settings.
+        assert transport.value()[3] == 4
+
+    def test_node_without_the_libraries_says_once_what_to_install(self):
+        site = type(self.site)(self.node.requests, self.node.server, self.node.clock)
+        name = "hraftd.web.grpc.service"
+        self.addCleanup(sys.modules.__setitem__, name, sys.modules[name])
+        sys.modules[name] = None
+        with capturedLogs() as logged:
+            for _ in range(2):
+                channel, _ = connect(site)
+                channel.dataReceived(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+                assert not channel.persistent
+        [line] = map(formatEvent, logged)
+        assert "pip install 'hraftd[grpc]'" in line
+
+
+class RightsTests(WithClient):
+    def setUp(self):
+        self.lines = []
+        security = Directory(ann="write:etcd/key/a")
+        self.start(security=security, audit=AuditLog(self.lines.append, int))
+
+    def log_in(self, password):
+        request = message((1, b"ann"), (2, password.encode()))
+        return self.client.call("Auth/Authenticate", request)
+
+    def test_token_has_its_users_rights_and_is_audited(self):
+        token = self.log_in("ann" + SECRET).response[2][0].decode()
+        assert self.client.put(b"a", token=token).status == (0, "")
+        denied = self.client.put(b"b", token=token)
+        assert denied.status == (7, "etcdserver: permission denied")
+        audited = [json.loads(line) for line in self.lines]
+        assert [(it["user"], it["request"], it["outcome"]) for it in audited] == [
+            ("ann", "POST /v3/kv/put", "done"),
+            ("ann", "POST /v3/kv/put", "refused"),
+        ]
+
+    def test_missing_or_wrong_credentials_get_the_errors_that_clients_expect(self):
+        assert self.client.put(b"a").status == (3, "etcdserver: user name is empty")
+        wrong = self.client.put(b"a", token="Bearer wrong")
+        assert wrong.status == (16, "etcdserver: invalid auth token")
+        assert self.log_in("wrong").status[1].startswith("etcdserver: authentication f")
+
+    def test_large_message_of_a_stranger_is_refused_before_it_has_arrived(self):
+        client = Client(self.node)
+        call = client.send(client.begin("KV/Put"), framed(bytes(99_000))[:99])
+        assert call.status == (3, "etcdserver: user name is empty")
+        self.assert_released()
+
+
+def test_decoding_in_slices_agrees_with_decoding_at_once(monkeypatch):
+    """A damaged message may be refused, but must not raise any other error."""
+
+    def transaction(rng, depth):
+        operations = [
+            message((4, transaction(rng, depth - 1)))
+            if depth and rng.random() < 0.3
+            else put_operation(b"k", rng.randbytes(rng.randrange(60)))
+            for _ in range(rng.randrange(5))
+        ]
+        unknown = [(9, 5), (10, bytes(40))][: rng.randrange(3)]
+        return message(*((rng.choice((2, 3)), each) for each in operations), *unknown)
+
+    def decoded(data, slice_bytes):
+        monkeypatch.setattr(messages, "SLICE_BYTES", slice_bytes)
+        try:
+            return run_to_completion(messages.decode("Txn", data, 10_000))
+        except Refusal as refusal:
+            return refusal.status
+
+    rng = Random(1)
+    for _ in range(300):
+        data = transaction(rng, 3)
+        whole = decoded(data, 1 << 20)
+        assert isinstance(whole, dict)
+        assert decoded(data, 30) == whole
+        cut = data[: rng.randrange(len(data) + 1)]
+        assert decoded(cut, 30) == decoded(cut, 1 << 20)
+        noise = cut + rng.randbytes(50)
+        assert isinstance(decoded(noise, 30), dict | int)

@@ -1,0 +1,159 @@
+"""No client can make a node hold unbounded memory, or disturb other connections."""
+
+from __future__ import annotations
+
+from h2.errors import ErrorCodes
+
+from hraftd.web.grpc import calls, connection, streams
+from hraftd.web.output import STALLED_TICKS, TICK_SECONDS
+from hraftd.web.site import TIMEOUT
+from tests.web.grpc import Client, WithClient, framed, message
+from tests.web.secure import Directory
+
+READ = message((1, b"a"))
+
+
+class InputTests(WithClient):
+    def test_more_streams_are_allowed_only_after_an_allowed_call(self):
+        settings = self.client.h2.remote_settings
+        assert settings.max_concurrent_streams == connection.MAX_UNTRUSTED_STREAMS
+        self.client.put(b"a")
+        assert settings.max_concurrent_streams == connection.MAX_STREAMS
+        self.start(security=Directory())
+        self.client.put(b"a")
+        self.client.call("Auth/Authenticate")
+        settings = self.client.h2.remote_settings
+        assert settings.max_concurrent_streams == connection.MAX_UNTRUSTED_STREAMS
+
+    def test_flood_of_pings_or_resets_ends_the_connection(self):
+        def ping(client):
+            client.h2.ping(bytes(8))
+
+        def reset(client):
+            client.h2.reset_stream(client.begin("KV/Range").id)
+
+        for flood in (ping, reset):
+            stranger, known = Client(self.node), Client(self.node)
+            known.put(b"a")
+            for client in (stranger, known):
+                for _ in range(2 * connection.MAX_UNTRUSTED_CONTROL_FRAMES):
+                    flood(client)
+                client.settle()
+            assert stranger.goodbye == ErrorCodes.ENHANCE_YOUR_CALM
+            assert known.put(b"a").status == (0, "")
+
+    def test_headers_are_limited_after_decompression(self):
+        # Compressed, each repetition of a header takes one byte.
+        headers = [(":method", "POST"), (":scheme", "http"), (":path", "/")]
+        headers += [(":authority", "node"), *[("x", "y" * 1000)] * 20]
+        self.client.h2.send_headers(1, headers)
+        self.client.settle()
+        assert self.client.goodbye == ErrorCodes.ENHANCE_YOUR_CALM
+
+    def test_malformed_frame_ends_only_its_own_connection(self):
+        broken = Client(self.node)
+        broken.send(broken.begin("KV/Put"), framed(bytes(99))[:50])
+        # Data for stream 0.
+        broken.connection.channel.dataReceived(bytes(9))
+        broken.settle()
+        assert broken.goodbye == ErrorCodes.PROTOCOL_ERROR
+        assert self.client.put(b"a").status == (0, "")
+        self.assert_released()
+
+    def test_bad_message_ends_only_its_own_call(self):
+        client = self.client
+        too_long = b"\0" + (9 << 20).to_bytes(4, "big")
+        for method, data, code in (
+            ("KV/Put", too_long, 8),
+            ("KV/Range", framed(bytes(99_000))[:5], 8),
+            ("KV/Put", framed(b"\xff"), 3),
+            ("KV/Put", framed(READ)[:-1], 13),
+            ("KV/Put", framed(READ, is_compressed=True), 12),
+            ("KV/Txn", framed(message((1, b"")) * 30_000), 3),
+        ):
+            call = client.send(client.begin(method), data, is_last=True)
+            assert call.status[0] == code
+        assert client.put(b"a").status == (0, "")
+        self.assert_released()
+
+    def test_call_that_is_reset_at_once_is_never_served(self):
+        call = self.client.begin("KV/Put")
+        self.client.h2.send_data(call.id, framed(READ), end_stream=True)
+        self.client.h2.reset_stream(call.id)
+        self.client.wait()
+        assert self.client.call("KV/Range", READ).response[2] == []
+        self.assert_released()
+
+    def test_incomplete_messages_share_the_limit_for_arriving_bytes(self):
+        self.patch(streams, "ARRIVING_BYTES", 25_000)
+        begun = framed(bytes(99_000))[:10_000]
+        started = [self.client.send(self.client.begin("KV/Put"), begun) for _ in "abc"]
+        assert [call.status and call.status[0] for call in started] == [None, None, 14]
+
+    def test_stream_has_a_limited_number_of_waiting_requests(self):
+        self.patch(calls, "MAX_PENDING", 5)
+        stream = self.client.begin("Lease/LeaseKeepAlive")
+        self.client.send(stream, framed(message((1, 7))) * 6)
+        assert stream.status == (8, "etcdserver: too many requests")
+        self.assert_released()
+
+    def test_only_open_calls_keep_a_connection_alive(self):
+        idle, stranger = Client(self.node), Client(self.node)
+        idle.put(b"a")
+        stranger.begin("Watch/Watch")
+        watch = self.client.begin("Watch/Watch")
+        self.client.send(watch, framed(message((1, READ))))
+        overdue = self.client.begin("KV/Put")
+        for _ in range(3):
+            for client in (idle, stranger, self.client):
+                client.settle()
+            self.node.clock.advance(TIMEOUT)
+        assert (idle.goodbye, stranger.goodbye, self.client.goodbye) == (0, 0, None)
+        assert (overdue.status[0], watch.status) == (14, None)
+
+
+class OutputTests(WithClient):
+    def test_unsent_response_counts_towards_the_budget_until_it_is_read(self):
+        self.client.put(b"a", bytes(300_000))
+        slow = Client(self.node, window=1000)
+        call = slow.call("KV/Range", READ)
+        assert (call.status, self.site.output_budget.used // 10_000) == (None, 29)
+        slow.h2.increment_flow_control_window(1 << 20, call.id)
+        slow.settle()
+        assert len(call.response[2][0]) > 300_000
+        self.assert_released()
+
+    def test_responses_wait_while_the_socket_is_full(self):
+        self.client.put(b"a", b"1")
+        call = self.client.begin("Lease/LeaseKeepAlive")
+        self.client.h2.send_data(call.id, framed(message((1, 7))), end_stream=True)
+        channel = self.client.connection.channel
+        channel.dataReceived(self.client.h2.data_to_send())
+        channel.pauseProducing()
+        self.client.wait()
+        assert (call.data, call.status) == (b"", None)
+        channel.resumeProducing()
+        self.client.settle()
+        assert call.response[2] == [7]
+        self.assert_released()
+
+    def test_stalled_streams_are_reset_when_the_budget_is_full(self):
+        self.client.put(b"a", bytes(300_000))
+        self.site.output_budget.limit = 700_000
+        slow = Client(self.node, window=1000)
+        stalled = [slow.call("KV/Range", READ) for _ in range(2)]
+        waiting = self.client.call("KV/Range", READ)
+        assert waiting.status is None
+        self.client.wait((STALLED_TICKS + 5) * TICK_SECONDS)
+        slow.settle()
+        assert [call.reset for call in stalled] == [ErrorCodes.INTERNAL_ERROR, None]
+        assert waiting.status == (0, "")
+
+    def test_many_small_responses_cannot_exceed_the_budget(self):
+        self.client.put(b"a", bytes(30_000))
+        self.site.output_budget.limit = 100_000
+        slow = Client(self.node, window=1000)
+        unread = [slow.call("KV/Range", READ) for _ in range(6)]
+        assert [call.reset is None for call in unread] == [True] * 3 + [False] * 3
+        slow.connection.lose()
+        self.assert_released()

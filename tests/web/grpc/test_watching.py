@@ -1,0 +1,115 @@
+"""Many watches on one stream."""
+
+from __future__ import annotations
+
+from hraftd.security.users import basic_authorization
+from hraftd.web.grpc import leaders, watching
+from tests.web.grpc import Client, WithClient, framed, message, parse
+from tests.web.secure import SECRET, Directory
+
+# The fields of a response.
+HEADER, ID, CREATED, CANCELLED, REASON, EVENTS = 1, 2, 3, 4, 6, 11
+
+PROGRESS = framed(message((3, b"")))
+
+
+def create(key, *more):
+    return framed(message((1, message((1, key), *more))))
+
+
+def cancel(watch_id):
+    return framed(message((2, message((1, watch_id)))))
+
+
+def values(stream):
+    """Return the watch id and the new value of each event."""
+    return [
+        (sum(response[ID]), parse(parse(event)[2][0])[5][0])
+        for response in stream.messages
+        for event in response[EVENTS]
+    ]
+
+
+class WatchTests(WithClient):
+    def watch(self, requests, client=None, **metadata):
+        client = client or self.client
+        return client.send(client.begin("Watch/Watch", **metadata), requests)
+
+    def test_watches_are_created_in_order_and_cancelled_separately(self):
+        chosen = (7, 1)
+        requests = (
+            create(b"a"),
+            create(b"b", chosen),
+            create(b"c", chosen),
+            create(b"c"),
+        )
+        stream = self.watch(b"".join(requests))
+        assert [sum(each[ID]) for each in stream.messages] == [0, 1, -1, 2]
+        assert b"duplicate watch ID" in stream.messages[2][REASON][0]
+        self.client.send(stream, cancel(1))
+        assert stream.messages[-1][CANCELLED] == [1]
+        for key in (b"a", b"b", b"c"):
+            self.client.put(key, key)
+        assert values(stream) == [(0, b"a"), (2, b"c")]
+        self.client.h2.reset_stream(stream.id)
+        self.client.settle()
+        self.assert_released()
+
+    def test_progress_is_reported_only_after_all_events(self):
+        for value in (b"1", b"2"):
+            [header] = self.client.put(b"a", value).response[HEADER]
+        stream = self.watch(create(b"a", (3, 1)) + PROGRESS)
+        *_, progress = stream.messages
+        assert values(stream) == [(0, b"1"), (0, b"2")]
+        assert (progress[ID], progress[HEADER]) == ([-1], [header])
+
+    def test_progress_is_not_reported_before_a_watch_has_started(self):
+        stream = self.watch(create(b"a", (3, 999)) + PROGRESS)
+        assert [each[CREATED] for each in stream.messages] == [[1]]
+
+    def test_slow_client_holds_little_memory_and_misses_nothing(self):
+        slow = Client(self.node, window=1000)
+        stream = self.watch(create(b"a") * 2, slow)
+        written = [bytes([number]) * 70_000 for number in range(10)]
+        for value in written:
+            self.client.put(b"a", value)
+        assert 0 < self.site.output_budget.used < 2 * 70_000
+        slow.h2.increment_flow_control_window(1 << 30, stream.id)
+        slow.wait()
+        for watch_id in (0, 1):
+            assert [value for at, value in values(stream) if at == watch_id] == written
+
+    def test_stream_has_a_limited_number_of_watches(self):
+        self.patch(watching, "MAX_WATCHES", 2)
+        stream = self.watch(create(b"a") * 3)
+        assert [each[CANCELLED] for each in stream.messages] == [[], [], [1]]
+
+    def test_only_streams_that_require_a_leader_end_without_one(self):
+        strict = self.watch(create(b"a"), hasleader="true")
+        lenient = self.watch(create(b"a"))
+        self.patch(leaders.LeaderRequirement, "is_met", False)
+        self.node.server.consensus.step_down()
+        self.client.wait(leaders.GRACE_SECONDS / 2)
+        assert strict.status is None
+        self.client.wait(leaders.GRACE_SECONDS)
+        no_leader = 14, "etcdserver: no leader"
+        assert (strict.status, lenient.status) == (no_leader, None)
+        assert self.client.put(b"a", hasleader="true").status == no_leader
+
+    def test_stream_ends_when_its_user_loses_the_right_to_read(self):
+        security = Directory(ann="read:etcd/key/a")
+        self.start(security=security)
+        token = basic_authorization(f"ann:ann{SECRET}").decode()
+        stream = self.watch(create(b"a") + create(b"b"), token=token)
+        assert [each[CANCELLED] for each in stream.messages] == [[], [1]]
+        security.change(ann="read:etcd/key/b")
+        self.client.settle()
+        assert stream.status[0] == 14
+        self.assert_released()
+
+    def test_stopping_node_sends_its_clients_elsewhere(self):
+        stream = self.watch(create(b"a"))
+        self.site.disconnect()
+        self.client.settle()
+        assert (stream.status[0], self.client.goodbye) == (14, 0)
+        self.assert_released()
