@@ -347,8 +347,13 @@ def user_options(parser: ArgumentParser) -> None:
     for operation, about in (
         ("list", "list the users and their rights instead"),
         ("set-rights", "set a user's rights without adding a password"),
-        ("remove", "remove a user and all of their passwords"),
-        ("remove-old", "remove all but the newest of a user's passwords"),
+        (
+            "cert",
+            "create a client certificate for an existing user, as NAME.crt and "
+            "NAME.key in the current directory",
+        ),
+        ("remove", "remove a user and all of their passwords and certificates"),
+        ("remove-old", "keep only a user's newest password and newest certificate"),
     ):
         instead.add_argument(
             f"--{operation}",
@@ -359,7 +364,8 @@ def user_options(parser: ArgumentParser) -> None:
         )
     about = (
         'write JSON: {"name", "password"}; with --list, '
-        '{"name", "rights", "sha256"} for each password'
+        '{"name", "rights", "sha256"} for each password and certificate; with '
+        '--cert, {"name", "certificate", "key"}'
     )
     _flag(parser, "--json", about=about)
 

@@ -6,6 +6,7 @@ Neither contacts a cluster. The files are described in :mod:`hraftd.security.dir
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from attrs import asdict
@@ -13,8 +14,10 @@ from attrs import asdict
 from hraftd.cli.command_names import quoted
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.security.directory import (
+    add_certificate,
     add_user,
     change_rights,
+    listed_certificates,
     listed_users,
     make_directory,
     remove_user,
@@ -23,7 +26,6 @@ from hraftd.security.errors import SecurityError
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from pathlib import Path
 
     from hraftd.cli.output import Screen
 
@@ -66,7 +68,7 @@ def run_user(options: Namespace, screen: Screen) -> int:
     see = "see hraftd user --help"
     if options.operation != "list" and not name:
         raise CommandError(USAGE, f"missing user NAME ({see})")
-    if options.operation in ("list", "remove", "remove-old") and options.right:
+    if options.operation not in (None, "set-rights") and options.right:
         raise CommandError(
             USAGE, f"--{options.operation} does not accept a list of rights ({see})"
         )
@@ -77,6 +79,8 @@ def run_user(options: Namespace, screen: Screen) -> int:
                 return DONE
             case "set-rights":
                 change_rights(directory, name, options.right)
+            case "cert":
+                _add_certificate(directory, options, screen)
             case "remove":
                 remove_user(directory, name)
             case "remove-old":
@@ -117,14 +121,31 @@ def _add(directory: Path, options: Namespace, screen: Screen) -> None:
             screen.error("The password will not be shown again")
 
 
-def _list(directory: Path, options: Namespace, screen: Screen) -> None:
-    users = [
-        user for user in listed_users(directory) if options.name in (None, user.name)
-    ]
+def _add_certificate(directory: Path, options: Namespace, screen: Screen) -> None:
+    name = options.name
+    certificate, key = f"{name}.crt", f"{name}.key"
+    add_certificate(directory, name, Path(certificate), Path(key))
     if options.json:
-        screen.json(*(asdict(user) for user in users))
+        screen.json({"name": name, "certificate": certificate, "key": key})
+    else:
+        screen.line(f"{certificate}  the client certificate")
+        screen.line(f"{key}  secret: its private key")
+
+
+def _list(directory: Path, options: Namespace, screen: Screen) -> None:
+    users, certificates = (
+        [entry for entry in entries if options.name in (None, entry.name)]
+        for entries in (listed_users(directory), listed_certificates(directory))
+    )
+    if options.json:
+        screen.json(
+            *(asdict(user) for user in users),
+            *({**asdict(entry), "certificate": True} for entry in certificates),
+        )
         return
     width = max((len(user.name) for user in users), default=0)
     for user in users:
         rights = screen.readable(" ".join(user.rights))
         screen.line(f"{user.name:<{width}}  {user.sha256:<8}  {rights}".rstrip())
+    for entry in certificates:
+        screen.line(f"{entry.name:<{width}}  {entry.sha256}  (certificate)")

@@ -6,6 +6,9 @@ halfway through its validity period. A running node's certificate therefore neve
 expires, and always matches the node's addresses. The keys use the P-256 curve, because
 RSA handshakes take more of a node's CPU time.
 
+Users' client certificates are not issued by the authority. They are self-signed, so no
+node of any version can mistake one for a node's certificate.
+
 This is the only module that reads the calendar date, which it needs for the validity
 periods of certificates.
 """
@@ -228,6 +231,35 @@ def new_certificate(ca_pem: bytes, ca_key: bytes, names: Iterable[str]) -> Certi
     pem = certificate.public_bytes(Encoding.PEM) + _pem_of(key)
     renewal = ends - timedelta(days=_NODE_DAYS / 2) if ends < last else None
     return Certificate(pem, min(ends, last), renewal)
+
+
+def new_client_certificate(user: str) -> tuple[bytes, bytes]:
+    """Create a self-signed client certificate; return it in DER, and its key in PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name(
+        [
+            # OpenSSL looks up trusted certificates by name, so each needs its own.
+            x509.NameAttribute(
+                NameOID.ORGANIZATION_NAME, f"hraftd user {secrets.token_hex(8)}"
+            ),
+            x509.NameAttribute(NameOID.COMMON_NAME, user),
+        ]
+    )
+    now = datetime.now(UTC)
+    certificate = (
+        _builder(name, now - _BEFORE)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        # Like a password, it is meant to work until it is removed.
+        .not_valid_after(now + timedelta(days=_AUTHORITY_DAYS))
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_usage(of_authority=False), critical=True)
+        .add_extension(
+            x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False
+        )
+        .sign(key, SHA256())
+    )
+    return certificate.public_bytes(Encoding.DER), _pem_of(key)
 
 
 def is_certificate_name(name: str) -> bool:

@@ -64,7 +64,15 @@ class Credentials:
         :raises SecurityError: if a required file is missing or invalid.
         """
         made: Any = {part: make(contents, names) for part, (_, make) in _PARTS.items()}
-        return cls(**made)
+        return cls(**made).accepting_users()
+
+    def accepting_users(self) -> Credentials:
+        """Return credentials whose HTTP port accepts these users' certificates."""
+        old, of_users = self.certificates, frozenset(self.users.by_certificate)
+        if of_users == old.of_users:
+            return self
+        http = _http_context(old.of_node, old.of_http, of_users)
+        return evolve(self, certificates=evolve(old, http=http, of_users=of_users))
 
 
 @frozen
@@ -80,6 +88,8 @@ class Certificates:
     of_http: Certificate | None
     #: Why ``http.pem`` or some lines of ``names`` are ignored; otherwise empty.
     trouble: str = ""
+    #: The client certificates that :attr:`http` accepts, in DER.
+    of_users: frozenset[bytes] = frozenset()
 
     @property
     def seconds_left(self) -> float:
@@ -135,17 +145,25 @@ def _certificates(contents: Contents, names: Sequence[str]) -> Certificates:
             "node's certificate instead"
         )
         of_http = None
-    http = contexts.for_http(of_node.pem)
-    if of_http is not None:
-        http = contexts.for_http(of_http.pem, for_nodes=http)
     return Certificates(
-        http,
+        _http_context(of_node, of_http, frozenset()),
         contexts.for_inbound_peers(of_node.pem, ca_pem),
         contexts.for_outbound_peers(of_node.pem, ca_pem),
         of_node,
         of_http,
         "; ".join(problems),
     )
+
+
+def _http_context(
+    of_node: Certificate, of_http: Certificate | None, of_users: frozenset[bytes]
+) -> ssl.SSLContext:
+    context = contexts.for_http(of_node.pem)
+    contexts.accept_users(context, of_users)
+    if of_http is not None:
+        context = contexts.for_http(of_http.pem, for_nodes=context)
+        contexts.accept_users(context, of_users)
+    return context
 
 
 #: The parts of :class:`Credentials`, each with its files and the function that builds
@@ -311,6 +329,10 @@ class NodeSecurity(Service):
                 errors.append(str(error))
             else:
                 self._used[part] = relevant
+        try:
+            found = found.accepting_users()
+        except SecurityError as error:
+            errors.append(str(error))
         errors.append(found.certificates.trouble)
         return found, "; ".join(dict.fromkeys(filter(None, errors)))
 

@@ -17,16 +17,20 @@ Every node has a copy of the directory.
 from __future__ import annotations
 
 import os
+import ssl
 import stat
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from hraftd.security.errors import SecurityError
 from hraftd.security.private_files import replacing
 from hraftd.security.users import (
+    ADMIN,
     ANYONE,
+    CertificateEntry,
     UserEntry,
     Users,
     check_name,
@@ -39,6 +43,8 @@ from hraftd.security.users import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
+
+    from hraftd.security.users import User
 
 #: Files that only the owner and the group may read.
 _SECRET = ("ca.key", "node.pem", "http.pem", "admin.password")
@@ -197,6 +203,38 @@ def add_user(directory: Path, name: str, rights: Sequence[str]) -> str | None:
     return password
 
 
+def add_certificate(directory: Path, name: str, certificate: Path, key: Path) -> None:
+    """
+    Create a client certificate for an existing user, and add it to the ``users`` file.
+
+    :param certificate: the file to create for the certificate.
+    :param key: the file to create for its private key.
+    :raises SecurityError: if the user is unknown, or a file cannot be created.
+    """
+    # Imported here because the library is slow to import and clients do not need it.
+    from hraftd.security.certificates import new_client_certificate
+
+    if name in (ADMIN, ANYONE):
+        raise SecurityError(
+            f"{name} cannot have a certificate; add another user with: "
+            f"hraftd user {directory} NAME RIGHT..."
+        )
+    lines, numbers = _lines_of(directory, name)
+    der, key_pem = new_client_certificate(name)
+    pem = ssl.DER_cert_to_PEM_cert(der).encode("ascii")
+    entry = CertificateEntry.for_user(lines[numbers[-1]], der)
+    with ExitStack() as undo:
+        for path, mode, content in ((certificate, 0o644, pem), (key, 0o600, key_pem)):
+            try:
+                path.touch(mode, exist_ok=False)
+                undo.callback(path.unlink)
+                path.write_bytes(content)
+            except OSError as error:
+                raise SecurityError(f"cannot make {path}: {error.strerror}") from error
+        _replace(directory, [*lines, entry.line])
+        undo.pop_all()
+
+
 def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
     """Replace a user's access rights; raises the same errors as :func:`add_user`."""
     lines, numbers = _lines_of(directory, name)
@@ -207,16 +245,27 @@ def change_rights(directory: Path, name: str, rights: Sequence[str]) -> None:
 
 def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
     """
-    Remove a user and all their passwords, or only their older passwords.
+    Remove a user with all their passwords and certificates, or only the older ones.
 
     This raises the same errors as :func:`add_user`.
 
-    :param but_newest: if true, keep the user and their most recently added password.
-    :return: how many passwords were removed.
+    :param but_newest: if true, keep the user, and their most recently added password
+        and certificate.
+    :return: how many passwords and certificates were removed.
     """
     lines, numbers = _lines_of(directory, name)
+    certificates = {
+        number: entry
+        for number, line in enumerate(lines)
+        if (entry := CertificateEntry.of(line)) and entry.name == name
+    }
     if but_newest:
-        numbers.pop()
+        password_line = lines[numbers.pop()]
+        valid = _certificates(lines)
+        if kept := [each for each in certificates if certificates[each].der in valid]:
+            der = certificates.pop(kept[-1]).der
+            lines[kept[-1]] = CertificateEntry.for_user(password_line, der).line
+    numbers.extend(certificates)
     _replace(
         directory,
         [line for number, line in enumerate(lines) if number not in numbers],
@@ -227,6 +276,19 @@ def remove_user(directory: Path, name: str, *, but_newest: bool = False) -> int:
 def listed_users(directory: Path) -> list[UserEntry]:
     """Return the entries of the ``users`` file."""
     return [UserEntry.of(line) for line in _lines(directory) if name_in(line)]
+
+
+def listed_certificates(directory: Path) -> list[UserEntry]:
+    """Return the valid client certificates, each with its own SHA-256."""
+    newest = {entry.name: entry for entry in listed_users(directory)}
+    return [
+        evolve(newest[user.name], sha256=sha256(der).hexdigest()[:8])
+        for der, user in _certificates(_lines(directory)).items()
+    ]
+
+
+def _certificates(lines: Sequence[str]) -> dict[bytes, User]:
+    return Users.parse("".join(f"{line}\n" for line in lines), ()).by_certificate
 
 
 def _lines(directory: Path) -> list[str]:

@@ -152,6 +152,8 @@ class TlsLayer(protocol.Protocol):
         self._is_shut_down = False
         #: Whether one direction is closed, after which input is discarded.
         self._is_half_closed = False
+        #: The peer's certificate in DER, once the handshake has verified it.
+        self.peer_certificate: bytes | None = None
         self.above = above
         if IHalfCloseableProtocol.providedBy(above):
             alsoProvides(self, IHalfCloseableProtocol)
@@ -333,6 +335,7 @@ class TlsLayer(protocol.Protocol):
                 )
             )
             return False
+        self.peer_certificate = self._tls.getpeercert(binary_form=True)
         self._is_ready = True
         self._flush()
         if self._server_name is not None:

@@ -1,5 +1,5 @@
 """
-Users, their passwords and their access rights.
+Users, their passwords and client certificates, and their access rights.
 
 ``docs/security.rst`` describes what each access right allows.
 
@@ -8,6 +8,9 @@ so it is enough to store each as a plain SHA-256 digest. Only the administrator 
 choose a password by hand; see :attr:`User.is_guessable`. Looking up a password's digest
 does not leak timing information, because a dictionary compares two keys only if their
 Python hashes are equal.
+
+A client certificate is self-signed, and is trusted only because the ``users`` file
+contains it; see :class:`CertificateEntry`.
 """
 
 from __future__ import annotations
@@ -38,6 +41,9 @@ SHORTEST_PASSWORD = 16
 
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 _DIGEST = re.compile(r"[0-9a-f]{64}")
+
+#: Starts a certificate's line. Versions before 0.6.0 skip that line as a comment.
+_CERTIFICATE = "#hraftd-certificate"
 
 #: The longest header that is parsed: a name, a colon and a password, in Base64.
 _MAX_HEADER = 512
@@ -181,6 +187,45 @@ class UserEntry:
         return cls(name, tuple(map(unquote, rights)), digest[:8])
 
 
+@frozen
+class CertificateEntry:
+    """A client certificate in the ``users`` file."""
+
+    name: str
+    #: The digest of one of the user's passwords. The certificate is void without that
+    #: password's line, so a later user of the same name never inherits it, even if the
+    #: first was removed by hand or by an older version.
+    password_digest: str
+    #: The certificate, in DER.
+    der: bytes
+
+    @classmethod
+    def of(cls, line: str) -> CertificateEntry | None:
+        """
+        Parse a ``users`` line; return ``None`` if it is not a certificate's.
+
+        :raises SecurityError: if the line is damaged.
+        """
+        if line.split()[:1] != [_CERTIFICATE]:
+            return None
+        try:
+            _, name, digest, encoded = line.split()
+            return cls(name, digest, b64decode(encoded, validate=True))
+        except ValueError:
+            raise SecurityError("the certificate is damaged") from None
+
+    @classmethod
+    def for_user(cls, line: str, der: bytes) -> CertificateEntry:
+        """Return an entry that ties a certificate to a user's line."""
+        name, digest, *_ = line.split()
+        return cls(name, digest, der)
+
+    @property
+    def line(self) -> str:
+        encoded = b64encode(self.der).decode("ascii")
+        return f"{_CERTIFICATE} {self.name} {self.password_digest} {encoded}"
+
+
 def _digest(password: str) -> str:
     return sha256(password.encode("utf-8", "surrogateescape")).hexdigest()
 
@@ -199,7 +244,7 @@ def basic_authorization(user: str) -> bytes:
 
 @frozen
 class Users:
-    """All users of a cluster, looked up by password."""
+    """All users of a cluster, looked up by password or by certificate."""
 
     #: The users, keyed by the hexadecimal SHA-256 of their passwords.
     _by_digest: dict[str, User] = field(repr=False)
@@ -207,6 +252,9 @@ class Users:
     anyone: User
     #: The first digits of the SHA-256 of the ``users`` file.
     version: str
+    #: The users, keyed by their client certificates in DER. Each has the rights of that
+    #: user's newest password.
+    by_certificate: dict[bytes, User] = field(repr=False)
 
     @classmethod
     def parse(cls, text: str, admin_passwords: Iterable[str]) -> Users:
@@ -227,10 +275,13 @@ class Users:
             admin = User(ADMIN, ("",), ("",), True, is_guessable)
             users[_digest(password)] = admin
         anyone = User(ANYONE)
+        newest, certificates = {}, []
         for number, line in enumerate(text.splitlines(), 1):
-            if not name_in(line):
-                continue
             try:
+                if not name_in(line):
+                    if entry := CertificateEntry.of(line):
+                        certificates.append(entry)
+                    continue
                 name, digest, *rights = line.split()
                 check_name(name)
                 prefixes = parse_rights(rights)
@@ -253,8 +304,14 @@ class Users:
                     f"line {number} of the users file is incomplete: expected a name, "
                     "a SHA-256 digest and rights"
                 ) from None
-            users[digest] = user
-        return cls(users, anyone, _digest(text)[:8])
+            users[digest] = newest[name] = user
+        by_certificate = {
+            entry.der: newest[entry.name]
+            for entry in certificates
+            if entry.name in newest
+            and users.get(entry.password_digest, anyone).name == entry.name
+        }
+        return cls(users, anyone, _digest(text)[:8], by_certificate)
 
     def find(self, authorization: bytes | None) -> User | None:
         """

@@ -5,7 +5,9 @@ from __future__ import annotations
 import io
 import json
 import os
+import ssl
 import stat
+from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -283,3 +285,45 @@ def test_client_configured_for_tls_reports_that_the_cluster_does_not_use_tls(
         plain.end()
     assert (ran.status, ran.out) == (FAILED, "")
     assert ran.err.startswith("the cluster does not use TLS; omit --secure")
+
+
+def test_user_command_creates_and_lists_a_certificate(
+    directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    where = str(directory)
+    run("user", where, "app", "read")
+    made = run("user", where, "--cert", "app", "--json")
+    files = {"certificate": "app.crt", "key": "app.key"}
+    assert json.loads(made.out) == {"name": "app", **files}
+    if os.name == "posix":
+        assert stat.S_IMODE(Path("app.key").stat().st_mode) == 0o600
+    der = ssl.PEM_cert_to_DER_cert(Path("app.crt").read_text())
+    listed = run("user", where, "--list").out.splitlines()
+    assert listed[1:] == [f"app  {sha256(der).hexdigest()[:8]}  (certificate)"]
+    run("user", where, "--remove", "app")
+    assert "app" not in read_directory(directory).text("users")
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["admin"], "admin cannot have a certificate"),
+        (["anyone"], "anyone cannot have a certificate"),
+        (["nobody"], "unknown user nobody"),
+        (["../ca"], "not a valid user name"),
+        (["ca", "read"], "does not accept a list of rights"),
+        (["ca"], "cannot make ca.key"),
+    ],
+)
+def test_refused_certificate_changes_no_file(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, words: list[str], message: str
+) -> None:
+    monkeypatch.chdir(directory)
+    run("user", ".", "ca", "read")
+    run("user", ".", "anyone", "read")
+    before = {path: path.read_bytes() for path in directory.iterdir()}
+    refused = run("user", ".", "--cert", *words)
+    assert refused.status != DONE
+    assert message in refused.err
+    assert {path: path.read_bytes() for path in directory.iterdir()} == before

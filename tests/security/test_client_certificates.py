@@ -1,0 +1,265 @@
+"""Client certificates, from the directory through real handshakes to the HTTP site."""
+
+from __future__ import annotations
+
+import shutil
+import ssl
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.internet.protocol import Protocol
+from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
+
+from hraftd.security.certificates import new_certificate
+from hraftd.security.contexts import NODE_NAME, for_clients
+from hraftd.security.credentials import Credentials, NodeSecurity
+from hraftd.security.directory import (
+    add_certificate,
+    add_user,
+    change_rights,
+    listed_certificates,
+    make_directory,
+    read_directory,
+    remove_user,
+)
+from hraftd.security.errors import SecurityError
+from hraftd.security.tls import TlsLayer
+from hraftd.web.site import HttpSite
+from tests.web import OneNode, received
+from tests.web.secure import request
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    Files = tuple[Path, Path]
+
+
+class Link:
+    """A TLS client that is connected to a server's TLS layer in memory."""
+
+    def __init__(
+        self, layer: TlsLayer, context: ssl.SSLContext, name: str, clock: Clock
+    ) -> None:
+        self.layer, self.clock = layer, clock
+        self.transport = StringTransport(lenient=True)
+        layer.makeConnection(self.transport)
+        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.tls = context.wrap_bio(self.incoming, self.outgoing, server_hostname=name)
+        for _ in range(2):
+            with suppress(ssl.SSLWantReadError):
+                self.tls.do_handshake()
+            self.exchange()
+
+    def exchange(self) -> None:
+        if data := self.outgoing.read():
+            self.layer.dataReceived(data)
+        self.clock.pump([0.001] * 5)
+        self.incoming.write(self.transport.value())
+        self.transport.clear()
+
+    def read(self) -> bytes:
+        self.exchange()
+        data = b""
+        with suppress(ssl.SSLWantReadError):
+            while part := self.tls.read():
+                data += part
+        return data
+
+    def send(self, data: bytes) -> bytes:
+        self.tls.write(data)
+        return self.read()
+
+    def status(
+        self, line: str, user: str | None = None, body: str = "", *headers: str
+    ) -> int:
+        [answer] = received(self.send(request(line, user, body, *headers)))
+        return answer.code
+
+
+class Node:
+    """An in-memory node with a real security directory, and the users app and other."""
+
+    def __init__(self, folder: Path, *, fast_path: bool) -> None:
+        self.folder, self.directory = folder, folder / "secure"
+        make_directory(self.directory)
+        add_user(self.directory, "app", ["write:app/"])
+        password = add_user(self.directory, "other", ["write:other/"])
+        self.other = f"other:{password}"
+        self.clock = Clock()
+        self.security = NodeSecurity(self.directory, [], self.clock)
+        node = OneNode(self.clock)
+        self.site = HttpSite(
+            node.requests,
+            node.server,
+            self.clock,
+            fast_path=fast_path,
+            security=self.security,
+            allowed_origins=["https://trusted.example"],
+        )
+
+    def reload(self) -> None:
+        # A change takes effect when the node sees it for the second time.
+        for _ in range(2):
+            self.security._apply(self.security._read())
+
+    def issue(self, user: str, stem: str = "") -> Files:
+        base = self.folder / (stem or user)
+        files = base.with_suffix(".crt"), base.with_suffix(".key")
+        add_certificate(self.directory, user, *files)
+        self.reload()
+        return files
+
+    def connect(
+        self, files: Files | None, name: str = "localhost", *, to_raft: bool = False
+    ) -> Link:
+        context = for_clients((self.directory / "ca.pem").read_bytes())
+        if files is not None:
+            context.load_cert_chain(*files)
+        certificates = self.security.current.certificates
+        if to_raft:
+            layer = TlsLayer(Protocol(), certificates.peers_in, owner=NODE_NAME)
+        else:
+            layer = TlsLayer(self.site.buildProtocol(None), certificates.http)
+        return Link(layer, context, name, self.clock)
+
+
+@pytest.fixture(params=[True, False], ids=["fast path", "twisted.web"])
+def node(request: pytest.FixtureRequest, tmp_path: Path) -> Node:
+    return Node(tmp_path, fast_path=request.param)
+
+
+def test_certificate_has_the_current_rights_of_its_user(node: Node) -> None:
+    link = node.connect(node.issue("app"))
+    assert link.status("PUT /key/app/x", None, "1") == 200
+    assert link.status("GET /key/other/x") == 403
+    assert link.status("POST /snapshot") == 403
+    change_rights(node.directory, "app", ["read"])
+    node.reload()
+    assert link.status("GET /key/other/x") == 404
+    assert link.status("PUT /key/app/x", None, "1") == 403
+
+
+def test_identical_requests_are_judged_by_their_own_connections(node: Node) -> None:
+    add_user(node.directory, "anyone", ["read:other/"])
+    app, other = node.connect(node.issue("app")), node.connect(node.issue("other"))
+    anonymous = node.connect(None)
+    assert app.status("PUT /key/app/x", None, "1") == 200
+    assert other.status("PUT /key/other/x", None, "1") == 200
+    links = [app, other, anonymous] * 2
+    for key, expected in (("app/x", [200, 403, 401]), ("other/x", [403, 200, 200])):
+        line = f"GET /key/{key}?level=none"
+        assert [link.status(line) for link in links] == expected * 2
+
+
+def test_password_takes_precedence(node: Node) -> None:
+    link = node.connect(node.issue("app"))
+    assert link.status("GET /key/app/x", node.other) == 403
+    assert link.status("GET /key/other/x", node.other) == 404
+    assert link.status("GET /key/app/x", "app:wrong") == 401
+
+
+def test_browser_cannot_use_a_certificate(node: Node) -> None:
+    link = node.connect(node.issue("app"))
+    for header in (
+        "Sec-Fetch-Site: cross-site",
+        "Origin: https://elsewhere.example",
+        "Origin: https://trusted.example",
+        "Accept-Language: en",
+    ):
+        assert link.status("GET /key/app/x") == 404
+        assert link.status("GET /key/app/x", None, "", header) == 401
+
+
+@pytest.mark.parametrize("by_hand", [False, True])
+def test_certificate_ends_with_its_user_and_is_not_inherited(
+    node: Node, by_hand: bool
+) -> None:
+    files = node.issue("app")
+    node.issue("other")
+    link, watch = node.connect(files), node.connect(files)
+    assert watch.send(request("GET /watch?prefix=app/")).startswith(b"HTTP/1.1 200")
+    change_rights(node.directory, "other", ["read"])
+    node.reload()
+    assert link.status("PUT /key/app/x", None, "1") == 200
+    assert b"app/x" in watch.read()
+    if by_hand:
+        # Older versions also leave the certificate's line behind.
+        users = node.directory / "users"
+        lines = users.read_text().splitlines(keepends=True)
+        users.write_text("".join(each for each in lines if not each.startswith("app ")))
+    else:
+        remove_user(node.directory, "app")
+    for _ in range(2):
+        add_user(node.directory, "app", ["write:app/"])
+    remove_user(node.directory, "app", but_newest=True)
+    node.reload()
+    assert watch.read().endswith(b"0\r\n\r\n")
+    assert link.status("GET /key/app/x") == 401
+    with pytest.raises(ssl.SSLError):
+        node.connect(files).read()
+    assert [entry.name for entry in listed_certificates(node.directory)] == ["other"]
+
+
+def test_rotation_keeps_only_the_newest_certificate(node: Node) -> None:
+    both = [node.issue("app", stem) for stem in ("old", "new")]
+    old, new = map(node.connect, both)
+    assert [link.status("GET /status") for link in (old, new)] == [200, 200]
+    add_user(node.directory, "app", ["read:new/"])
+    remove_user(node.directory, "app", but_newest=True)
+    node.reload()
+    assert [link.status("GET /key/new/x") for link in (old, new)] == [401, 404]
+
+
+def test_clients_are_asked_only_while_a_certificate_exists(node: Node) -> None:
+    def is_asking() -> bool:
+        return node.security.current.certificates.http.verify_mode != ssl.CERT_NONE
+
+    assert not is_asking()
+    files = node.issue("app")
+    assert is_asking()
+    remove_user(node.directory, "app")
+    node.reload()
+    assert not is_asking()
+    assert node.connect(files).status("GET /status") == 401
+
+
+def test_certificate_works_under_both_names_of_a_node_with_http_pem(node: Node) -> None:
+    files = node.issue("app")
+    contents = read_directory(node.directory)
+    certificate = new_certificate(contents["ca.pem"], contents["ca.key"], ["localhost"])
+    (node.directory / "http.pem").touch(0o600)
+    (node.directory / "http.pem").write_bytes(certificate.pem)
+    node.reload()
+    assert node.security.current.certificates.of_http is not None
+    for name in ("localhost", NODE_NAME):
+        assert node.connect(files, name).status("GET /status") == 200
+
+
+def test_certificate_is_never_a_nodes(node: Node) -> None:
+    add_user(node.directory, NODE_NAME, ["write"])
+    files = node.issue(NODE_NAME, "impostor")
+    with pytest.raises(ssl.SSLError, match="UNKNOWN_CA"):
+        node.connect(files, NODE_NAME, to_raft=True).read()
+    assert node.connect(files, NODE_NAME).status("POST /snapshot") == 403
+
+
+def test_certificate_from_another_cluster_is_refused(node: Node) -> None:
+    copy = shutil.copytree(node.directory, node.folder / "copy")
+    files = node.folder / "copy.crt", node.folder / "copy.key"
+    add_certificate(copy, "app", *files)
+    node.issue("app")
+    with pytest.raises(ssl.SSLError):
+        node.connect(files).read()
+
+
+@pytest.mark.parametrize("rest", ["app", "app {} !", "app {} AAAA"])
+def test_damaged_certificate_is_reported(tmp_path: Path, rest: str) -> None:
+    make_directory(tmp_path)
+    add_user(tmp_path, "app", [])
+    text = (tmp_path / "users").read_text()
+    line = f"#hraftd-certificate {rest.format(text.split()[-1])}\n"
+    (tmp_path / "users").write_text(text + line)
+    with pytest.raises(SecurityError, match=r"certificate .*is damaged"):
+        Credentials.of(read_directory(tmp_path), [])
