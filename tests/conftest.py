@@ -62,6 +62,7 @@ _LONGEST = (
     *("integration/test_security_migration.py", "crashes/test_failing_disk.py"),
     *("integration/test_stopping.py", "fuzz/test_short_runs.py"),
     *("integration/test_etcd_upgrade.py", "faults/test_etcd_histories.py"),
+    "integration/test_kubernetes.py",
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On
