@@ -1,5 +1,5 @@
 """
-Compiling and running grpc.go, the load generator for etcd.
+Compiling and running grpc.go, the load generator for etcd's gRPC API.
 
 It uses Go's gRPC library, as etcd's own client does. It sends the same keys and values
 as wrk and prints the same figures, but its clients share a few connections.
@@ -67,7 +67,7 @@ def _program() -> Path:
 
 def run_grpc(port: int, workload: Workload) -> Result:
     """
-    Run a workload against one etcd member.
+    Run a workload against one node of etcd or hraftd.
 
     :raises ValueError: with the generator's output, if it fails.
     """

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field, frozen
 
+from benchmarks.grpc import why_no_grpc
 from benchmarks.measurements import MIB, Figures, Measurement, Setting, Trial, Turn
 from benchmarks.requests import Keys, Kind, Workload, value_of
 from benchmarks.systems.hraftd import Features, Hraftd
@@ -60,6 +61,8 @@ class Load(Measurement):
     regression_target: float | None = 0.9
 
     def why_missing(self) -> str | None:
+        if self.features.grpc:
+            return why_no_grpc()
         return None if shutil.which("wrk") else INSTALL
 
     def measure(self, systems: Sequence[System], trial: Trial) -> Iterator[Turn]:

@@ -57,6 +57,14 @@ def _request(name: str, title: str, kind: Kind, target: float, **fields: Any) ->
     )
 
 
+def _grpc(name: str, title: str, kind: Kind) -> Load:
+    """Return a load that both systems get through gRPC, which 0.5.0 lacks."""
+    features = Features(grpc=True)
+    return Load(
+        name, title, _DURABLE, kind=kind, features=features, regression_target=None
+    )
+
+
 def _idempotent(
     name: str, title: str, kind: Kind, target: float, **fields: Any
 ) -> Load:
@@ -135,6 +143,11 @@ LOADS: dict[str, tuple[Load, ...]] = {
     "gateway": (
         Load("gateway-put", "/v3/kv/put", _DURABLE, kind=Kind.GATEWAY_PUT),
         Load("gateway-txn", "/v3/kv/txn", _DURABLE, kind=Kind.GATEWAY_TRANSACTION),
+    ),
+    "grpc": (
+        _grpc("grpc-put", "Put", Kind.PUT),
+        _grpc("grpc-txn", "Txn", Kind.TRANSACTION),
+        _grpc("grpc-get", "Range, linearizable", Kind.LINEARIZABLE_READ),
     ),
     "variants": (
         _variant(_PUT, "tls", "With TLS", features=Features(tls=True)),
@@ -281,10 +294,14 @@ LIBRARY = (
 )
 
 #: The groups of a full run, whose figures are written to the documentation.
-PUBLISHED: dict[str, tuple[Measurement, ...]] = {**LOADS, "clients": CLIENTS}
+PUBLISHED: dict[str, tuple[Measurement, ...]] = {
+    **{name: group for name, group in LOADS.items() if name != "grpc"},
+    "clients": CLIENTS,
+}
 
 GROUPS: dict[str, tuple[Measurement, ...]] = {
     **PUBLISHED,
+    "grpc": LOADS["grpc"],
     **SCENARIOS,
     "library": LIBRARY,
 }

@@ -261,6 +261,7 @@ def tables(results: Results) -> list[Table]:
         _beside_etcd(
             results, "gateway", "etcd's JSON API, compared with its own gateway"
         ),
+        _beside_etcd(results, "grpc", "etcd's gRPC API, with both systems"),
         _beside_post(results),
         _variants(results),
         _clients(results),

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, assert_never
 from attrs import define, field, frozen
 
 from benchmarks.asking import TlsPort, ask, until
+from benchmarks.grpc import run_grpc
 from benchmarks.machine import checkout_version
 from benchmarks.processes import ROOT, free_port
 from benchmarks.requests import (
@@ -23,6 +24,7 @@ from benchmarks.requests import (
     key_name,
 )
 from benchmarks.systems.cluster import Cluster, Node, System
+from benchmarks.systems.etcd import Etcd
 from benchmarks.wrk import run_wrk
 from hraftd.security.directory import make_directory
 from hraftd.security.users import user_line
@@ -53,6 +55,8 @@ class Features:
     audit_log: bool = False
     #: Whether the nodes replicate a class, whose command takes the place of a ``PUT``.
     remote_calls: bool = False
+    #: Whether clients use etcd's gRPC API, exactly as they do with etcd.
+    grpc: bool = False
 
 
 @define(eq=False)
@@ -186,9 +190,13 @@ class Hraftd(System):
         return request
 
     def body_of_many(self, value: str) -> Request:
+        if self.features.grpc:
+            return Etcd().body_of_many(value)
         return self.request(Kind.WRITE, value)
 
     def run_load(self, port: int, workload: Workload) -> Result:
+        if self.features.grpc:
+            return run_grpc(port, workload)
         request = self.request(workload.kind, workload.value)
         if workload.has_idempotency_key:
             request = request.with_headers(f"Idempotency-Key: {TOKEN}")
