@@ -68,7 +68,9 @@ class _Watch(EtcdWatcher):
         return b"".join([_encode({**fields, "watch_id": self._id}), *events])
 
     def send_next(self) -> bool:
-        if self._call.output.is_blocked:
+        if self._call.output.is_blocked and not self.is_assembling:
+            # Other clients would have to wait for the room that this watch holds.
+            self._output.release()
             self._call.pause(self)
         return super().send_next()
 
