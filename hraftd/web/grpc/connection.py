@@ -108,6 +108,10 @@ class GrpcConnection:
         )
         self.h2.decoder.max_header_list_size = MAX_HEADER_BYTES
         self.h2.initiate_connection()
+        # A client may make calls before it has seen the limit. h2 would end the whole
+        # connection for that, so _open() enforces the tighter limit instead.
+        self.h2.local_settings.max_concurrent_streams = MAX_STREAMS
+        self.h2.local_settings.acknowledge()
         self.h2.increment_flow_control_window(WINDOW_BYTES)
         with suppress(AttributeError, OSError):
             channel.transport.setTcpNoDelay(True)
@@ -157,9 +161,7 @@ class GrpcConnection:
     def _handle(self, event: Any, reset: set[int]) -> None:
         kind = type(event)
         if kind is events.RequestReceived and event.stream_id not in reset:
-            stream = self._open_stream(self, event.stream_id, dict(event.headers))
-            self.streams[event.stream_id] = stream
-            stream.opened()
+            self._open(event.stream_id, dict(event.headers))
         elif kind is events.DataReceived:
             size = event.flow_controlled_length
             self.h2.acknowledge_received_data(size, event.stream_id)
@@ -174,6 +176,16 @@ class GrpcConnection:
             self._count_control_frame()
             if kind is events.WindowUpdated or kind is events.RemoteSettingsChanged:
                 self._resume_stream(getattr(event, "stream_id", 0))
+
+    def _open(self, stream_id: int, headers: dict[bytes, bytes]) -> None:
+        """Start a call, or refuse it in a way that tells the client to retry it."""
+        if self.is_trusted or len(self.streams) < MAX_UNTRUSTED_STREAMS:
+            stream = self._open_stream(self, stream_id, headers)
+            self.streams[stream_id] = stream
+            stream.opened()
+        else:
+            self.h2.reset_stream(stream_id, ErrorCodes.REFUSED_STREAM)
+            self._count_control_frame()
 
     def _count_control_frame(self) -> None:
         """Close the connection if the client floods it with frames that ask nothing."""
