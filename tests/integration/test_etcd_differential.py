@@ -78,7 +78,6 @@ OLD_GATEWAY_ONLY = (
 
 #: Differences that ``docs/etcd.rst`` lists, with the statuses of etcd and hraftd.
 DOCUMENTED = (
-    ("kv/range", {**_A, "revision": 1}, 200, 400),
     ("kv/range", {**_A, "colour": 1}, 200, 400),
     ("kv/range", {**_A, "sort_order": 7}, 200, 400),
     ("kv/range", {**_A, "keys_only": "true"}, 400, 200),

@@ -198,8 +198,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a cached read is reused although the lease has ended",
         "web.fast_path.dispatch",
-        "if self._look_up(key) is record and is_fresh():",
-        "if self._look_up(key) is record:",
+        "and is_fresh()",
+        "and True",
         only="lagging nodes",
     ),
     _bug(
