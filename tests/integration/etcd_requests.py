@@ -121,6 +121,7 @@ class Generator:
             start_revision=start,
             filters=filters,
             progress_notify=True,
+            prev_kv=True,
             fragment=True,
             watch_id=0,
         )
@@ -188,7 +189,7 @@ class Generator:
         return fields
 
     def _range(self) -> Fields:
-        # hraftd has no history of values, so no read is at an earlier revision.
+        past = self._past_revision()
         current = Revision(self.revision, is_last=self._chance(0.5))
         return {
             **self._span(),
@@ -200,7 +201,7 @@ class Generator:
             ),
             **self._some(
                 0.1,
-                revision=self._random.choice((current, current, current, -1, FUTURE)),
+                revision=self._random.choice((current, past, past, -1, FUTURE)),
                 serializable=True,
                 keys_only=True,
                 count_only=True,
