@@ -101,6 +101,19 @@ def _builder(subject: x509.Name, begins: datetime) -> x509.CertificateBuilder:
     )
 
 
+def _self_signed(
+    name: x509.Name, key: ec.EllipticCurvePrivateKey
+) -> x509.CertificateBuilder:
+    """Begin a long-lived certificate that its own key will sign."""
+    now = datetime.now(UTC)
+    return (
+        _builder(name, now - _BEFORE)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .not_valid_after(now + timedelta(days=_AUTHORITY_DAYS))
+    )
+
+
 def new_authority() -> tuple[bytes, bytes]:
     """Create a certificate authority; return its certificate and key as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -108,12 +121,8 @@ def new_authority() -> tuple[bytes, bytes]:
     name = x509.Name(
         [x509.NameAttribute(NameOID.COMMON_NAME, f"hraftd {secrets.token_hex(4)}")]
     )
-    now = datetime.now(UTC)
     certificate = (
-        _builder(name, now - _BEFORE)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .not_valid_after(now + timedelta(days=_AUTHORITY_DAYS))
+        _self_signed(name, key)
         # Python 3.13 refuses an authority whose constraints are not critical.
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(of_authority=True), critical=True)
@@ -245,13 +254,9 @@ def new_client_certificate(user: str) -> tuple[bytes, bytes]:
             x509.NameAttribute(NameOID.COMMON_NAME, user),
         ]
     )
-    now = datetime.now(UTC)
+    # Like a password, it is meant to work until it is removed.
     certificate = (
-        _builder(name, now - _BEFORE)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        # Like a password, it is meant to work until it is removed.
-        .not_valid_after(now + timedelta(days=_AUTHORITY_DAYS))
+        _self_signed(name, key)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(of_authority=False), critical=True)
         .add_extension(

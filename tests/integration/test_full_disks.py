@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count
 from typing import TYPE_CHECKING
 
@@ -123,6 +123,18 @@ def test_nodes_with_full_disks_rejoin_once_space_is_freed(
     until_caught_up(nodes)
 
 
+@contextmanager
+def _node_on_small_disk(processes: Processes) -> Iterator[tuple[Node, SmallDisk]]:
+    """Prepare a node whose data is on a small disk, without starting it."""
+    if (missing := why_no_small_disk()) is not None:
+        pytest.skip(missing)
+    node = processes.prepare("node0")
+    with closing(SmallDisk(node.data_dir, "64m")) as disk:
+        node.prefix = disk.prefix
+        (disk.path / RESERVE).touch()
+        yield node, disk
+
+
 def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
     processes: Processes,
 ) -> None:
@@ -130,12 +142,7 @@ def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
     That works however often the node has to restart, and however many snapshots were
     refused before.
     """
-    if (missing := why_no_small_disk()) is not None:
-        pytest.skip(missing)
-    node = processes.prepare("node0")
-    with closing(SmallDisk(node.data_dir, "64m")) as disk:
-        node.prefix = disk.prefix
-        (disk.path / RESERVE).touch()
+    with _node_on_small_disk(processes) as (node, disk):
         node.start()
         until(node.leads, "it leads")
         _wait_for_reserve(disk)
@@ -183,12 +190,7 @@ def test_deleting_keys_and_taking_a_snapshot_frees_space_on_a_full_disk(
 def test_advice_when_neither_deletes_nor_a_snapshot_fit(
     processes: Processes, enlarges: bool
 ) -> None:
-    if (missing := why_no_small_disk()) is not None:
-        pytest.skip(missing)
-    node = processes.prepare("node0")
-    with closing(SmallDisk(node.data_dir, "64m")) as disk:
-        node.prefix = disk.prefix
-        (disk.path / RESERVE).touch()
+    with _node_on_small_disk(processes) as (node, disk):
         until(node.start().leads, "it leads")
         _wait_for_reserve(disk)
         large = [f"large{number}" for number in range(16)]
