@@ -12,6 +12,7 @@ import pytest
 
 from hraftd.client import LockLost, OutcomeUnknown, Unavailable, aio
 from hraftd.client.blocking import Client
+from hraftd.client.locking import lock_queue
 from tests.client.test_blocking import in_thread, run
 from tests.faults.cluster import Cluster
 from tests.faults.wires import Refused
@@ -179,13 +180,17 @@ def test_lock_wait_times_out_when_the_cluster_has_no_majority(trio: list[Node]) 
                 client.lock("job", 15, wait=wait).__enter__()
 
 
-def test_releasing_a_lock_wakes_only_the_next_waiter(node: Node) -> None:
+def test_releasing_a_lock_wakes_only_the_next_waiter(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """
     Waiters get the lock in order, and each handover takes only a few requests, however
     many are waiting.
     """
-    many = 64
-    order: list[str] = []
+    many, ttl = 64, 3600
+    order: list[int] = []
+    # A waiter that renews its queue entry also tries for the lock, out of turn.
+    monkeypatch.setattr(lock_queue, "LONGEST_PAUSE", ttl)
 
     def requests() -> int:
         lines = node.ask("GET", "/metrics").body.decode().splitlines()
@@ -196,18 +201,19 @@ def test_releasing_a_lock_wakes_only_the_next_waiter(node: Node) -> None:
         async with aio.Client(node.http) as client:
 
             async def take(number: int) -> None:
-                async with client.lock("job", 60, holder=str(number)):
-                    order.append(str(number))
+                async with client.lock("job", ttl):
+                    order.append(number)
 
-            async with client.lock("job", 60):
-                waiting = [asyncio.create_task(take(each)) for each in range(many)]
-                line: Any = ()
-                while len(line) < many:
-                    line = (await client.list("job/waiting/")).items
+            waiting = []
+            async with client.lock("job", ttl), client.watch("job/waiting/") as queue:
+                # Waiters that arrive at the same time have no defined order.
+                for number in range(many):
+                    waiting.append(asyncio.create_task(take(number)))
+                    await anext(queue)
                 before = requests()
             await asyncio.gather(*waiting)
             assert requests() - before < 8 * many
-            assert order == [place.value for place in line]
+            assert order == list(range(many))
             assert (await client.list("job")).items == ()
 
     asyncio.run(main())
