@@ -110,7 +110,8 @@ MESSAGES = {
     "WatchResponse": _fields(
         _HEADER,
         "2 watch_id int64, 3 created bool, 4 canceled bool",
-        "5 compact_revision int64, 6 cancel_reason string, 11 events *Event",
+        "5 compact_revision int64, 6 cancel_reason string, 7 fragment bool",
+        "11 events *Event",
     ),
     # The cluster.
     "Member": _fields(

@@ -45,6 +45,8 @@ class _Watch(EtcdWatcher):
 
     __slots__ = ("_call", "_id")
 
+    batch_bytes = 64 * 1024
+
     def __init__(
         self, call: WatchCall, watch_id: int, request: Any, fields: WatchCreation
     ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from base64 import encodebytes
 
+from hraftd.web.etcd import watching
 from tests.web.etcd import WithNode, b64, kv
 
 A = b64("a")
@@ -25,13 +26,16 @@ class CompatibilityTests(WithNode):
         [found] = self.response_to("kv/range", key=A, rangeEnd=b64("b") + "\n")["kvs"]
         assert (found["key"], found["value"]) == (A, b64(value))
 
-    def test_watch_accepts_the_fragment_flag_but_rejects_a_nonzero_watch_id(
-        self,
-    ) -> None:
-        stream = self.watch(key=A, fragment=True, watch_id="0")
-        self.response_to("kv/put", **kv("a"))
-        _, line = stream.text.splitlines()
-        assert len(json.loads(line)["result"]["events"]) == 1
+    def test_event_that_exceeds_a_fragment_is_sent_alone(self) -> None:
+        self.patch(watching, "FRAGMENT_BYTES", 1)
+        stream = self.watch(key=A, range_end=b64("c"), fragment=True)
+        self.response_to("kv/txn", success=[{"request_put": kv(key)} for key in "ab"])
+        _, *results = (json.loads(line)["result"] for line in stream.text.splitlines())
+        shapes = [(len(each["events"]), each.get("fragment")) for each in results]
+        assert shapes == [(1, True), (1, None)]
+
+    def test_watch_rejects_a_nonzero_watch_id(self) -> None:
+        assert "created" in self.watch(key=A, watch_id="0").text
         answer = self.ask("watch", create_request={"key": A, "watch_id": 1})
         assert (answer.code, answer.json["code"]) == (400, 3)
 

@@ -8,9 +8,12 @@ from tests.web.grpc import Client, WithClient, framed, message, parse
 from tests.web.secure import SECRET, Directory
 
 # The fields of a response.
-HEADER, ID, CREATED, CANCELLED, REASON, EVENTS = 1, 2, 3, 4, 6, 11
+HEADER, ID, CREATED, CANCELLED, REASON, FRAGMENT, EVENTS = 1, 2, 3, 4, 6, 7, 11
 
 PROGRESS = framed(message((3, b"")))
+
+# Options of a watch.
+FROM_THE_START, PREV_KV, IN_FRAGMENTS = (3, 1), (6, 1), (8, 1)
 
 
 def create(key, *more):
@@ -55,10 +58,40 @@ class WatchTests(WithClient):
         self.client.settle()
         self.assert_released()
 
+    def test_large_revision_is_split_only_for_a_watch_that_asks(self):
+        keys = [b"a%d" % number for number in range(5)]
+        for key in keys:
+            self.client.put(key, bytes(600_000))
+        until_b = (2, b"b")
+        whole = self.watch(create(b"a", until_b, PREV_KV))
+        split = self.watch(create(b"a", until_b, PREV_KV, IN_FRAGMENTS))
+        self.client.call("KV/DeleteRange", message((1, b"a"), until_b))
+        [_, expected], [_, *fragments] = whole.messages, split.messages
+        assert (len(expected[EVENTS]), expected[FRAGMENT]) == (len(keys), [])
+        assert [each[FRAGMENT] for each in fragments] == [[1], [1], []]
+        assert [it for each in fragments for it in each[EVENTS]] == expected[EVENTS]
+        assert all(each[HEADER] == expected[HEADER] for each in fragments)
+
+    def test_old_revisions_share_a_response_unless_they_are_large(self):
+        for value in (b"1", b"2", b"3"):
+            [header] = self.client.put(b"a", value).response[HEADER]
+        _, response = self.watch(create(b"a", FROM_THE_START)).messages
+        assert (len(response[EVENTS]), response[HEADER]) == (3, [header])
+
+        # These deletions are small in the history, but their previous values are not.
+        keys = b"b1", b"b2", b"b3"
+        for key in keys:
+            self.client.put(key, bytes(40_000))
+        for key in keys:
+            self.client.call("KV/DeleteRange", message((1, key)))
+        no_puts = (5, 0)
+        stream = self.watch(create(b"b", (2, b"c"), FROM_THE_START, PREV_KV, no_puts))
+        assert [len(each[EVENTS]) for each in stream.messages] == [0, 1, 1, 1]
+
     def test_progress_is_reported_only_after_all_events(self):
         for value in (b"1", b"2"):
             [header] = self.client.put(b"a", value).response[HEADER]
-        stream = self.watch(create(b"a", (3, 1)) + PROGRESS)
+        stream = self.watch(create(b"a", FROM_THE_START) + PROGRESS)
         *_, progress = stream.messages
         assert values(stream) == [(0, b"1"), (0, b"2")]
         assert (progress[ID], progress[HEADER]) == ([-1], [header])
