@@ -16,7 +16,7 @@ from hraftd.server.error_codes import ErrorCode
 from hraftd.server.refusals import Refusal
 from hraftd.web.channel import BUFFER_BYTES
 from hraftd.web.etcd.api import only_reads
-from hraftd.web.etcd.wire import etcd_refusal
+from hraftd.web.etcd.wire import etcd_refusal, invalid
 from hraftd.web.grpc import messages
 from hraftd.web.grpc.status import (
     NO_LEADER,
@@ -238,7 +238,7 @@ def convert(fields: dict[str, Any], kind: type[_T]) -> _T:
     try:
         return msgspec.convert(fields, kind)
     except msgspec.ValidationError as error:
-        raise etcd_refusal(400, str(error)[:300]) from None
+        raise invalid(error) from None
 
 
 def status_of(request: GrpcRequest, failure: Failure) -> Status:

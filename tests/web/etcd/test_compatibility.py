@@ -20,6 +20,11 @@ class CompatibilityTests(WithNode):
         answer = self.ask("kv/txn", success=[{"request_put": put}])
         assert "key not found" in answer.json["error"]
 
+    def test_negative_lease_id_names_no_lease(self) -> None:
+        assert self.ask("kv/put", key=A, lease="-5").code == 404
+        assert self.ask("lease/revoke", ID="-5").code == 404
+        assert self.response_to("lease/timetolive", ID="-5")["TTL"] == "-1"
+
     def test_base64_with_line_breaks_is_accepted(self) -> None:
         value = bytes(range(256))
         self.response_to("kv/put", key=f"{A}\r\n", value=encodebytes(value).decode())

@@ -12,7 +12,7 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.common.steps import run_to_completion
 from hraftd.server.refusals import Refusal
 from hraftd.web.audit import AuditLog
-from hraftd.web.grpc import messages
+from hraftd.web.grpc import messages, protocol
 from tests.web import connect
 from tests.web.grpc import Client, WithClient, framed, message, parse
 from tests.web.secure import SECRET, Directory
@@ -24,7 +24,38 @@ def put_operation(key, value):
     return message((2, message((1, key), (2, value))))
 
 
+def with_one_number(kind, number, depth=2):
+    """Yield a message of this kind for each integer field, including nested ones."""
+    for field in protocol.MESSAGES[kind]:
+        if field.kind.endswith("int64"):
+            yield message((field.number, number))
+        elif field.kind in protocol.MESSAGES and depth:
+            for inner in with_one_number(field.kind, number, depth - 1):
+                yield message((field.number, inner))
+
+
 class CallTests(WithClient):
+    def test_negative_lease_id_names_no_lease(self):
+        lease, put = message((1, -5)), message((1, b"a"), (3, -5))
+        call = self.client.call
+        not_found = 5, "etcdserver: requested lease not found"
+        assert call("Lease/LeaseRevoke", lease).status == not_found
+        assert call("KV/Put", put).status == not_found
+        assert call("KV/Txn", message((2, message((2, put))))).status == not_found
+        for method, ttl in (("KeepAlive", []), ("TimeToLive", [-1])):
+            response = call(f"Lease/Lease{method}", lease).response
+            assert (response[2], response[3]) == ([-5], ttl)
+        refused = call("Lease/LeaseGrant", message((1, 60), (2, -5)))
+        assert refused.status == (3, "the lease ID must not be negative")
+
+    def test_no_number_gets_the_error_text_of_the_decoder(self):
+        for name, method in protocol.METHODS.items():
+            for number in (-1, 2**63 - 1):
+                for request in with_one_number(method.request, number):
+                    call = self.client.call(name, request)
+                    said = f"{call.status} {call.data}"
+                    assert "Expected" not in said, (name, request)
+
     def test_put_is_read_back_with_its_revision(self):
         [header] = self.client.put(b"a", b"\xff").response[1]
         [revision] = parse(header)[3]
